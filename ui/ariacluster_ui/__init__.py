@@ -3,5 +3,6 @@
 Entry point: `main.py` reads the flags, and `app.py` serves the pages.
 
 Invariants:
-- It talks to a node only through `ariacluster.client`, and keeps nothing that a restart would lose.
+- The web app talks to its node only through `ariacluster.client`.
+- The web app stores nothing. All lasting state is in the cluster, in the URL or in the browser.
 """

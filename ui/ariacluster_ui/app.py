@@ -40,23 +40,25 @@ RECONNECT_TIMEOUT_S = 25.0
 """How long a laptop may be offline before its page has to reload."""
 
 CLOSE_TIMEOUT_S = 2.0
-"""Time to send pending removals to the node when the program ends."""
+"""How long the web app waits, when it stops, for the node to take the removals that users could still undo."""
 
 CONNECT_TIMEOUT_S = 20.0
-"""Time for a page to open its WebSocket, also on a slow connection; NiceGUI waits 60 seconds."""
+"""How long a new page may take to open its WebSocket, also on a slow connection. NiceGUI itself would wait 60 seconds."""
 
 BUILD_TIMEOUT_S = 60.0
-"""NiceGUI sends an error page after 3 seconds, and a busy machine can stall for longer."""
+"""How long building a page may take. NiceGUI would send an error page after 3 seconds, but a busy machine stalls longer."""
 
 PRUNE_INTERVAL_S = 5.0
+"""How often the web app deletes the pages that have never opened a WebSocket."""
 PRUNES_PER_TRIM = 3
+"""Free memory goes back to the operating system at most once in this many searches for pages without a WebSocket."""
 
 GZIP_LEVEL = 5
-"""Level 9 takes twice as long for 2 % less."""
+"""The compression level of responses. Level 9 takes twice as long, and makes them only 2 % smaller."""
 
 
 class WebApp:
-    """The web app of one process: one cluster, any number of tabs."""
+    """The parts that all browser tabs share, and the background tasks that keep them up to date. A process has one."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -64,17 +66,19 @@ class WebApp:
         self.uploads = Uploads()
         self._upload_quota = Quota(*visitor_limits.UPLOAD_BYTES)
         self.failed = False
+        """Whether a background task has ended with an internal error. The process then exits with status 1."""
         self._running: asyncio.Task[None] | None = None
 
     def build_page(self) -> Awaitable[None]:
-        """Build the page of one tab."""
+        """Register a new tab, and return the coroutine that builds its page. Raises `Overloaded` if there are too many tabs."""
         client = ui.context.client
         try:
             visitor_limits.check_sessions(tab.visitor for tab in self.publisher.tabs.values())
         except Overloaded:
             client.delete()
             raise
-        client.page.response_timeout = BUILD_TIMEOUT_S  # NiceGUI reads it before a coroutine would start
+        # This method is not `async`, because NiceGUI reads the timeout before it starts a coroutine.
+        client.page.response_timeout = BUILD_TIMEOUT_S
         return self._build_page(self.publisher.add_tab(client))
 
     async def _build_page(self, tab: Tab) -> None:
@@ -82,7 +86,8 @@ class WebApp:
         prefix = assets.path_prefix(client.request.headers, client.request.scope.get("root_path", ""))
         ui.add_head_html(assets.head_html(prefix))
         ui.add_body_html(assets.body_html())
-        ui.add_body_html(f'<p class="ac-loading">{t("header.loading")}</p>')  # until the scripts have drawn the frame
+        # `app_frame.js` removes this text when it has drawn the navigation.
+        ui.add_body_html(f'<p class="ac-loading">{t("header.loading")}</p>')
         layout = Layout(self.store, tab, open_join_dialog)
         await add_preview(layout, prefix)
         layout.build()
@@ -91,6 +96,7 @@ class WebApp:
             pages.Pages(layout)
 
     async def start(self) -> None:
+        """Start the background tasks, which follow the node and send updates to the tabs."""
         self._running = asyncio.create_task(self._run())
         self._running.add_done_callback(self._check_failure)
 
@@ -102,6 +108,7 @@ class WebApp:
             app.shutdown()
 
     async def stop(self) -> None:
+        """Send the tabs' pending removals to the node, and then end the background tasks."""
         if self._running is not None:
             try:
                 async with asyncio.timeout(CLOSE_TIMEOUT_S):
@@ -128,7 +135,8 @@ class WebApp:
             return PlainTextResponse("ok\n", headers={"Cross-Origin-Resource-Policy": "cross-origin"})
 
         @app.get("/ui/state")
-        async def state() -> Response:  # not in a thread: the store changes on the event loop
+        async def state() -> Response:
+            # Without `async`, FastAPI would run this in a thread, while the event loop changes the store.
             headers = {"Cache-Control": "no-store"}
             return Response(self.publisher.snapshot(), media_type="application/json", headers=headers)
 
@@ -148,8 +156,10 @@ class WebApp:
 
         @app.post("/ui/uploads")
         async def upload(request: Request) -> Response:
-            is_chunked = "Transfer-Encoding" in request.headers
-            size = MAX_DOCUMENT if is_chunked else min(int(request.headers.get("Content-Length", 0)), MAX_DOCUMENT)
+            if "Transfer-Encoding" in request.headers:
+                size = MAX_DOCUMENT  # A chunked body doesn't announce its size, so it counts as the largest allowed.
+            else:
+                size = min(int(request.headers.get("Content-Length", 0)), MAX_DOCUMENT)
             try:
                 with self._upload_quota.holding(visitor_limits.visitor.get(), visitor_limits.REFUSAL, size):
                     token, file = await self.uploads.add(await _read_body(request))
@@ -168,7 +178,7 @@ class WebApp:
 
 
 async def _read_body(request: Request) -> bytes:
-    """Read at most `MAX_DOCUMENT` bytes into memory."""
+    """Return the body of a request. Raises `PayloadTooLarge` as soon as it exceeds `MAX_DOCUMENT` bytes."""
     parts, left = [], MAX_DOCUMENT
     async for part in request.stream():
         left -= len(part)
@@ -181,7 +191,7 @@ async def _read_body(request: Request) -> bytes:
 async def prune_clients() -> None:
     """Delete pages that never open a WebSocket (scanners, health checks, link previews) and give their memory back.
 
-    Otherwise 300 requests of curl cost 150 MB for good. Runs until cancelled.
+    Otherwise the process would keep 150 MB after 300 requests of curl. Runs until cancelled.
     """
     trim = _malloc_trim()
     pruned, rounds = 0, 0
@@ -198,7 +208,10 @@ async def prune_clients() -> None:
 
 
 def _malloc_trim() -> Callable[[], object]:
-    """Return glibc's `malloc_trim`, or a function that does nothing."""
+    """Return a function that gives free heap memory back to the operating system (glibc's `malloc_trim`).
+
+    If the C library can't be loaded, the function does nothing.
+    """
     try:
         library = ctypes.CDLL(None)
         return lambda: library.malloc_trim(0)
@@ -219,7 +232,7 @@ def check_nicegui() -> None:
 
 
 def create_app(store: Store, policy: AccessPolicy) -> WebApp:
-    """Set up everything but the server. Pass `build_page` of the result to `ui.run`."""
+    """Register the routes, the middleware and the background tasks with NiceGUI. Pass `build_page` of the result to `ui.run`."""
     webapp = WebApp(store)
     webapp.add_routes()
     assets.register()
@@ -229,7 +242,8 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     LoginForms(store, logins).add_routes()
     app.add_middleware(LoginMiddleware, logins=logins)
     app.add_middleware(SecurityMiddleware, policy=policy)
-    app.add_middleware(LanguageMiddleware)  # added last, runs first: rejections are translated, too
+    # The middleware that is added last runs first. So the rejections of the other two are translated, too.
+    app.add_middleware(LanguageMiddleware)
     app.on_startup(webapp.start)
     app.on_shutdown(webapp.stop)
     return webapp
@@ -240,10 +254,10 @@ def serve(store: Store, policy: AccessPolicy, listener: socket.socket, on_ready:
     check_nicegui()
     webapp = create_app(store, policy)
     app.on_startup(on_ready)
-    # ui.run only takes an address.
+    # `ui.run` takes only a host and a port, so we replace the server's `run` to hand it our socket.
     Server.run = functools.partialmethod(_run_server, Server.run, listener)  # type: ignore[assignment,method-assign]
     gc.freeze()
-    gc.enable()  # `main` has disabled it for the imports
+    gc.enable()  # `main` has disabled the garbage collector to speed up the imports.
     ui.run(
         webapp.build_page,
         title="Aria Cluster",
@@ -259,14 +273,15 @@ def serve(store: Store, policy: AccessPolicy, listener: socket.socket, on_ready:
         show_welcome_message=False,
         timeout_graceful_shutdown=3,
         server_header=False,
-        http="h11",  # the node sends what h11 accepts; httptools would refuse some of it
-        forwarded_allow_ips="*",  # only the node can connect, and it sets X-Forwarded-For itself
+        http="h11",  # The other parser, httptools, would refuse some requests that the node forwards.
+        forwarded_allow_ips="*",  # Only the node can connect, and it sets X-Forwarded-For itself.
     )
     if webapp.failed:
         sys.exit(1)
 
 
 def _run_server(server: Any, run: Callable[..., None], listener: socket.socket, sockets: Any = None) -> None:
+    """Replace NiceGUI's `Server.run`: apply our limits, and then call the original `run` with our `listener`."""
     # Our middleware must run before NiceGUI's, which would let browsers cache a refusal for a year, and would
     # complete a response that we cut off.
     ours: list[object] = [LanguageMiddleware, SecurityMiddleware, LoginMiddleware]

@@ -26,13 +26,18 @@ STYLE_SHEETS = (
     "themes", "base", "dashboard", "nodes", "statistics", "activity", "settings",
     "task_list", "task_page", "add_dialog", "access", "connect",
 )  # fmt: skip
-"""Later ones override earlier ones. `base` has the frame and everything that pages share."""
+"""The names of the CSS files, in the order in which they are joined. Later ones override earlier ones.
+
+`base` has the navigation and everything else that the pages share.
+"""
 
 MAX_AGE_S = 365 * 24 * 3600
 IMMUTABLE = {"Cache-Control": f"public, max-age={MAX_AGE_S}, immutable"}
+"""The response header that lets browsers cache a file for a year without asking again."""
 
 
 def _hash_folders(*folders: Path) -> str:
+    """Return a short hash of the names and contents of all files in the folders."""
     digest = hashlib.sha256()
     for folder in folders:
         for path in sorted(path for path in folder.rglob("*") if path.is_file()):
@@ -41,6 +46,7 @@ def _hash_folders(*folders: Path) -> str:
 
 
 VERSION = _hash_folders(STATIC, FOLDER)
+"""A hash of all static files and texts. It is part of their URLs, so a changed file gets a new URL."""
 STATIC_URL = f"/static/{VERSION}"
 STYLE_URL = f"{STATIC_URL}/all.css"
 SCRIPT_URL = f"{STATIC_URL}/all.js"
@@ -53,24 +59,33 @@ window.addEventListener("error", ({ target }) => {
   if (target instanceof HTMLScriptElement && performance.getEntriesByType("navigation")[0].type !== "reload") location.reload();
 }, true);
 """
-"""Try once more if a script is lost, as when a phone changes networks. The page would stay blank otherwise."""
+"""JavaScript that reloads the page once if a script fails to load, as when a phone changes networks.
+
+The page would stay blank otherwise.
+"""
 
 UNUSED_IN_TEMPLATE = (
     r"@import url[^@;]*;",
     r'<script defer src="[^"]*/(quasar\.|lang/)[^"/]*"></script>',
     r'import DOMPurify from "dompurify";',
 )
-"""Quasar with its style sheets, and the sanitizer for `ui.html`. They would be more than half of what a browser loads."""
+"""Patterns for the parts that we cut out of NiceGUI's page template: Quasar with its style sheets, and DOMPurify.
+
+We use neither, and they would be more than half of what a browser loads.
+"""
 
 ADD_COMPONENTS = """
 for (const [tag, component] of Object.entries(window.AC_COMPONENTS)) app.component(tag, component);
 for (const [tag, plain] of Object.entries({ "q-layout": "div", "q-page-container": "div", "q-page": "main" }))
   app.component(tag, { props: ["view"], render() { return Vue.h(plain, this.$slots.default()); } });
 """
-"""Runs instead of Quasar's setup. NiceGUI puts three components of Quasar around every page; plain elements replace them."""
+"""JavaScript that registers our Vue components. NiceGUI runs it instead of Quasar's setup.
+
+NiceGUI puts three components of Quasar around every page, so this script replaces them with plain elements.
+"""
 
 _components: dict[str, str] = {}
-"""The module of each Vue component, by tag."""
+"""The JavaScript module of each Vue component, by the component's HTML tag. Each subclass of `VueComponent` adds its own."""
 
 
 class VueComponent(ui.element):
@@ -101,12 +116,18 @@ def register() -> None:
 
 
 def path_prefix(headers: Any, root_path: str) -> str:
-    """Return the path that a reverse proxy puts before ours, safe to be written into a page."""
+    """Return the path below which a reverse proxy serves the web app, such as `/aria`, or an empty string.
+
+    The result is percent-encoded, so it is safe to write into a page.
+    """
     return quote(headers.get("X-Forwarded-Prefix", ""), safe="/:@!$&'()*+,;=%") + root_path
 
 
 def head_html(prefix: str) -> str:
-    """`prefix`: from `path_prefix`."""
+    """Return our part of a page's `<head>`: the style sheet, the scripts, and an early request for the cluster's state.
+
+    `prefix` is the result of `path_prefix`.
+    """
     language = i18n.language.get()
     snapshot = (
         f"window.AC_SNAPSHOT = fetch({json.dumps(prefix + '/ui/state')}, {{cache: 'no-store'}}).catch(() => null);"
@@ -124,24 +145,24 @@ def head_html(prefix: str) -> str:
 
 @cache
 def style_sheet() -> str:
-    """Return all style sheets as one: the browser shows nothing until it has them, and each request takes a round trip."""
+    """Return all style sheets joined. The browser shows nothing until it has them, and each request takes a round trip."""
     return "".join((STATIC / "css" / f"{sheet}.css").read_text() for sheet in STYLE_SHEETS)
 
 
 @cache
 def script() -> str:
-    """Return all modules as one."""
+    """Return all our JavaScript modules, joined into one script."""
     return bundle.join(bundle.read_modules(SCRIPTS), _components)
 
 
 @cache
 def body_html() -> str:
-    """Return the icons, which components refer to by id."""
+    """Return the SVG sprite with all icons. It is part of every page, and components refer to its icons by id."""
     return (STATIC / "icons.svg").read_text()
 
 
 def texts_js(language: str) -> str:
-    """Return the texts of a language as a script. Separate from the page, because the browser can cache it."""
+    """Return the texts of a language as a script. They are not part of the page, so that the browser can cache them."""
     names = {code: texts["language.name"] for code, texts in i18n.TEXTS.items()}
     texts = {"language": language, "languages": names, "texts": i18n.TEXTS[language]}
     return f"window.AC_I18N = {json.dumps(texts, ensure_ascii=False, separators=(',', ':'))};"

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 PACKAGE = "ariacluster"
-"""Our modules import each other as "ariacluster/state.js", and `index.js` as "ariacluster"."""
+"""The prefix under which our modules import each other, as in "ariacluster/state.js". Alone, it stands for `index.js`."""
 
 _IMPORT = re.compile(r'^(import|export) (?:\{([^{}]*)\}|\* as (\w+)) from "([^"]+)";', re.MULTILINE)
 _EXPORT_LIST = re.compile(r"^export \{([^{}]*)\};", re.MULTILINE)
@@ -24,38 +24,46 @@ _EXPORT_DEFAULT = re.compile(r"^export default ", re.MULTILINE)
 
 
 class Module(NamedTuple):
+    """One JavaScript module, rewritten without `import` and `export`."""
+
     code: str
-    """The body of a function that returns the exports."""
+    """The module's code as the body of a function that returns the exports."""
     imports: dict[str, set[str]]
-    """The imported names, by module."""
+    """The names that the module imports, by the module that they come from."""
     exports: set[str]
 
 
 def read_modules(folder: Path) -> dict[str, Module]:
-    """Return the modules by the names under which they are imported."""
+    """Convert all JavaScript files below the folder. Return them by the names under which they are imported."""
     paths = {f"{PACKAGE}/{path.relative_to(folder).as_posix()}": path for path in sorted(folder.rglob("*.js"))}
     paths[PACKAGE] = paths.pop(f"{PACKAGE}/index.js")
     return {name: _convert(path.read_text()) for name, path in paths.items()}
 
 
 def join(modules: dict[str, Module], components: dict[str, str]) -> str:
-    """Return one module that puts Vue components into `window.AC_COMPONENTS`. `components`: their modules, by tag."""
+    """Return one script with all modules, in the order of their imports.
+
+    The script puts the Vue components into `window.AC_COMPONENTS`. `components` maps the HTML tag of each to its module.
+    """
     parts = ['import * as vue from "vue";', "const modules = { vue };"]
     order = TopologicalSorter({name: module.imports for name, module in modules.items()})
     for name in order.static_order():
-        if name != "vue" and modules[name].exports:  # `first_paint.js` is a plain script
+        # A file without exports is left out: `first_paint.js` is a plain script that the page's head includes.
+        if name != "vue" and modules[name].exports:
             parts.append(f"modules[{json.dumps(name)}] = (() => {{\n{modules[name].code}\n}})();")
     entries = (f"{json.dumps(tag)}: modules[{json.dumps(name)}].default" for tag, name in components.items())
     return "\n".join([*parts, f"window.AC_COMPONENTS = {{ {', '.join(entries)} }};"])
 
 
 def _convert(source: str) -> Module:
+    """Rewrite a module's imports as reads from the bundle's `modules` object, and its exports as a `return` statement."""
     imports: dict[str, set[str]] = {}
     exports: dict[str, str] = {}
 
     def replace_import(found: re.Match[str]) -> str:
         keyword, listed, namespace, name = found.groups()
-        names, module = re.findall(r"\w+", listed or ""), f"modules[{json.dumps(name)}]"
+        names = re.findall(r"\w+", listed or "")
+        module = f"modules[{json.dumps(name)}]"
         imports.setdefault(name, set()).update(names)
         if keyword == "export":
             exports.update({export: f"{module}.{export}" for export in names})
@@ -65,8 +73,10 @@ def _convert(source: str) -> Module:
     code = _IMPORT.sub(replace_import, source)
     for listed in [*_EXPORT_LIST.findall(code), *_EXPORT.findall(code)]:
         exports.update({name: name for name in re.findall(r"\w+", listed)})
-    code, defaults = _EXPORT_DEFAULT.subn("const defaultExport = ", _EXPORT.sub("", _EXPORT_LIST.sub("", code)))
-    if defaults:
+    code = _EXPORT_LIST.sub("", code)
+    code = _EXPORT.sub("", code)
+    code, default_count = _EXPORT_DEFAULT.subn("const defaultExport = ", code)
+    if default_count:
         exports["default"] = "defaultExport"
     values = ", ".join(f"{name}: {value}" for name, value in exports.items())
     return Module(f"{code}return {{ {values} }};", imports, set(exports))

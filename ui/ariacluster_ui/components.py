@@ -1,69 +1,104 @@
-"""The Python side of the Vue components in `static/js`: their props, events and messages."""
+"""The Python side of the Vue components in `static/js`.
+
+Each docstring names the component's props, the events that it emits to Python, and the messages that it receives from
+Python (see `Layout.send`).
+"""
 
 from ariacluster_ui.assets import VueComponent
 
 
 class AppFrame(VueComponent, script="layout/app_frame"):
-    """Navigation, connection state and toasts. Emits `add`, `visible`, `slow`, and `undo` with the id of a toast."""
+    """The parts around every page: the navigation, the notice about a lost connection, and the toasts.
+
+    Events:
+        add: The user wants to add downloads.
+        visible: The tab has become visible (true) or hidden (false).
+        slow: The user has switched slow mode on or off.
+        undo: The user has clicked Undo in the toast with the given id.
+    """
 
 
 class PageHeader(VueComponent, script="layout/page_header"):
-    """Title, state of the cluster and, if something needs the user, a banner. Emits `add`."""
+    """The title of a page, the state of the cluster and, if something needs the user, a banner.
+
+    Events:
+        add: The user wants to add downloads.
+        join: The user wants to join another cluster.
+        home: The user wants to mark the current network as a home network.
+    """
 
 
 class EmptyState(VueComponent, script="controls/empty_state"):
-    """A placeholder where there is nothing to show: `icon`, `heading`, `text`, and a link (`action`, `to`)."""
+    """A placeholder where there is nothing to show.
+
+    The props `icon`, `heading` and `text` are its content. `action` is the label of a link, and `to` is the link's path.
+    """
 
 
 # -- dashboard
 
 
 class FirstSteps(VueComponent, script="dashboard/first_steps"):
-    """Shown while there are no downloads. Emits `add` and `invite`. `destination`: see `KeyFigures`."""
+    """Cards that tell a new user what to do first, shown while the cluster has no downloads.
+
+    It emits `add` to add downloads and `invite` to add a node. The prop `destination` is the same as in `KeyFigures`.
+    """
 
 
 class NeedsAttention(VueComponent, script="dashboard/needs_attention"):
-    """The number of downloads that need the user. Emits `retry` for all of them."""
+    """A banner with the number of downloads that need the user. It emits `retry` to retry all of them."""
 
 
 class KeyFigures(VueComponent, script="dashboard/key_figures"):
-    """Speeds, slots and free space. Emits `load` for the `destination` of new files: the names of its `nodes`, and whether
-    the files are `scattered` over them."""
+    """The dashboard's cards with the cluster's speeds, its download slots and its free space.
+
+    It emits `load` to ask for the prop `destination`, which says where new files go: `nodes` has the names of those nodes, and
+    `scattered` is true if each file stays on whichever of them downloads it.
+    """
 
 
 class SpeedChart(VueComponent, script="dashboard/speed_chart"):
-    """Chart of the download speed by node; with `node`, of that node only."""
+    """A chart of the download speed of each node. With the prop `node`, it shows only that node."""
 
 
 class Topology(VueComponent, script="dashboard/topology"):
-    """The leader and the other nodes around it."""
+    """A diagram of the cluster, with the leader in the middle and the other nodes around it."""
 
 
 class FastestDownloads(VueComponent, script="dashboard/fastest_downloads"):
-    """The fastest downloads."""
+    """The dashboard's list of the running downloads that are fastest right now."""
 
 
 class Statistics(VueComponent, script="dashboard/statistics"):
-    """Bytes per day, and data caps. The view is in the URL (`by`, `span`). Emits `load`, receives `statistics`."""
+    """A chart of the downloaded bytes per day, and how much of each data cap is used.
+
+    The URL parameters `by` and `span` choose the view. It emits `load`, and receives the answer as `statistics`.
+    """
 
 
 class LatestEvents(VueComponent, script="activity/latest_events"):
-    """The latest events; with `node`, of that node only."""
+    """A short list of the latest history entries. With the prop `node`, it shows only those about that node."""
 
 
-# -- nodes: actions are emitted as `action`: `{"action": …, "id": …}`
+# -- nodes
 
 
 class NodeCards(VueComponent, script="nodes/node_list"):
-    """All nodes. Emits `invite` to add one, and `join`."""
+    """One card for each node of the cluster.
+
+    Events:
+        action: The user has chosen the `action` for the node with the `id`.
+        invite: The user wants to add a node.
+        join: The user wants to join another cluster.
+    """
 
 
 class NodeHeader(VueComponent, script="nodes/node_page_header"):
-    """State, facts and actions of one `node`."""
+    """The top of the page of one `node`: its state, facts and buttons. It emits `action`, like `NodeCards`."""
 
 
 class NodeTasks(VueComponent, script="nodes/node_page_tasks"):
-    """Running downloads of one `node`. Receives `node_tasks`."""
+    """The list of the downloads that run on one `node`. It receives its rows as `node_tasks`."""
 
 
 # -- downloads
@@ -72,42 +107,84 @@ class NodeTasks(VueComponent, script="nodes/node_page_tasks"):
 class AddDownloads(VueComponent, script="add_dialog/form"):
     """The dialog for new downloads. It is on every page and opens when the user pastes or drops links or files.
 
-    Emits `check` with the text while it is typed, `preview` for a folder, and `submit`.
-    Receives `open_add_dialog`, `links_checked`, `folder_listed` and `add_result`.
+    Events:
+        check: The text has changed. The answer is `links_checked`.
+        preview: The dialog needs the files of a folder. The answer is `folder_listed`.
+        submit: The user has sent the form. The answer is `add_result`.
+
+    The message `open_add_dialog` opens it.
     """
 
 
 class TaskList(VueComponent, script="task_list/table"):
-    """One page of the list of downloads. Its view is in the URL (`show`, `q`, `node`, `tag`, `sort`, `page`).
+    """One page of the list of downloads. The URL parameters `show`, `q`, `node`, `tag`, `sort` and `page` are its view.
 
-    Emits `view` when that changes, and `action` with an `action`, a `request` number, and `ids` or `all`.
-    Receives `tasks_page`, `tasks_changed` and, when an action is finished, `action_done`.
-    Props: `actions` by name, in the order of the buttons; `allowed` actions and `icons` by status; `tabs` with their states.
+    Props:
+        actions: All actions by name, in the order of the buttons.
+        allowed: The names of the allowed actions, by status.
+        icons: The icon and tone, by status.
+        tabs: The statuses that each tab shows.
+
+    Events:
+        view: The view has changed. The answer is `tasks_page`, and later changes of its rows come as `tasks_changed`.
+        action: Run the `action` on the tasks with the `ids`, or on `all` that match the view. The answer is `action_done`,
+            with the event's `request` number.
     """
 
 
 class TaskDetail(VueComponent, script="task_page/task_page"):
-    """The page of one download. Emits `ready`, `action`, `choose` for the files of a torrent, `start` with `files`,
-    `find` with a `text`, and `files` with the view of a group's files, which is in the URL (`show`, `q`, `after`).
-    Receives `task`, `task_live`, `group_files`, `task_history` and `task_removed`. `icons`: by action."""
+    """The page of one download. The prop `icons` has the icon of each action.
+
+    Events:
+        ready: The component can receive messages now.
+        action: The user has chosen an `action`.
+        choose: The user wants to change which files of a torrent are downloaded.
+        start: The user has chosen the `files` of a torrent that waits for this choice.
+        find: The user searches the download's files for a `text`.
+        files: The view of a group's files has changed. It is in the URL parameters `show`, `q` and `after`.
+
+    It receives `task`, `task_live`, `group_files`, `task_history` and `task_removed`.
+    """
 
 
 # -- other pages
 
 
 class Activity(VueComponent, script="activity/activity_page"):
-    """The history of the cluster; `filters`: kinds of events by filter. Emits `older`, receives `older_events`."""
+    """The history of the cluster, by day. The prop `filters` has the kinds of events that each filter shows.
+
+    It emits `older` when the user scrolls to the end, and receives the answer as `older_events`.
+    """
 
 
 class ConnectProgram(VueComponent, script="settings/connect_program"):
-    """The values for the aria2 client in the URL (`program`). Emits `load`, `seeding`, and `token` with a name for it.
-    Receives `client_setup`."""
+    """The values to enter in an aria2 client such as Sonarr. The URL parameter `program` names the client.
+
+    Events:
+        load: The component needs the values. The answer is `client_setup`.
+        seeding: The user wants to change how long the clients' torrents seed.
+        token: The user wants to create a token. The argument is a suggestion for its name.
+    """
 
 
 class AccessSettings(VueComponent, script="settings/access"):
-    """The lock, the password, and the `tokens`. Emits `load`, `create`, `revoke` with a token's name, and `unlock`."""
+    """The section of the settings with the cluster's password and the `tokens` of programs.
+
+    Events:
+        load: The component needs the prop `tokens`.
+        create: The user wants to create a token.
+        revoke: The user wants to revoke the token with the given name.
+        unlock: The user wants to remove the password.
+    """
 
 
 class SettingsForm(VueComponent, script="settings/form"):
-    """The cluster settings (`values`, all text) and those of this browser. Emits `load`, `test` for a notification, and `save`
-    with what has changed. Its slots `access` and `programs` take the sections that are not cluster settings."""
+    """The form with the settings of the cluster and of this browser.
+
+    The prop `values` has the cluster's settings as text. The slots `access` and `programs` take two further sections.
+
+    Events:
+        load: The component needs the prop `values`.
+        test: The user wants a test notification.
+        save: The user wants to save. The argument has only the changed fields.
+    """

@@ -1,4 +1,4 @@
-"""Send files of downloads to the browser, through the node that the web app follows: often, only this port can be reached."""
+"""Forward the files of downloads from the node to the browser. Often, a browser can reach only the web app's port."""
 
 import re
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
@@ -19,9 +19,11 @@ FILES_URL = "/ui/files"
 
 
 def add_routes(store: Store) -> None:
+    """Add the route below `FILES_URL` at which browsers get files."""
+
     @app.api_route(FILES_URL + "/{path:path}", methods=["GET", "HEAD"])
     async def get_file(request: Request, path: str, inline: bool = False) -> Response:
-        """`path`: `ID/NUMBER`, or `ID.zip` for all files."""
+        """Send one file if `path` is `TASK_ID/FILE_NUMBER`, or an archive of all files if it is `TASK_ID.zip`."""
         found = re.fullmatch(r"(?P<task>[^/]*)(?:/(?P<number>[0-9]{1,8})|\.zip)", path)
         try:
             if found is None:
@@ -37,7 +39,7 @@ def add_routes(store: Store) -> None:
 
 
 class FileResponse(Response):
-    """The node's bytes, sent as fast as the browser reads them."""
+    """A response that streams a file from the node, only as fast as the browser reads it."""
 
     def __init__(self, file: AbstractAsyncContextManager[Stream], *, inline: bool) -> None:
         super().__init__()
@@ -45,7 +47,7 @@ class FileResponse(Response):
         self._inline = inline
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        # If the connection to the node breaks, the response ends too early, and the browser can continue it.
+        # If the connection to the node breaks, the response ends too early, and the browser can resume the download.
         with suppress(AriaClusterError):
             async with AsyncExitStack() as stack:
                 try:
@@ -63,7 +65,7 @@ def _error_response(error: AriaClusterError) -> Response:
 
 
 class PageCompression(GZipMiddleware):
-    """Compress everything but these files: they rarely shrink, and the browser needs their length."""
+    """Gzip middleware that skips the files of downloads: they rarely shrink, and the browser needs their length."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope.get("path", "").startswith(FILES_URL):

@@ -1,4 +1,4 @@
-"""A modal dialog with a text, form fields and buttons."""
+"""Open a modal dialog with a text, form fields and buttons. `static/js/controls/dialog.js` draws it."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any
@@ -11,58 +11,68 @@ from ariacluster_ui.assets import VueComponent
 from ariacluster_ui.i18n import translate
 
 Field = Mapping[str, Any]
+"""The description of one form field, as the `*_field` functions return it."""
 Submit = Callable[[dict[str, Any]], Awaitable[None]]
+"""The handler of a dialog's main button. It gets the values of the fields by name."""
 
 MAX_OPEN = 5
-"""Dialogs of one tab. A user sees one or two, but a script could open any number."""
+"""The most dialogs that one tab can have open. A user sees one or two, but a script could open any number."""
 
 
 class Dialog(VueComponent, script="controls/dialog"):
-    """Emits `confirm` with the values of its fields, or `cancel`."""
+    """A modal dialog; `open_dialog` creates it. It emits `confirm` with the values of its fields, or `cancel`."""
 
 
 def text_field(name: str, label: str, value: str = "", *, help: str = "", placeholder: str = "") -> Field:
+    """Return a field for one line of text. `help` is shown below it."""
     return {"name": name, "type": "text", "label": label, "value": value, "help": help, "placeholder": placeholder}
 
 
 def radio_field(name: str, label: str, value: str, options: Iterable[tuple[str, str, str]]) -> Field:
-    """`options`: value, label and description of each."""
+    """Return a group of radio buttons. Each of the `options` is a tuple of value, label and description."""
     rows = [{"value": option, "label": title, "help": help} for option, title, help in options]
     return {"name": name, "type": "radio", "label": label, "value": value, "options": rows}
 
 
 def select_field(name: str, label: str, value: str, options: Mapping[str, str]) -> Field:
-    """`options`: labels by value."""
+    """Return a drop-down list. `options` maps each value to its label."""
     return {"name": name, "type": "select", "label": label, "value": value, "options": [*options.items()]}
 
 
 def save_to_field(value: str, empty_label: str = "", *, nodes_only: bool = False) -> Field:
-    """The control of `controls/save_to.js`. Its name is `deliver_to`."""
+    """Return the drop-down list "Save to" (`controls/save_to.js`), as the field named `deliver_to`.
+
+    `empty_label` is the label of the empty choice. With `nodes_only`, it offers neither "all nodes" nor tags.
+    """
     return {"name": "deliver_to", "type": "save_to", "value": value, "empty": empty_label, "nodes_only": nodes_only}
 
 
 def files_field(name: str, files: Sequence[LiveFile]) -> Field:
-    """Its value is the list of the numbers of the selected files."""
+    """Return a tree of checkboxes for the files of a torrent. The field's value is the list of the checked files' numbers."""
     rows = [[file.number, file.path, file.length] for file in files]
     return {"name": name, "type": "files", "files": rows, "value": [file.number for file in files if file.selected]}
 
 
 def checkbox_field(name: str, label: str, value: bool = False) -> Field:
+    """Return a single checkbox."""
     return {"name": name, "type": "checkbox", "label": label, "value": value}
 
 
 def button_field(name: str, label: str, help: str) -> Field:
-    """A second way to submit the dialog. Its value is true if it was used."""
+    """Return an extra button that submits the dialog, too. The field's value is true if the user has clicked this button."""
     return {"name": name, "type": "button", "label": label, "help": help}
 
 
 def link_field(name: str, url: str, qr_code: str) -> Field:
-    """A link to copy. `qr_code`: image as a data URI, or empty."""
+    """Return a link with a button that copies it. `qr_code` is an image of the link as a data URI, or empty."""
     return {"name": name, "type": "link", "value": url, "image": qr_code}
 
 
 def copy_field(name: str, label: str, text: str, *, help: str = "") -> Field:
-    """A text to copy. `label`: that of the button. `help` is shown above the text."""
+    """Return a read-only text, such as a command, with a button that copies it.
+
+    `label` is the button's label. `help` is shown above the text.
+    """
     return {"name": name, "type": "copy", "label": label, "value": text, "help": help}
 
 
@@ -77,14 +87,17 @@ def open_dialog(
     danger: bool = False,
     warnings: Iterable[str] = (),
 ) -> Dialog:
-    """Open a dialog in the tab of the current client. `action` and `cancel`: labels of the buttons.
+    """Open a dialog in the tab whose event is being handled.
 
-    `submit` gets the values of the fields. If it raises one of our errors, the dialog stays open and shows it.
-    Without `action`, the dialog only has a Close button.
+    `action` is the label of the main button, and `cancel` that of the other. Without `action`, there is only a Close button.
+    `danger` marks the main button as destructive.
+
+    `submit` gets the values of the fields. If it raises an `AriaClusterError`, the dialog stays open and shows the error.
     """
     content = ui.context.client.content
-    if len(others := [child for child in content if isinstance(child, Dialog)]) >= MAX_OPEN:
-        others[0].delete()
+    open_dialogs = [child for child in content if isinstance(child, Dialog)]
+    if len(open_dialogs) >= MAX_OPEN:
+        open_dialogs[0].delete()
     with content:
         dialog = Dialog(
             heading=heading,
@@ -107,7 +120,7 @@ def open_dialog(
             dialog.props["error"], dialog.props["errorField"] = translate(error.message), error.field
             dialog.props["busy"] = False
         else:
-            if not dialog.is_deleted:  # the action may have ended the tab's login
+            if not dialog.is_deleted:  # If the action has ended the tab's login, the page is deleted with its dialogs.
                 dialog.delete()
 
     dialog.on("confirm", confirm)

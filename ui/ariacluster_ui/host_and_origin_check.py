@@ -1,7 +1,7 @@
-"""Checks of `Host` and `Origin` for every request and WebSocket, and security headers.
+"""Check the headers `Host` and `Origin` of every request and WebSocket.
 
-NiceGUI has none. Without them, any website that is open in a browser on the LAN could control the cluster (cross-site WebSocket
-hijacking, DNS rebinding). A login doesn't replace them, because cookies ignore ports.
+NiceGUI has no such checks. Without them, any website that is open in a browser on the LAN could control the cluster (cross-site
+WebSocket hijacking, DNS rebinding). A login doesn't replace them, because cookies ignore ports.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,14 +22,17 @@ from ariacluster_ui.security_headers import with_security_headers
 SOCKET_PATH = "/_nicegui_ws/socket.io/"
 
 MAX_PATH_BYTES = 512
-"""Our longest path has less than 100."""
+"""The longest URL path that is accepted. Our own paths have fewer than 100 bytes."""
 
 UNCHECKED_PATHS = ("/healthz",)
-"""Health checks may use any host name; the answer reveals nothing."""
+"""The paths that skip the check of `Host` and `Origin`. Health checks use any host name, and the answer reveals nothing."""
 
 
 class AccessPolicy:
-    """`host_names`, `loopback`: see `KnownHosts`. The node has already checked the visitor's address."""
+    """Decides from the headers `Host` and `Origin` whether a request may reach the web app.
+
+    The arguments are those of `KnownHosts`. The node has already checked the visitor's IP address.
+    """
 
     def __init__(self, host_names: Iterable[str] = (), *, loopback: bool = False) -> None:
         self._known_hosts = host_check.KnownHosts(host_names, loopback=loopback)
@@ -52,7 +55,10 @@ class AccessPolicy:
 
 
 class SecurityMiddleware:
-    """Apply an `AccessPolicy` to HTTP and WebSocket requests, add the security headers, and enforce quotas."""
+    """Apply an `AccessPolicy` to every request and WebSocket, add the security headers, and limit the number of sessions.
+
+    It also sets the context variable `visitor_limits.visitor`.
+    """
 
     def __init__(self, app: ASGIApp, policy: AccessPolicy) -> None:
         self._app = app
@@ -84,16 +90,23 @@ class SecurityMiddleware:
 
 
 def _has_session(scope: Scope) -> bool:
-    """Return whether a request to Socket.IO belongs to a session. If not, it opens a new one, which outlasts the connection."""
+    """Return whether a request to Socket.IO names an existing session.
+
+    Any other request opens a new session, which stays in memory after its connection has ended.
+    """
     return "sid" in parse_qs(scope.get("query_string", b"").decode("latin-1"))
 
 
 def _nicegui_can_handle(scope: Scope) -> bool:
-    """Return whether NiceGUI can handle the request. It fails for an invalid file name, a WebSocket to a file, and an
-    incomplete request for a WebSocket."""
+    """Return false for the malformed requests at which NiceGUI would fail with an internal error.
+
+    These are a path that is no valid file name, a WebSocket to a file, and an incomplete request for a WebSocket.
+    """
     if scope["type"] == "websocket":
         return bool(scope["path"].startswith(SOCKET_PATH))
     if Headers(scope=scope).get("Upgrade", "").lower() == "websocket":
         return False
     path = scope["path"].encode(errors="replace")
-    return b"\0" not in path and len(path) <= MAX_PATH_BYTES and max(map(len, path.split(b"/"))) <= MAX_NAME_BYTES
+    if b"\0" in path or len(path) > MAX_PATH_BYTES:
+        return False
+    return all(len(name) <= MAX_NAME_BYTES for name in path.split(b"/"))

@@ -1,4 +1,4 @@
-"""Texts in the language of each browser. They are in `ariacluster/lang`, with those of the nodes."""
+"""Translate texts into the language of each browser. The texts are in `ariacluster/lang`, with those of the nodes."""
 
 from contextvars import ContextVar
 from typing import Any
@@ -9,24 +9,24 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from ariacluster.messages import ENGLISH, LANGUAGE_COOKIE, choose_language, fill, languages, texts, to_text
 
 TEXTS = {code: texts(code) for code in languages()}
-"""By language, then by key."""
+"""All texts, by language code and then by key: `TEXTS["de"]["nav.nodes"]`."""
 
 language: ContextVar[str] = ContextVar("language", default=ENGLISH)
 """The language of the browser whose request or event is being handled. Tasks and timers that it starts inherit it."""
 
 
 def t(key: str, /, **values: Any) -> str:
-    """Return the text of `key` with its placeholders replaced by the values."""
+    """Return the text of `key` in the visitor's language, with its placeholders replaced by the values."""
     return fill(key, values, language.get())
 
 
 def translate(message: str) -> str:
-    """Return a message of a node, such as that of an error, as a sentence."""
+    """Turn a node's message, which is a code with values, into a sentence in the visitor's language."""
     return to_text(message, language.get()).replace("`", "")
 
 
 class LanguageMiddleware:
-    """Set `language` for every request and WebSocket."""
+    """Set the context variable `language` for every request and WebSocket, from a cookie or `Accept-Language`."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app

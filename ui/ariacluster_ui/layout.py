@@ -1,4 +1,4 @@
-"""The frame around every page (navigation, connection state, toasts) and what all pages use to talk to the user."""
+"""The frame around every page (navigation, connection state, toasts), and the pages' way to send messages to their tab."""
 
 import itertools
 import time
@@ -20,13 +20,14 @@ from ariacluster_ui.live_updates import Tab, to_javascript
 from ariacluster_ui.store import Store
 
 Undo = Callable[[], Awaitable[object]]
+"""The handler of the Undo button of a toast."""
 
 WARNING_S = 20
-"""Time for which a toast stays that asks the user to decide something."""
+"""How long a toast stays if it asks the user to decide something."""
 
 
 def warn_of_exposed_secret() -> None:
-    """Tell the user of the current tab who can read the secret that they have just entered, and offer the lock."""
+    """Warn in the current tab that anybody who reaches the open cluster can read the secret just entered. Offer the lock."""
     toast = {
         "id": "exposed-secret",
         "text": t("account.exposed_secret"),
@@ -38,18 +39,24 @@ def warn_of_exposed_secret() -> None:
 
 
 class Layout:
-    """The frame of one tab. Its pages share it."""
+    """The frame of one browser tab. Its pages use it to show their header and toasts, and to send messages to the browser.
+
+    A layout lasts while the user moves from page to page. `open_join_dialog` is passed in because its module imports this one.
+    """
 
     def __init__(self, store: Store, tab: Tab, open_join_dialog: Callable[["Layout"], None]) -> None:
         self.store = store
         self.tab = tab
         self.client = tab.client
         self._undo_actions: dict[str, Undo] = {}
+        """The handlers of the Undo buttons, by the id of their toast."""
         self._undo_ids = itertools.count(1)
         self._watching = False
+        """Whether the store keeps any tasks up to date for the current page."""
         self._open_join_dialog = open_join_dialog
 
     def build(self) -> None:
+        """Add the navigation and the area for toasts to the tab, and connect their events."""
         frame = AppFrame()
         frame.on("add", lambda _: self.open_add_dialog())
         frame.on("visible", self._set_visible)
@@ -66,9 +73,15 @@ class Layout:
         back: str | None = None,
         back_text: str = "",
     ) -> PageHeader:
-        """Show the header of a page and subscribe to its `topics` (see `live_updates.py`).
+        """Begin a new page: end the subscriptions of the previous one, and show the header.
 
-        A page that shows the `speed` of the cluster, or the downloads that need `attention`, turns them off in the header.
+        Args:
+            title: The page's heading.
+            topics: The further updates that the page needs; see `live_updates.py`.
+            speed: Whether the header shows the cluster's speed. A page that shows it itself turns this off.
+            attention: Whether the header shows the number of downloads that need attention.
+            back: The path of a link back to the parent page.
+            back_text: The label of that link.
         """
         self.tab.topics = frozenset(topics)
         self.tab.page_message = None
@@ -91,7 +104,7 @@ class Layout:
         self._open_join_dialog(self)
 
     def send(self, message: dict[str, Any]) -> None:
-        """Send a message to this tab only, at once. `onMessage` receives it in the browser, by its `type`."""
+        """Send a message to this tab at once. In the browser, the `onMessage` handler for the message's `type` gets it."""
         if not self.client.is_deleted:
             self.client.run_javascript(f"ariacluster.receive({to_javascript(message)})")
 
@@ -102,7 +115,7 @@ class Layout:
         await self.store.watch(self.client.id, wanted)
 
     def toast(self, text: str, *, tone: str = "plain", undo: Undo | None = None, seconds: float | None = None) -> None:
-        """Show a short message. `tone`: `plain`, `ok` or `error`; with `undo`, it has an Undo button."""
+        """Show a short message that disappears by itself. `tone` is `plain`, `ok` or `error`. `undo` adds an Undo button."""
         toast: dict[str, Any] = {"text": text, "tone": tone}
         if seconds is not None:
             toast["seconds"] = seconds
@@ -115,7 +128,7 @@ class Layout:
 
     @contextmanager
     def showing_errors(self, prefix: str = "") -> Iterator[None]:
-        """Show errors of the node as a toast, after `prefix`."""
+        """Catch any `AriaClusterError` in the block, and show it as a toast that begins with `prefix`."""
         try:
             yield
         except AriaClusterError as error:
@@ -125,19 +138,24 @@ class Layout:
         self.tab.visible = bool(event.args)
 
     async def _toggle_slow_mode(self, _: object) -> None:
-        """Switch slow mode on or off. If the schedule gives the same result right now, follow the schedule again."""
+        """Switch slow mode on or off. If the weekly schedule gives the same result right now, follow the schedule again."""
         with self.showing_errors():
             settings = await self.store.client.settings()
             now = time.time_ns() // 1_000_000
             minute = week_minute(now, settings.time_zone)
-            wanted = not is_slow(settings, now, minute)
-            chosen = SlowMode.ON if wanted else SlowMode.OFF
-            mode = SlowMode.AUTO if wanted == is_scheduled(settings, minute) else chosen
+            wants_slow = not is_slow(settings, now, minute)
+            chosen = SlowMode.ON if wants_slow else SlowMode.OFF
+            schedule_agrees = wants_slow == is_scheduled(settings, minute)
+            mode = SlowMode.AUTO if schedule_agrees else chosen
             settings = await self.store.client.update_settings(SettingsPatch(slow_mode=mode.value))
             self.send({"type": "slow_mode", "mode": chosen.value, "until": settings.slow_mode_until})
 
     async def _make_network_home(self, _: object) -> None:
-        """The node takes every visitor for this machine, so the web app has to check that itself."""
+        """Mark the current network as a home network, so that other machines on it can use this node.
+
+        Only a visitor on the node's own machine may do that. The web app has to check this itself, because for the node, all
+        its requests come from that machine.
+        """
         with self.showing_errors():
             if not is_this_machine(self.tab.visitor):
                 raise Forbidden("home.owner_only")
@@ -145,6 +163,7 @@ class Layout:
             self.toast(t("problem.home_done"), tone="ok", undo=self._forget_network)
 
     async def _forget_network(self) -> None:
+        """Undo `_make_network_home`."""
         await self.store.client.set_home(False)
 
     async def _run_undo(self, event: Any) -> None:

@@ -1,4 +1,7 @@
-"""Push changes to the browser tabs once per second. Each kind of message is encoded once for all tabs."""
+"""Push changes to the browser tabs once per second. Each kind of message is encoded once for all tabs.
+
+A push is a numbered list of messages. Each message belongs to a topic, and a tab gets only the topics of its page.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
@@ -13,34 +16,46 @@ from ariacluster_ui import visitor_limits
 from ariacluster_ui.presenters import activity, cluster, nodes, tasks
 from ariacluster_ui.store import Store, credential
 
-SUMMARY, NODES = "summary", "nodes"
-"""Topics that every page gets."""
+SUMMARY = "summary"
+"""The topic with the cluster's totals and problems. Every page gets it."""
 
-NODE_STATS, FASTEST, HISTORY = "node_stats", "fastest", "history"
-"""Topics that a page has to subscribe to: load and speed of the nodes, the fastest downloads, new events."""
+NODES = "nodes"
+"""The topic with the facts about nodes that rarely change. Every page gets it."""
+
+NODE_STATS = "node_stats"
+"""The topic with the load and speed of each node. A page has to subscribe to it."""
+
+FASTEST = "fastest"
+"""The topic with the fastest running downloads. A page has to subscribe to it."""
+
+HISTORY = "history"
+"""The topic with new history entries. A page has to subscribe to it."""
 
 CHART_INTERVAL = 4
-"""Pushes between two updates of the charts. `static/js/frame_rate.js` has the same number."""
+"""Only one in this many pushes has new points for the speed charts. `static/js/frame_rate.js` has the same number."""
 
 RESENT_POINTS = 2
-"""The last speeds are sent again, because a late report may have changed them."""
+"""How many of a chart's latest points are sent again with each update, because a node's late report may have changed them."""
 
 BACKGROUND_INTERVAL = 5
-"""Pushes between two messages to a tab in the background."""
+"""A hidden tab gets only one short message in this many pushes."""
 
 HISTORY_ROWS = 100
-"""History entries in a snapshot."""
+"""The most history entries in one snapshot or push."""
 
 
 class Tab:
-    """One page in one browser."""
+    """One browser tab that shows the web app."""
 
     def __init__(self, client: Client) -> None:
         self.client = client
         self.visitor = visitor_limits.visitor.get()
+        """The IP address of the browser."""
         self.credential = credential.get()
+        """The session or token with which the tab was opened. It is empty for an ordinary visitor of an open cluster."""
         self.visible = True
         self.topics: frozenset[str] = frozenset()
+        """The topics that the current page has subscribed to."""
         self.page_message: Callable[[], str | None] | None = None
         """Returns the changes to the current page's own rows as a JSON message, or None. It is called once per second.
 
@@ -53,37 +68,47 @@ class Tab:
         """
 
     def delete(self) -> None:
-        """Stop all messages from and to the page. It reloads when it connects again."""
+        """Delete the tab's page on the server, which stops all its messages. The browser reloads when it connects again."""
+        # NiceGUI plans to delete a disconnected page later, and would fail if the page is gone by then.
         for pending in self.client._delete_tasks.values():
-            pending.cancel()  # NiceGUI fails if it deletes a disconnected page a second time
+            pending.cancel()
         self.client.delete()
 
     @property
     def is_active(self) -> bool:
+        """Whether the tab is connected and not hidden in the background."""
         return self.visible and self.is_connected
 
     @property
     def is_connected(self) -> bool:
+        """Whether the tab has an open WebSocket, and has not been deleted."""
         return self.client.has_socket_connection and not self.client.is_deleted
 
 
 class Publisher:
-    """`run` pushes changes to all tabs; `snapshot` is the whole state, for tabs that are new or missed a message."""
+    """Sends the changes of the store to all browser tabs, once per second.
+
+    A tab that is new, or has missed a push, loads the whole state from `snapshot`.
+    """
 
     def __init__(self, store: Store) -> None:
         self.store = store
         self.tabs: dict[str, Tab] = {}
         self.sequence = 0
-        """Number of the last push. A tab that sees a gap loads a snapshot."""
+        """The number of the latest push. A tab that sees a gap in these numbers loads a snapshot."""
         self._sent: dict[str, dict[str, Any]] = {NODES: {}, NODE_STATS: {}}
+        """The node rows of the previous push, by topic and node id. The next push has only what differs from them."""
         self._last_event_seq = 0
+        """The number of the latest history entry that was pushed."""
         self._speeds_sent_until = 0
+        """The time of the latest chart point that was pushed, in seconds since the epoch."""
         self._last_background_event_seq = 0
+        """The number of the latest history entry that the messages to hidden tabs have covered."""
         self._snapshot: bytes | None = None
-        """Cached until the next push."""
+        """The result of `snapshot`, cached until the next push."""
 
     def add_tab(self, client: Client) -> Tab:
-        """Push to this client until it is deleted."""
+        """Register a NiceGUI client as a tab. It gets pushes until it is deleted."""
         tab = self.tabs[client.id] = Tab(client)
         client.on_delete(lambda: self._remove_tab(client.id))
         return tab
@@ -92,11 +117,11 @@ class Publisher:
         self.tabs.pop(client_id, None)
 
     async def close_tabs(self) -> None:
-        """Finish postponed work before the program ends."""
+        """Let every tab send its pending removals to the node, before the web app stops."""
         await asyncio.gather(*(tab.on_close() for tab in self.tabs.values()))
 
     async def run(self) -> None:
-        """Push until cancelled."""
+        """Call `publish` once per second, until cancelled."""
         loop = asyncio.get_running_loop()
         at = loop.time()
         while True:
@@ -109,7 +134,7 @@ class Publisher:
         self.sequence += 1
         self._snapshot = None
         messages = self._messages()
-        joined: dict[frozenset[str], str] = {}
+        joined: dict[frozenset[str], str] = {}  # Tabs with the same topics share one joined text.
         background = self._background_message() if self.sequence % BACKGROUND_INTERVAL == 0 else ""
         for tab in [*self.tabs.values()]:
             if not tab.is_active:
@@ -125,16 +150,23 @@ class Publisher:
             tab.client.run_javascript(f"ariacluster.push({self.sequence},[{text}])")
 
     def _background_message(self) -> str:
-        """Return the speed and what was completed since the last time, for the titles of tabs and for notifications."""
+        """Return the message for hidden tabs: the download speed, and the downloads completed since the previous one.
+
+        A hidden tab shows these in its title and as a notification.
+        """
         history = self.store.history
-        done = [e for e in history if e.seq > self._last_background_event_seq and e.kind == Kind.TASK_COMPLETED]
+        done = [
+            entry
+            for entry in history
+            if entry.seq > self._last_background_event_seq and entry.kind == Kind.TASK_COMPLETED
+        ]
         self._last_background_event_seq = history[-1].seq if history else 0
         down = self.store.status.download_speed if self.store.connected and self.store.status else 0
         message = {"type": "background", "down": down, "completed": sum(entry.count for entry in done)}
         return to_javascript(message | {"name": done[-1].task_name if done else ""})
 
     def snapshot(self) -> bytes:
-        """Return the whole state as JSON."""
+        """Return the current state of all topics as JSON, for a tab that is new or has missed a push."""
         if self._snapshot is None:
             self._snapshot = msgspec.json.encode(self._state())
         return self._snapshot
@@ -150,7 +182,7 @@ class Publisher:
             stats["history"] = self._speed_history(after=self._speeds_sent_until)
             self._speeds_sent_until = stats["history"]["time"]
         messages[NODE_STATS] = to_javascript(stats | {"speeds": self._node_speeds() if store.connected else {}})
-        messages[FASTEST] = to_javascript({"type": FASTEST, "rows": [tasks.short_row(one) for one in store.fastest]})
+        messages[FASTEST] = to_javascript({"type": FASTEST, "rows": [tasks.short_row(task) for task in store.fastest]})
         if entries := [entry for entry in store.history if entry.seq > self._last_event_seq]:
             self._last_event_seq = entries[-1].seq
             rows = activity.outcome_rows(entries)[-HISTORY_ROWS:]
@@ -171,7 +203,10 @@ class Publisher:
         }
 
     def _speed_history(self, after: int = 0) -> dict[str, Any]:
-        """Return the speeds from `after` to `time`, both in seconds since the epoch."""
+        """Return the points of the speed charts, one per second, since the time `after`.
+
+        The result's `time` is that of the last point. Both times are in seconds since the epoch.
+        """
         if (speeds := self.store.speeds) is None:
             return {"time": 0, "down": [], "up": [], "nodes": {}}
         time = round(speeds.until.timestamp())
@@ -216,6 +251,10 @@ class Publisher:
         return {node.id: [node.download_speed, node.upload_speed] for node in self.store.nodes.values()}
 
     def _changes(self, topic: str, rows: dict[str, dict[str, Any]]) -> dict[str, Any] | None:
+        """Return a message with the differences between `rows` and the topic's previous rows, or None if there are none.
+
+        It remembers `rows` for the next call.
+        """
         before, self._sent[topic] = self._sent[topic], rows
         changed = {name: fields for name, row in rows.items() if (fields := changed_fields(before.get(name), row))}
         removed = sorted(before.keys() - rows.keys())
@@ -239,5 +278,5 @@ async def _do_nothing() -> None:
 
 
 def _rounded(row: list[int]) -> list[int]:
-    """Return speeds with three significant digits: they compress better, and look the same in a chart."""
+    """Round speeds to three significant digits. They then compress better, and look the same in a chart."""
     return [round(value, 3 - len(str(value))) for value in row]

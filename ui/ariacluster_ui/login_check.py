@@ -1,4 +1,4 @@
-"""Logins and owners: the node checks the credential of every request, and open ones end with their login.
+"""Have the node check the credential of every request, and end open tabs and requests when their login ends.
 
 The web app decides nothing itself. A visitor's actions reach the node with the visitor's own credential (`store.credential`),
 so this module has to protect only what all tabs share: the state of the cluster, uploads, and the web app's memory.
@@ -44,30 +44,41 @@ PUBLIC = frozenset(
 """Method and path of the requests that need no login."""
 
 SECURE_PREFIX = "__Secure-"
-"""HTTPS has a cookie of its own, because a page without HTTPS can neither read nor replace a `Secure` one (RFC 6265bis)."""
+"""The prefix of the login cookie's name over HTTPS.
+
+HTTPS needs a separate cookie, because a page without HTTPS can neither read nor replace a `Secure` one (RFC 6265bis).
+"""
 
 MAX_LOGGED_OUT = 10_000
+"""The most logged-out sessions that the web app remembers and refuses. Beyond that, it forgets the oldest."""
 
 
 class Logins:
-    """Checks requests, and ends the tabs and the open requests of credentials that are no longer valid."""
+    """Checks the credentials of requests, and ends the tabs and open requests whose credential is no longer valid."""
 
     def __init__(self, store: Store, publisher: Publisher) -> None:
         self._store = store
         self._publisher = publisher
         self._requests: dict[asyncio.Timeout, str] = {}
+        """The credential of each open request, by the timeout with which that request can be cut off."""
         self._logged_out: deque[str] = deque(maxlen=MAX_LOGGED_OUT)
         self._rechecks = 0
+        """The number of calls of `recheck`. By it, `check` notices that a login may have ended while it waited."""
         self.cookie_name = ""
-        """It is known after the first `check`."""
+        """The name of the login cookie, without `SECURE_PREFIX`. It is empty until the first `check`."""
         self.is_locked = False
-        """As of the last `check`."""
+        """Whether the cluster required a password at the last `check`."""
         self.has_cluster = True
-        """A node with a join secret is locked while it waits for its cluster, but has no password yet."""
+        """Whether the node belonged to a cluster at the last `check`.
+
+        A node with a join secret is locked while it waits for its cluster, but has no password yet.
+        """
         store.on_access_change = self.recheck
 
     async def check(self, request: HTTPConnection) -> str:
-        """Return the request's valid credential; empty in an open cluster, unless the visitor is an owner.
+        """Ask the node about the request's credential, and return it if it is valid.
+
+        In an open cluster, every request passes, and the result is empty unless the visitor is an owner.
 
         Raises `Unauthorized`, `Forbidden` for a token of a smaller scope, and other errors if the node doesn't answer.
         """
@@ -81,13 +92,15 @@ class Logins:
                 break
         if not access.locked:
             return given if access.owner else ""
+        if not access.scope:
+            raise Unauthorized("account.required")
         if access.scope != "admin":
-            raise (Forbidden if access.scope else Unauthorized)("account.required")
+            raise Forbidden("account.required")
         return given
 
     @asynccontextmanager
     async def while_valid(self, given: str) -> AsyncIterator[None]:
-        """Leave the block when the credential stops being valid. Enter it right after `check`."""
+        """Run the block, but cancel it without an error when the credential stops being valid. Enter it right after `check`."""
         try:
             async with asyncio.timeout(None) as request:
                 self._requests[request] = given
@@ -100,31 +113,42 @@ class Logins:
                 raise
 
     async def recheck(self) -> None:
-        """Ask the node about every credential in use. Without an answer, its tabs and requests end, too."""
+        """Ask the node about every credential in use, and end the tabs and requests of the invalid ones.
+
+        A credential also counts as invalid if the node doesn't answer.
+        """
         self._rechecks += 1
         for given in self._in_use():
             try:
-                access = await self._store.access(given)
-                is_valid = access.scope == "admin" if access.locked else access.owner or not given
+                is_valid = _is_still_valid(given, await self._store.access(given))
             except AriaClusterError:
                 is_valid = False
             if not is_valid:
                 self._end(given)
 
     async def log_out(self, request: HTTPConnection) -> None:
-        """End the tabs and requests of the request's cookie, and refuse it from now on. Nodes keep no list of sessions."""
-        known = self._in_use()  # made-up values must not push real ones out of the list
+        """End the tabs and requests of the request's session, and refuse that session from now on.
+
+        The web app has to remember this itself, because nodes keep no list of sessions.
+        """
+        # Remember only real sessions. Otherwise made-up cookies could push them out of `_logged_out`.
+        known = self._in_use()
         with suppress(AriaClusterError):
             known.add(await self.check(request))
-        if (session := self._session_of(request)) and session in known:
+        session = self._session_of(request)
+        if session and session in known:
             self._logged_out.append(session)
             self._end(session)
 
     def cookie_name_for(self, request: HTTPConnection) -> str:
-        """Return the name for the request's scheme. Browsers may send the other cookie, too, but a login can't renew that."""
+        """Return the name of the login cookie for the request's scheme, HTTP or HTTPS.
+
+        A browser may also send the cookie of the other scheme. We ignore it, because a new login would not replace it.
+        """
         return (SECURE_PREFIX if is_https(request.scope["scheme"], request.headers) else "") + self.cookie_name
 
     def _in_use(self) -> set[str]:
+        """Return the credentials of all open requests and tabs."""
         return {*self._requests.values(), *(tab.credential for tab in self._publisher.tabs.values())}
 
     def _session_of(self, request: HTTPConnection) -> str:
@@ -132,11 +156,13 @@ class Logins:
         return request.cookies.get(self.cookie_name_for(request), "")
 
     def _credential_of(self, request: HTTPConnection) -> str:
+        """Return the request's unchecked cookie, or else its bearer token. The result is empty if it has been logged out."""
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
         given = self._session_of(request) or (token if scheme.lower() == "bearer" else "")
         return "" if given in self._logged_out else given
 
     def _end(self, given: str) -> None:
+        """Delete the tabs, and cancel the open requests, that use this credential."""
         for tab in [tab for tab in self._publisher.tabs.values() if tab.credential == given]:
             tab.delete()
         for request in [request for request, used in self._requests.items() if used == given]:
@@ -152,7 +178,8 @@ class LoginMiddleware:
         self._logins = logins
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        # uvicorn may start a request in the context of the previous one, and a proxy sends those of many visitors.
+        # Clear the previous credential. uvicorn may start a request in the context of the previous one on the same
+        # connection, and a proxy uses one connection for many visitors.
         credential.set("")
         if scope["type"] == "lifespan" or (scope.get("method"), scope["path"]) in PUBLIC:
             await self._app(scope, receive, send)
@@ -164,7 +191,8 @@ class LoginMiddleware:
             await _refusal(request, error)(scope, receive, send)
             return
         if scope.get("method") == "POST" and scope["path"] in (PASSWORD, LOCK):
-            await self._app(scope, receive, send)  # these end all logins, and must still deliver the new one
+            # Setting a password ends all logins. This request must survive that, to deliver the cookie of the new login.
+            await self._app(scope, receive, send)
             return
         has_answered = False
 
@@ -176,20 +204,31 @@ class LoginMiddleware:
         async with self._logins.while_valid(credential.get()):
             await self._app(scope, receive, send_answer)
             return
+        # The login has ended, and `while_valid` has cancelled the request.
         if not has_answered:
             await _refusal(request, Unauthorized("account.required"))(scope, receive, send)
 
 
+def _is_still_valid(given: str, access: AccessResource) -> bool:
+    """Return whether the tabs with this credential may stay open. `access` is the node's answer about the credential."""
+    if access.locked:
+        return access.scope == "admin"
+    return access.owner or not given
+
+
 def _cookie_name(access: AccessResource) -> str:
-    """Return a name with the id of where the cookie is valid, because cookies ignore ports. A login holds in the whole cluster,
-    but an owner's proof only at one node, which may not have a cluster yet."""
+    """Return the name of the login cookie. It contains the id of the cluster or node for which the cookie is valid.
+
+    Cookies ignore ports, so two web apps on one machine would otherwise overwrite each other's. A login is valid in the whole
+    cluster, but an owner's proof only at one node, which may not have a cluster yet.
+    """
     if access.locked and access.cluster_id:
         return f"ariacluster_login_{quote(access.cluster_id, safe='')}"
     return f"ariacluster_owner_{quote(access.node.id, safe='')}"
 
 
 def _refusal(request: HTTPConnection, error: AriaClusterError) -> ASGIApp:
-    """Return the answer to a failed check: a page if the user is opening one, otherwise a line of text."""
+    """Return the response to a request whose login check has failed: a page if the user opens one, or else a line of text."""
     needs_login = isinstance(error, Unauthorized | Forbidden)
     if request.scope["type"] != "http" or "text/html" not in request.headers.get("Accept", ""):
         return refuse(translate(error.message), error.status if needs_login else 503)

@@ -1,4 +1,4 @@
-"""The forms that log in and out, change the password, and lock. They are plain HTML, for password managers."""
+"""The forms that log in and out, change the password, and lock the cluster. They are plain HTML, for password managers."""
 
 import re
 from collections.abc import Awaitable
@@ -27,36 +27,46 @@ from ariacluster_ui.plain_pages import render
 from ariacluster_ui.store import Store, credential
 
 MAX_FORM_BYTES = 64 * 1024
-"""The page to return to may have a long magnet link in its query."""
+"""The largest body of a form. It is this large because the page to return to may have a long magnet link in its query."""
 
 SETTINGS = "/settings"
 
 WANTS_LOCK = "ariacluster_wants_lock"
-"""A cookie that leads the owner's link, which opens in another tab, to the form that the visitor has asked for."""
+"""The name of a cookie that remembers that a visitor wanted to lock the cluster, but was not yet known as an owner.
+
+The link of `ariacluster ui` opens in another tab. With this cookie, it leads to the lock form instead of the dashboard.
+"""
 
 WANTS_LOCK_S = 15 * 60
+"""The lifetime of the cookie `WANTS_LOCK`."""
 
 
 class LoginForms:
-    """The handlers of the forms. NiceGUI adds the prefix of a reverse proxy to their redirects."""
+    """The request handlers of the login, logout, password and lock forms.
+
+    NiceGUI adds the prefix of a reverse proxy to their redirects.
+    """
 
     def __init__(self, store: Store, logins: Logins) -> None:
         self._store = store
         self._logins = logins
 
     def add_routes(self) -> None:
+        """Register the handlers with NiceGUI's app."""
         handlers = {LOGIN: self._login, WEB_LOGIN_LINK: self._open_link, PASSWORD: self._password, LOCK: self._lock}
         for path, handler in handlers.items():
             app.add_api_route(path, handler, methods=["GET", "POST"])
         app.add_api_route(LOGOUT, self._logout, methods=["POST"])
 
     async def _login(self, request: Request) -> Response:
+        """Show the login form, or check the posted password and redirect to the page that the visitor wanted."""
         target = own_path(request.query_params.get("next", ""))
         try:
             form = await _read_form(request)
             target = own_path(form.get("next", target))
             with suppress(Unauthorized, Forbidden):
-                # A second login would replace the cookie, and logging out would then miss the tabs of the first.
+                # A visitor who is logged in skips the form. A second login would replace the cookie, and logging out
+                # would then leave the tabs of the first login open.
                 await self._logins.check(request)
                 return RedirectResponse(target, 303)
             if not self._logins.has_cluster:
@@ -69,14 +79,17 @@ class LoginForms:
         return render(request, "login", target=target)
 
     async def _open_link(self, request: Request) -> Response:
-        """Take a link of `ariacluster ui`. Its code is in the fragment, so the page has to post it."""
+        """Log a visitor in with the one-time link that `ariacluster ui` prints.
+
+        The link's code is in the URL's fragment, which browsers don't send. So GET returns a page that posts the code.
+        """
         if request.method == "GET":
             return render(request, "link")
         try:
             session = await self._store.login_with_link((await _read_form(request)).get("code", ""))
         except AriaClusterError as error:
             return render(request, "link", error.status, error=translate(error.message))
-        # The new cookie replaces the old one, and logging out would then miss the tabs of the old one.
+        # End any earlier session now. Its cookie is replaced, so a later logout would leave its tabs open.
         await self._logins.log_out(request)
         response = RedirectResponse("/?owner", 303)
         if WANTS_LOCK in request.cookies:
@@ -85,6 +98,7 @@ class LoginForms:
         return await self._with_cookie(request, session, response)
 
     async def _logout(self, request: Request) -> Response:
+        """End the visitor's session, and delete its cookie."""
         await self._logins.log_out(request)
         if not (name := self._logins.cookie_name):
             return Response(status_code=503)
@@ -95,6 +109,7 @@ class LoginForms:
         return response
 
     async def _password(self, request: Request) -> Response:
+        """Show or process the form that changes the password of a locked cluster."""
         if not self._logins.is_locked:
             return RedirectResponse(LOCK, 303)
         if request.method == "GET":
@@ -108,25 +123,27 @@ class LoginForms:
             return render(request, "password", error.status, error=translate(error.message))
 
     async def _lock(self, request: Request) -> Response:
+        """Show or process the form that locks an open cluster with a password. Only an owner gets that form."""
         if self._logins.is_locked:
             return RedirectResponse(SETTINGS, 303)
         if not credential.get():
             return self._owner_page(request, 200 if request.method == "GET" else 403)
         try:
             return await self._lock_as_owner(request, await _read_form(request))
-        except Unauthorized:  # the cluster has been locked meanwhile
+        except Unauthorized:  # Somebody else has locked the cluster meanwhile.
             return RedirectResponse(LOGIN, 303)
         except AriaClusterError as error:
             return render(request, "lock", error.status, error=translate(error.message))
 
     def _owner_page(self, request: Request, status: int) -> Response:
+        """Return the page that tells a visitor how to prove that they own a node, which locking requires."""
         error = t("owner.not_yet") if "continued" in request.query_params else ""
         response = render(request, "owner", status, node=self._store.node_name, error=error)
         response.set_cookie(WANTS_LOCK, "1", max_age=WANTS_LOCK_S, httponly=True, samesite="lax")
         return response
 
     async def _lock_as_owner(self, request: Request, form: dict[str, str]) -> Response:
-        """Show the members, or lock the cluster if the form confirms them."""
+        """Lock the cluster if the form was posted with its confirmation. Otherwise, show what locking would do."""
         owner, status, reason = self._store.client, 200, ""
         if request.method == "POST" and "confirm" in form:
             try:
@@ -137,7 +154,10 @@ class LoginForms:
         return render(request, "lock", status, plan=await owner.lock_plan(), is_https=_is_https(request), error=reason)
 
     async def _set_password(self, request: Request, password: str, change: Awaitable[AccessChangeResource]) -> Response:
-        """Await the change, end the tabs from before it, and log the visitor in. Raises its error, unless it was saved."""
+        """Await the request `change` that sets the password, end the older logins, and log the visitor in again.
+
+        Raises the request's error. If the password was saved, but not all nodes have confirmed it, the page shows a warning.
+        """
         try:
             offline = (await change).offline
             warning = t("account.offline_nodes", nodes=", ".join(offline)) if offline else ""
@@ -146,22 +166,23 @@ class LoginForms:
                 raise
             warning = translate(error.message)
         await self._logins.recheck()
-        response = (
-            render(request, "saved", warning=warning)
-            if warning
-            else RedirectResponse(f"{SETTINGS}?saved=password", 303)
-        )
-        with suppress(AriaClusterError):  # the password is set, so the old form must not come back
+        settings_page = RedirectResponse(f"{SETTINGS}?saved=password", 303)
+        response = render(request, "saved", warning=warning) if warning else settings_page
+        # The password is set, so a failed login must not bring the form back with an error.
+        with suppress(AriaClusterError):
             await self._with_cookie(request, await self._store.login(password), response)
         return response
 
     async def _with_cookie(self, request: Request, login: SessionResource, response: Response) -> Response:
         """Return the response with the cookie of a new session."""
         with suppress(AriaClusterError):
-            await self._logins.check(request)  # the cookie's name changes with the lock
+            await self._logins.check(
+                request
+            )  # This updates the cookie's name, which changes when the cluster is locked.
         secure = _is_https(request)
         name = self._logins.cookie_name_for(request)
-        max_age = None  # an owner's proof is so short-lived that a wrong clock on this machine would end it at once
+        # The cookie with an owner's proof gets no expiry. The proof is so short-lived that a wrong clock would end it at once.
+        max_age = None
         if self._logins.is_locked and self._logins.has_cluster:
             max_age = int((login.expires_at - datetime.now(UTC)).total_seconds())
         response.set_cookie(name, login.session, max_age=max_age, httponly=True, samesite="lax", secure=secure)
@@ -169,8 +190,10 @@ class LoginForms:
 
 
 def own_path(target: str) -> str:
-    """Return `target` if it is a path on this host, otherwise `/`. Browsers take `//host` and `/\\host` for another host, and
-    ignore tabs and line breaks (WHATWG URL Standard)."""
+    """Return the redirect `target` if it is a path on this host, and otherwise `/`. This prevents open redirects.
+
+    Browsers take `//host` and `/\\host` for another host, and ignore tabs and line breaks (WHATWG URL Standard).
+    """
     return target if re.fullmatch(r"/(?![/\\])[!-~]*", target) else "/"
 
 
@@ -179,13 +202,17 @@ def _is_https(request: Request) -> bool:
 
 
 def _new_password(form: dict[str, str]) -> str:
+    """Return the form's new password. Raises `InvalidInput` if its repetition differs."""
     if form.get("password") != form.get("repeated"):
         raise InvalidInput("account.passwords_differ")
     return form.get("password", "")
 
 
 async def _read_form(request: Request) -> dict[str, str]:
-    """Return the fields of a URL-encoded form; none if it is incomplete. Starlette's parser would accept files of any size."""
+    """Return the fields of a URL-encoded form, or no fields if the browser disconnects before its end.
+
+    We don't use Starlette's parser, because it would accept files of any size.
+    """
     body = bytearray()
     try:
         async for part in request.stream():

@@ -18,30 +18,37 @@ from ariacluster.domain.errors import StartFailed
 from ariacluster.line_breaks import wrapped_for
 
 NICENESS = 3
-"""The node's own work comes before that of the web app."""
+"""How much the web app lowers its CPU priority, so that the node's own work comes first."""
 
 BACKLOG = 2048
-"""Room for all requests that have waited in the node. A Unix socket refuses further ones at once."""
+"""The length of the socket's queue of new connections.
+
+It must hold all requests that the node kept waiting while the web app started. A Unix socket refuses further ones at once.
+"""
 
 UNUSED_PACKAGES = ("requests", "websocket", "rich", "pydantic.v1")
-"""Socket.IO, structlog and FastAPI import these if they can, for features that the web app doesn't use."""
+"""Packages whose import is blocked, to start faster.
+
+Socket.IO, structlog and FastAPI import them if they can, for features that the web app doesn't use.
+"""
 
 SHUTDOWN_TIMEOUT_S = 4.0
-"""After that, the process is ended by force."""
+"""How long a clean shutdown may take once the node has gone. After that, the process ends by force."""
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """The things that the node tells its web app."""
+    """The settings with which a node starts its web app."""
 
     url: str
-    """That of the node's API."""
+    """The address of the node's API."""
     token: str
     """The node's owner token; see `Store`."""
     socket_path: Path
     """Where to listen for the requests that the node forwards. Only the node's user can enter its folder."""
     storage: Path
-    """A folder for NiceGUI."""
+    """The folder in which NiceGUI may store files."""
     allowed_hosts: tuple[str, ...] = ()
+    """Further host names that browsers may use to reach the web app."""
     loopback: bool = False
     """Whether the node serves the web app only to this machine."""
 
@@ -74,10 +81,10 @@ def run(options: Options, on_ready: Callable[[], None] = _tell_node_ready) -> No
     try:
         options.storage.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        # On a full disk, the user needs the web app to delete files.
+        # A full disk must not stop the start, because the user needs the web app to delete files.
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise StartFailed(f"Can't create the folder {options.storage}: {error.strerror}.") from None
-    # NiceGUI reads this when it is imported; without it, it writes to the working folder.
+    # NiceGUI reads this variable when it is imported. Without the variable, it would write to the working folder.
     os.environ["NICEGUI_STORAGE_PATH"] = str(options.storage)
     from ariacluster_ui.app import serve
     from ariacluster_ui.host_and_origin_check import AccessPolicy
@@ -93,10 +100,13 @@ def run(options: Options, on_ready: Callable[[], None] = _tell_node_ready) -> No
 
 
 def _end_with_parent(socket_path: Path) -> None:
-    """Wait until standard input closes. The node holds its other end, so it closes however the node ends."""
+    """Stop this process when the node has ended. Runs in a thread of its own.
+
+    The node holds the other end of standard input, so that closes however the node ends.
+    """
     while os.read(0, 4096):
         pass
-    with contextlib.suppress(OSError):  # a node that was killed can't do it
+    with contextlib.suppress(OSError):  # A node that was killed can't remove the socket itself.
         socket_path.unlink(missing_ok=True)
         socket_path.parent.rmdir()
     threading.Timer(SHUTDOWN_TIMEOUT_S, os._exit, [0]).start()
@@ -104,18 +114,20 @@ def _end_with_parent(socket_path: Path) -> None:
 
 
 def _shorten_imports() -> None:
-    """Leave out work that the web app doesn't need. The first visitor waits for the imports."""
-    gc.disable()  # imports make many objects, but hardly any garbage
+    """Make the following imports faster by leaving out unneeded work, because the first visitor waits for them."""
+    gc.disable()  # Imports make many objects, but hardly any garbage. `app.serve` enables the collector again.
     for name in UNUSED_PACKAGES:
         sys.modules[name] = None  # type: ignore[assignment]
     # aiohttp loads all CA certificates twice, but the web app talks only to its node, without TLS.
     os.environ["SSL_CERT_FILE"] = os.devnull
     from pydantic import BaseModel
 
-    BaseModel.model_config["defer_build"] = True  # FastAPI defines many models for OpenAPI, which is never asked for
+    # Build pydantic models only when they are used. FastAPI defines many for its OpenAPI document, which nobody asks for.
+    BaseModel.model_config["defer_build"] = True
 
 
 def main() -> None:
+    """Run the web app with the options of the command line. If it can't start, print why and exit with status 1."""
     try:
         options = read_options()
         os.nice(NICENESS)

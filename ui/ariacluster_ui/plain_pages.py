@@ -10,7 +10,10 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from ariacluster_ui import assets, i18n
 
 HEADERS = {"Referrer-Policy": "same-origin"}
-"""With our default, `no-referrer`, browsers send a form with `Origin: null`, which the Origin check rejects."""
+"""The extra headers of these pages.
+
+With our default policy, `no-referrer`, browsers would send a form with `Origin: null`, which the Origin check rejects.
+"""
 
 _templates = Environment(
     loader=DictLoader({path.name: path.read_text() for path in (assets.STATIC / "html").iterdir()}), autoescape=True
@@ -18,7 +21,10 @@ _templates = Environment(
 
 
 def render(request: HTTPConnection, name: str, status: int = 200, /, **values: Any) -> HTMLResponse:
-    """Return the page of a template. The value `error` is a sentence that appears below the heading."""
+    """Return the page of the template `static/html/NAME.html`, filled with the values.
+
+    The value `error` is a sentence that appears below the heading.
+    """
     language = i18n.language.get()
     page = _templates.get_template(f"{name}.html").render(
         values, t=i18n.t, texts=i18n.TEXTS[language], language=language, assets=assets, prefix=prefix_of(request)
@@ -27,7 +33,7 @@ def render(request: HTTPConnection, name: str, status: int = 200, /, **values: A
 
 
 def refuse(reason: str, status: int) -> ASGIApp:
-    """Return an app that answers a request with a line of text, and closes a WebSocket."""
+    """Return an ASGI app that refuses a request: it answers HTTP with the reason as text, and closes a WebSocket."""
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":
@@ -40,5 +46,5 @@ def refuse(reason: str, status: int) -> ASGIApp:
 
 
 def prefix_of(request: HTTPConnection) -> str:
-    """Return the path that a reverse proxy puts before ours."""
+    """Return the path below which a reverse proxy serves the web app for this request, or an empty string."""
     return assets.path_prefix(request.headers, request.scope.get("root_path", ""))

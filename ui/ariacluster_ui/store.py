@@ -27,31 +27,43 @@ from ariacluster_ui import visitor_limits
 log = structlog.get_logger()
 
 FASTEST_TASKS = 6
-"""Fastest downloads that the dashboard lists."""
+"""How many of the fastest downloads the dashboard lists."""
 
 HISTORY_LENGTH = 200
-"""History entries that are kept here; the activity page asks the node for older ones."""
+"""How many of the latest history entries the store keeps. The activity page asks the node for older ones."""
 
 HISTORY_TIMEOUT_S = 5.0
+"""How long the store waits for the node when it reads the history, the speeds or the status."""
 
 ACCESS_TIMEOUT_S = 10.0
+"""How long the check of a credential may take, including the wait for earlier checks."""
 
 ACCESS_EVENTS = ("cluster_locked", "cluster_unlocked", "password_changed", "token_revoked")
-"""They arrive up to a second before the summary that shows the change."""
+"""The kinds of history entries after which all logins are checked again.
+
+Such an entry arrives up to a second before the summary that shows the same change.
+"""
 
 ACCESS_MAX_AGE_S = 60.0
-"""Open tabs are checked again after this time, because no event tells that a session has expired."""
+"""All logins are checked again at least this often, because no event tells that a session has expired."""
 
 MAX_STREAM_DELAY_S = 3.0
-"""How far events may lag behind responses. Tasks that still look older after that come from a node with a slow clock."""
+"""How long the event stream may lag behind the node's responses.
+
+After this time, `LatestTasks` believes the events even if their timestamps are older, which a slow clock can cause.
+"""
 
 SPEEDS_INTERVAL_S = 2.0
+"""How often the store reads the recent speeds for the charts."""
 
 WAITING_INTERVAL_S = 1.0
+"""How often the store reads the status of a node that has no cluster yet."""
 
 credential: ContextVar[str] = ContextVar("credential", default="")
 """The session or token of the visitor whose request or event is being handled. Tasks and timers that it starts inherit it.
-The node has confirmed that it may administer the cluster. It is empty in an open cluster, unless the visitor is an owner."""
+
+The node has confirmed that this credential may administer the cluster. In an open cluster, only owners have one.
+"""
 
 
 class Stream(Protocol):
@@ -59,10 +71,12 @@ class Stream(Protocol):
 
     def __aiter__(self) -> Self: ...
     async def __anext__(self) -> events.Frame | Disconnected: ...
-    async def watch(self, ids: Iterable[str], *, top: int | None = None) -> None: ...
+    async def watch(self, ids: Iterable[str], *, top: int | None = None) -> None:
+        """Have the node send the changes of these tasks, and of the `top` fastest ones."""
 
 
 StreamFactory = Callable[[list[str]], AbstractAsyncContextManager[Stream]]
+"""Opens an event stream to a node, given a list of node URLs. Tests replace it."""
 
 
 class Store:
@@ -91,45 +105,56 @@ class Store:
         self._visitor_client = NodeClient(
             url, client="web", quota=self._count_request, on_exposed_secret=on_exposed_secret
         )
-        # A client retries for longer once it has reached its node, so each visitor keeps theirs.
+        # The client of each credential is cached, because a client retries for longer once it has reached its node.
         self._with_token: Callable[[str], NodeClient] = lru_cache(self._visitor_client.with_token)
         self._own_client = NodeClient(url, client="web", token=token, quota=self._count_request)
+        """The client with the node's owner token."""
         self._access_client = NodeClient(url)
         self._clients_ready = asyncio.Event()
         self._login_limit = ConcurrencyLimit(1)
         self._visitor_check_limit = ConcurrencyLimit(visitor_limits.ACCESS_CHECKS.per_visitor)
         self._total_check_limit = asyncio.Semaphore(visitor_limits.ACCESS_CHECKS.total)
         self._access_checked_at = 0.0
+        """When `on_access_change` was last called, in seconds since the epoch."""
         self.on_access_change: Callable[[], Awaitable[None]] | None = None
-        """Checks all logins again. It is awaited when a login may have ended, before the store takes in any newer event.
+        """Checks all logins again. It is awaited when a login may have ended, before the store applies any newer event.
 
         `Logins` sets it after construction, because `Logins` itself needs the store to ask the node.
         """
         self.node_name = ""
-        """Known after the first call of `access`, also if the node has no cluster and therefore no `status`."""
+        """The name of the node. The first call of `access` sets it, even if the node has no cluster and therefore no `status`."""
         self.connected = False
+        """Whether the event stream from the node is open."""
         self.error = ""
+        """Why the connection to the node was last lost."""
         self.last_event: float | None = None
+        """When the node last sent an event, in seconds since the epoch."""
         self.status: StatusResource | None = None
         self.waiting: StatusResource | None = None
-        """The status of a node that has no cluster yet. Such a node sends no events."""
+        """The node's status while it has no cluster yet, and otherwise None. Such a node sends no events."""
         self.stale = False
+        """Whether the node's copy of the state may be outdated, because no leader has confirmed it."""
         self.nodes: dict[str, NodeResource] = {}
         self.tasks: dict[str, TaskResource] = {}
+        """The tasks that any page watches, by id; see `watch`."""
         self.fastest: list[TaskResource] = []
         self.history: deque[HistoryEntry] = deque(maxlen=HISTORY_LENGTH)
         self.speeds: SpeedHistoryResource | None = None
+        """The speeds of the last minutes, for the charts."""
         self.colors: dict[str, int] = {}
-        """Index of each node's color. It never changes."""
+        """The number of each node's color in charts, by node id. A node keeps its color while the web app runs."""
         self._open_stream = open_stream or partial(EventStream, top=FASTEST_TASKS, token=token)
         self._clock = clock
         self._stream: Stream | None = None
         self._watched: dict[object, frozenset[str]] = {}
+        """The ids of the watched tasks, by the tab that watches them."""
         self._node_rows: dict[str, dict[str, Any]] = {}
+        """The fields of each node as JSON values. Events have only the changed fields, which are merged into these."""
         self._task_rows: dict[str, dict[str, Any]] = {}
+        """The fields of each watched task as JSON values, into which the changed fields of events are merged."""
 
     async def run(self) -> None:
-        """Follow the node until cancelled."""
+        """Apply the node's events to the store until cancelled."""
         async with AsyncExitStack() as stack:
             for client in (self._visitor_client, self._own_client, self._access_client):
                 await stack.enter_async_context(client)
@@ -169,11 +194,11 @@ class Store:
 
     @property
     def client(self) -> NodeClient:
-        """The client of the node, with the visitor's `credential` and no other."""
+        """The client for a visitor's actions. It sends that visitor's `credential`, never the web app's own token."""
         return self._with_token(credential.get())
 
     async def access(self, given: str) -> AccessResource:
-        """Ask the node for the rights of a credential. Raises an `AriaClusterError` if it doesn't answer."""
+        """Ask the node for the rights of a credential. Raises an `AriaClusterError` if the node doesn't answer."""
         try:
             async with (
                 asyncio.timeout(ACCESS_TIMEOUT_S),
@@ -182,50 +207,58 @@ class Store:
             ):
                 await self._clients_ready.wait()
                 access = await self._access_client.with_token(given).access()
-        except (NotReached, TimeoutError):  # the text of `NotReached` has the node's URL, which is not for strangers
+        except (NotReached, TimeoutError):
+            # The text of `NotReached` has the node's URL, which a visitor without a login must not see.
             raise Unavailable("connection.node") from None
         self.node_name = access.node.name
         return access
 
     async def login(self, password: str) -> SessionResource:
-        """Return a new session. A wrong password counts against the visitor. Raises like `NodeClient.login`."""
+        """Log in with the cluster's password, and return the new session. Raises like `NodeClient.login`.
+
+        The node counts a wrong password against the visitor's address, and not against the web app's.
+        """
         visitor = visitor_limits.visitor.get()
         async with self._login_limit.slot_for(visitor):
             return await self._own_client.login(password, visitor=visitor)
 
     async def login_with_link(self, code: str) -> SessionResource:
-        """Use up a link of `ariacluster ui`. Raises `Unauthorized`."""
+        """Exchange the one-time code in a link of `ariacluster ui` for a session. Raises `Unauthorized`."""
         async with self._login_limit.slot_for(visitor_limits.visitor.get()):
             return await self._visitor_client.login_with_link(code)
 
     async def change_password(self, password: str, old_password: str) -> AccessChangeResource:
-        """Set the password. A wrong `old_password` counts against the visitor. Raises like `login`."""
+        """Change the cluster's password. Raises like `login`, and a wrong `old_password` counts as a failed login."""
         visitor = visitor_limits.visitor.get()
         async with self._login_limit.slot_for(visitor):
-            # Only the owner may name a visitor, who gains nothing by that, because the old password is enough to log in.
+            # We need the owner token to name the visitor. The visitor gains no rights by that: the request needs the old
+            # password, which is enough to log in anyway.
             return await self._own_client.change_password(password, old_password=old_password, visitor=visitor)
 
     @property
     def age(self) -> float | None:
-        """Seconds since the last event while there is no connection; else None."""
+        """The seconds since the node's last event while the connection is lost. None while connected, or before any event."""
         return None if self.connected or self.last_event is None else max(0.0, self._clock() - self.last_event)
 
     @property
     def now(self) -> float:
-        """Seconds since the epoch."""
+        """The current time, in seconds since the epoch."""
         return self._clock()
 
     async def follow_speeds(self) -> None:
-        """Keep `speeds` up to date until cancelled. The node records them, because it also runs while nobody is looking."""
+        """Keep `speeds` up to date until cancelled.
+
+        The node records the speeds, because the web app runs only while somebody uses it.
+        """
         await self._clients_ready.wait()
         while True:
-            with suppress(AriaClusterError, TimeoutError):  # `run` reports a node that doesn't answer
+            with suppress(AriaClusterError, TimeoutError):  # `run` already reports a node that doesn't answer.
                 async with asyncio.timeout(HISTORY_TIMEOUT_S):
                     self.speeds = await self._own_client.speeds()
             await asyncio.sleep(SPEEDS_INTERVAL_S)
 
     async def follow_waiting(self) -> None:
-        """Keep `waiting` up to date until the node's first events have arrived."""
+        """Poll the status of a node that has no cluster yet into `waiting`, until the node's first events arrive."""
         await self._clients_ready.wait()
         while self.status is None:
             try:
@@ -240,7 +273,7 @@ class Store:
         self.waiting = None
 
     async def watch(self, owner: object, ids: Iterable[str]) -> None:
-        """Keep these tasks up to date in `tasks` for `owner`, instead of the ones it watched before."""
+        """Keep these tasks up to date in `tasks` for `owner`, which is a tab's id. They replace the owner's earlier ones."""
         before = self._all_watched()
         self._watched.pop(owner, None)
         if wanted := frozenset(ids):
@@ -255,6 +288,10 @@ class Store:
 
     @asynccontextmanager
     async def _count_request(self, path: str) -> AsyncIterator[None]:
+        """Count a request to the node against the visitor's limits while the block runs.
+
+        Too many requests raise `Overloaded`, but too many batches only wait.
+        """
         visitor = visitor_limits.visitor.get()
         is_batch = path in (TASKS_BATCH, TASKS_BULK, TASKS_IMPORT)
         with self._request_quota.holding(visitor, visitor_limits.REFUSAL):
@@ -262,6 +299,7 @@ class Store:
                 yield
 
     def _may_end_logins(self, frame: events.Frame | Disconnected) -> bool:
+        """Return whether all logins must be checked again before this event is applied."""
         match frame:
             case Disconnected():
                 return False
@@ -269,9 +307,11 @@ class Store:
                 return True
             case events.History() if frame.entry.kind in ACCESS_EVENTS:
                 return True
-            case events.Summary() if _access_state(frame.status) != (self.status and _access_state(self.status)):
+            case events.Summary() if self.status is None or _access_state(frame.status) != _access_state(self.status):
                 return True
-        return not 0 <= self._clock() - self._access_checked_at < ACCESS_MAX_AGE_S
+        seconds_since_check = self._clock() - self._access_checked_at
+        has_clock_gone_back = seconds_since_check < 0
+        return has_clock_gone_back or seconds_since_check >= ACCESS_MAX_AGE_S
 
     def _all_watched(self) -> frozenset[str]:
         return frozenset().union(*self._watched.values())
@@ -280,6 +320,7 @@ class Store:
         self.connected, self.error = False, reason
 
     def _update_nodes(self, frame: events.Nodes) -> None:
+        """Merge the changed fields into `nodes`, and give each new node a color."""
         if frame.whole:
             self._node_rows, self.nodes = {}, {}
         for row in frame.nodes:
@@ -309,7 +350,7 @@ class Store:
         self.tasks.pop(task_id, None)
 
     async def _load_history(self) -> None:
-        """Events only bring new history entries; read the older ones after a new connection."""
+        """Read the latest history entries from the node. A new event stream brings only those that are added later."""
         try:
             async with asyncio.timeout(HISTORY_TIMEOUT_S):
                 entries = await self._own_client.history(limit=HISTORY_LENGTH)
@@ -321,11 +362,12 @@ class Store:
 
 
 def _access_state(status: StatusResource) -> tuple[str, str, int]:
+    """Return the parts of a status whose change can make logins invalid."""
     return status.cluster.id, status.cluster.mode, status.cluster.access_version
 
 
 class LatestTasks:
-    """The tasks of one page, each as the last response or the event stream has it, whichever is newer.
+    """The tasks of one page, each in its newest version: from the last response, or from the event stream.
 
     Events may lag behind the response to an action. Showing them at once would undo the action on the screen for a second.
     """
@@ -337,12 +379,12 @@ class LatestTasks:
         self._replaced_at = clock()
 
     def replace(self, tasks: Iterable[TaskResource]) -> None:
-        """Set the tasks of the page, as a response has them."""
+        """Replace the tasks of the page with those of a new response from the node."""
         self._tasks = {task.id: task for task in tasks}
         self._replaced_at = self._clock()
 
     def current(self) -> dict[str, TaskResource]:
-        """By id, in the order of the page."""
+        """Return the newest version of each task, by id and in the order of the page."""
         trust_events = self._clock() - self._replaced_at > MAX_STREAM_DELAY_S
         for task in [*self._tasks.values()]:
             event = self._store.tasks.get(task.id)

@@ -1,4 +1,7 @@
-"""Each visitor's share of the web app. The node sees all visitors as one client, so their share of it is set here, too."""
+"""Limit the memory, processor time and requests to the node that one visitor of the web app can use.
+
+The node sees all visitors as one client, so the web app has to divide the node's allowance among them itself.
+"""
 
 import re
 import time
@@ -15,63 +18,87 @@ from ariacluster.protocol.address_quotas import Quota, client_of
 
 
 class Limit(NamedTuple):
+    """How much of a resource one visitor may use, and how much all visitors may use together."""
+
     per_visitor: int
     total: int
 
 
 NODE_REQUESTS = Limit(48, 160)
-"""Open requests to the node, mostly for files. The node allows this machine 300, also for the command line."""
+"""The most open requests to the node; most are for files. The node allows this machine 300, which the CLI needs, too."""
 
 ACCESS_CHECKS = Limit(4, 32)
-"""Credentials that the node checks at once. Further ones wait, because every request of a page needs a check."""
+"""The most credentials that the node is asked about at once.
+
+Further checks wait instead of failing, because every request of a page needs one.
+"""
 
 MAX_CONCURRENT_BATCHES = 2
-"""Batches, imports and bulk actions of one visitor. The node has three slots for the web app, so one remains for others."""
+"""The most batches, imports and bulk actions that one visitor can run at once.
+
+The node runs three for the whole web app, so one remains for the other visitors.
+"""
 
 SESSIONS = Limit(100, 400)
-"""Pages, and sessions of Socket.IO. A page takes 0.4 MB, and stays for half a minute after its tab is closed."""
+"""The most open pages, and also the most sessions of Socket.IO.
+
+A page takes 0.4 MB, and stays for half a minute after its tab is closed.
+"""
 
 UPLOAD_BYTES = Limit(32 * 1024 * 1024, 128 * 1024 * 1024)
-"""Uploads that are being received or checked."""
+"""The most bytes of uploads that are being received or checked at once."""
 
 UNSENT_BYTES = Limit(16 * 1024 * 1024, 64 * 1024 * 1024)
-"""Messages of Socket.IO that wait for the browser."""
+"""The most bytes of Socket.IO messages that may wait for browsers to read them."""
 
 SMALL_BACKLOG_BYTES = 256 * 1024
-"""A session with no more unsent bytes than this is never closed for the memory that others take."""
+"""A session with at most this many unsent bytes stays open, even if other sessions have used up `UNSENT_BYTES`."""
 
 PACKET_OVERHEAD_BYTES = 1024
-"""Memory that a waiting message takes besides its text."""
+"""The memory that an unsent message takes in addition to its text."""
 
 MAX_MESSAGE_BYTES = 1_000_000
-"""Size of a WebSocket message. Socket.IO has the same limit, but checks it when the message is in memory."""
+"""The largest WebSocket message from a browser. Socket.IO has the same limit, but checks it only after reading all of it."""
 
-EVENT_BURST_S, EVENT_SHARE = 3.0, 0.5
-"""Processor time that the events of a visitor's pages may take at once, and their share of the time in the long run."""
+EVENT_BURST_S = 3.0
+"""The processor time that the events of one visitor's pages, such as clicks, may take in a burst."""
+
+EVENT_SHARE = 0.5
+"""The share of the processor's time that the events of one visitor's pages may take in the long run."""
 
 MIN_EVENT_S = 0.005
-"""Minimum cost of an event. Only the time until its handler first waits is measured."""
+"""The least processor time that an event is charged, because its handler is measured only until it first waits."""
 
 EVENT_BYTES_PER_S = 3_000_000
-"""An event also counts by its size: handlers keep it while they wait, and NiceGUI keeps their answers for a minute."""
+"""Converts an event's size into processor time: this many bytes are charged as one second.
+
+Size counts because handlers keep an event in memory while they wait, and NiceGUI keeps their answers for a minute.
+"""
 
 CONTAINER_BYTES = 30
-"""Bytes added for each list or object in an event, because it takes more memory than its text."""
+"""The bytes added to an event's size for each JSON list or object in it, which takes more memory than its text."""
 
 _ALLOWED_PACKET = re.compile(r'2\["event",|[0-3].{0,2000}\Z')
-"""Only the events of a page may be long. Socket.IO and NiceGUI keep or repeat parts of other packets, and all attachments."""
+"""Matches the Socket.IO packets that we accept from a browser: a page's events, and other packets only if they are short.
+
+Socket.IO and NiceGUI keep or repeat parts of other packets, and keep all binary attachments.
+"""
 
 _ACK = re.compile(r'2\["ack",\{"client_id":"[\w-]+","next_message_id":\d+\}\]')
-"""Every open page sends this regularly. It is free, like connecting, so that many tabs don't use up the budget."""
+"""Matches the acknowledgement that every open page sends regularly.
+
+Like connecting, it is not charged, so that a visitor with many tabs doesn't use up the budget.
+"""
 
 REFUSAL = "request.many_requests"
+"""The code of the message that a visitor gets who exceeds a limit."""
 
 visitor: ContextVar[str] = ContextVar("visitor", default="")
 """The address of the browser whose request or event is being handled. Tasks and timers that it starts inherit it."""
 
 
 def check_sessions(addresses: Iterable[str]) -> None:
-    """Raise `Overloaded` unless the visitor may open another session. `addresses`: one for each open session."""
+    """Raise `Overloaded` if the current visitor may not open another session. `addresses` has the visitor of each open one."""
     quota = Quota(*SESSIONS)
     for address in addresses:
         quota.take(address)
@@ -80,20 +107,23 @@ def check_sessions(addresses: Iterable[str]) -> None:
 
 
 def address_of(session: Mapping[str, Any]) -> str:
-    """Return the visitor of a session of Socket.IO."""
+    """Return the IP address of the browser that has a Socket.IO session."""
     return str((session["asgi.scope"].get("client") or ("",))[0])
 
 
 class _EventBudget:
-    """A leaky bucket for each visitor."""
+    """Counts the processor time of each visitor's events, as a leaky bucket."""
 
     def __init__(self) -> None:
         self._empty_at: dict[str, float] = {}
+        """When each visitor's bucket will have drained, on the monotonic clock."""
 
     def is_spent(self, address: str) -> bool:
+        """Return whether the visitor's recent events have taken more time than `EVENT_BURST_S` and `EVENT_SHARE` allow."""
         return (self._empty_at.get(client_of(address), 0) - time.monotonic()) * EVENT_SHARE > EVENT_BURST_S
 
     def spend(self, address: str, event: str, work_s: float) -> None:
+        """Charge the visitor for an event whose handler has taken `work_s` seconds of processor time."""
         now, client = time.monotonic(), client_of(address)
         size = len(event) + CONTAINER_BYTES * (event.count("[") + event.count("{"))
         cost_s = max(work_s, MIN_EVENT_S, size / EVENT_BYTES_PER_S)
@@ -104,13 +134,14 @@ class _EventBudget:
 def limit_incoming_events(server: Any) -> None:
     """Limit the processor time that each visitor's events take on a Socket.IO server, and drop unexpected packets."""
     receive, budget = server.eio.handlers["message"], _EventBudget()
-    server.async_handlers = False  # run each handler inside `receive`, so that its time is counted
+    server.async_handlers = False  # Each handler must run inside `receive`, so that its time is counted.
 
     async def receive_limited(sid: str, data: object) -> None:
         if sid not in server.environ or not isinstance(data, str) or not _ALLOWED_PACKET.match(data):
             return
         address, began = address_of(server.environ[sid]), time.thread_time()
-        if data == "0" or _ACK.fullmatch(data):
+        is_connect = data == "0"
+        if is_connect or _ACK.fullmatch(data):
             await receive(sid, data)
         elif budget.is_spent(address):
             await _close_session(server, sid)
@@ -136,9 +167,12 @@ def limit_unsent_bytes(server: Any) -> None:
         if sid not in server.environ:
             return
         address, size = address_of(server.environ[sid]), len(packet.data) + PACKET_OVERHEAD_BYTES
-        weakref.finalize(packet, release, address, sid, size)  # the library doesn't tell when it has sent or dropped it
+        # Engine.IO doesn't tell when it has sent or dropped a packet, so we release its bytes when it is garbage collected.
+        weakref.finalize(packet, release, address, sid, size)
         # Both quotas must count the packet, because `release` subtracts it from both.
-        if any([by_visitor.take(address, size), by_session.take(sid, size)]):
+        is_within_limit = by_visitor.take(address, size)
+        has_small_backlog = by_session.take(sid, size)
+        if is_within_limit or has_small_backlog:
             await send(sid, packet)
         else:
             await _close_session(server, sid)
@@ -154,12 +188,14 @@ async def _close_session(server: Any, sid: str) -> None:
     while not socket.queue.empty():
         socket.queue.get_nowait()
         socket.queue.task_done()
-    socket.queue.put_nowait(None)  # Engine.IO's signal to end the connection
+    socket.queue.put_nowait(None)  # None tells Engine.IO to end the connection.
 
 
 class _WebSocket(WSProtocol):
+    """Uvicorn's WebSocket protocol, but it answers no pings while the browser doesn't read. Pongs would pile up otherwise."""
+
     def handle_ping(self, event: Any) -> None:
-        if self.writable.is_set():  # otherwise pongs would pile up for a client that doesn't read
+        if self.writable.is_set():
             super().handle_ping(event)
 
 
@@ -167,4 +203,4 @@ def limit_websockets(config: uvicorn.Config) -> None:
     """Limit the memory that a WebSocket can take. The node limits the number of connections."""
     config.ws = _WebSocket
     config.ws_max_size = MAX_MESSAGE_BYTES
-    config.ws_per_message_deflate = False  # wsproto would expand a message before its size is checked
+    config.ws_per_message_deflate = False  # wsproto would decompress a message before its size is checked.

@@ -3,6 +3,6 @@
 Entry point: the pages connect their buttons to these modules; `confirm_and_undo.py` runs the actions on tasks.
 
 Invariants:
-- Nothing is deleted by one click: removals wait some seconds, in which the user can undo them, and everything else that
-  deletes data asks first.
+- No single click deletes anything. A removal from the list waits some seconds, in which the user can undo it. Every other
+  action that deletes data asks first.
 """

@@ -1,4 +1,4 @@
-"""Actions on a locked cluster: create and revoke tokens, and unlock it. The dialog for actions that need the owner."""
+"""Dialogs about access: create and revoke tokens, unlock the cluster, and explain that an action needs the owner."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, get_args
@@ -14,10 +14,11 @@ from ariacluster_ui.layout import Layout
 SCOPES = get_args(Scope)
 
 OWNER_COMMAND = "ariacluster ui"
+"""The command that prints a link with which a node's owner logs in."""
 
 
 class AccessActions:
-    """Handles the events of an `AccessSettings`."""
+    """Handles the buttons of the settings' access section: it lists, creates and revokes tokens, and unlocks the cluster."""
 
     def __init__(self, layout: Layout, settings: AccessSettings) -> None:
         self._layout = layout
@@ -56,7 +57,7 @@ class AccessActions:
 
 
 def require_owner(layout: Layout) -> bool:
-    """Return whether the node will trust this tab with an owner's action. If not, open a dialog that says how to get there.
+    """Return whether this tab may do what only an owner may. If not, open a dialog that explains how to log in as one.
 
     In a locked cluster, every tab has logged in, which is enough. The node checks each action itself.
     """
@@ -64,7 +65,7 @@ def require_owner(layout: Layout) -> bool:
         return True
 
     async def reload(_: object) -> None:
-        """The link opens in another tab. This one gets the owner's cookie only with a new request."""
+        """Reload this tab, so that it sends the cookie that the owner's link has set in another tab."""
         ui.navigate.reload()
 
     text = t("owner.text", node=layout.store.node_name)
@@ -74,7 +75,7 @@ def require_owner(layout: Layout) -> bool:
 
 
 def open_token_dialog(layout: Layout, on_created: Callable[[], Awaitable[None]], suggested_name: str = "") -> None:
-    """Ask for a name and a scope, and show the new token."""
+    """Open a dialog that asks for a name and a scope, creates that API token, and shows it once."""
 
     async def submit(values: dict[str, Any]) -> None:
         name = str(values.get("name", "")).strip()

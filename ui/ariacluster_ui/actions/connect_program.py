@@ -14,10 +14,11 @@ from ariacluster_ui.presenters.nodes import always_on_setup
 from ariacluster_ui.presenters.task_limits import limit_text, parse_limits
 
 SEEDING = ("seed-ratio", "seed-time")
+"""The aria2 options that limit how long a torrent seeds."""
 
 
 def add_connect_program(layout: Layout) -> None:
-    """Add the section to the page that is being built."""
+    """Add the section "Connect a program" to the page that is being built, and handle its events."""
     limits: dict[str, str] = {}
 
     async def load() -> None:

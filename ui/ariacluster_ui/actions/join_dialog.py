@@ -11,6 +11,7 @@ from ariacluster_ui.layout import Layout
 
 
 def open_join_dialog(layout: Layout) -> None:
+    """Open the dialog that asks which cluster this node should join. Only an owner gets it."""
     if not require_owner(layout):
         return
 
@@ -23,9 +24,13 @@ def open_join_dialog(layout: Layout) -> None:
 
 
 async def _join(layout: Layout, target: str, confirm: str = "") -> None:
+    """Ask the node to join the cluster at `target`, and show its answer.
+
+    The answer may be a question. If the user agrees, this function is called again, with the question's `confirm` code.
+    """
     result = await layout.store.client.join(target, confirm=confirm)
     if layout.client.is_deleted:
-        return  # the new cluster is locked, so the browser is on its way to the login
+        return  # The new cluster is locked, so the browser is already loading the login form.
 
     async def answer_yes(_: object) -> None:
         await _join(layout, target, result.confirm)

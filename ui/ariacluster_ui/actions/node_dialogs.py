@@ -17,16 +17,17 @@ from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 
 DRAIN_TIMES = {"0": 0.0, "600": 600.0, "3600": 3600.0, "21600": 21_600.0, "86400": 86_400.0}
-"""Seconds that running downloads may take to finish, by the value of the form field."""
+"""The choices for how many seconds running downloads may still take on a drained node, by the value of the form field."""
 
 
 class NodeActions:
-    """`handle` runs the `action` event of a component."""
+    """The actions on nodes that one tab offers. Most open a dialog, and all report their result in a toast."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
 
     async def handle(self, event: Any) -> None:
+        """Run the action that a component's `action` event names, on the node with the event's `id`."""
         node = self._layout.store.nodes.get(str(event.args.get("id")))
         if node is None:
             self._layout.toast(t("node.not_found"), tone="error")
@@ -44,6 +45,7 @@ class NodeActions:
                 await self.remove(node.id)
 
     async def invite(self) -> None:
+        """Open a dialog with the commands that add another machine to this cluster."""
         with self._layout.showing_errors():
             invitation = await self._layout.store.client.invite()
             fields = [
@@ -55,6 +57,7 @@ class NodeActions:
             open_dialog(t("add_machine.title"), fields=fields, warnings=warnings)
 
     async def drain(self, node: NodeResource) -> None:
+        """Ask how long the node's running downloads may still take, and then drain it, so that it gets no new ones."""
         client = self._layout.store.client
 
         async def submit(values: dict[str, Any]) -> None:
@@ -72,11 +75,14 @@ class NodeActions:
             open_dialog(title, t("drain.text"), action=action, submit=submit, fields=fields, warnings=warnings)
 
     async def undrain(self, node: NodeResource) -> None:
+        """Let a drained node get downloads again."""
         with self._layout.showing_errors():
             await self._layout.store.client.undrain(node.id)
             self._layout.toast(t("undrain.done", node=node.name), tone="ok")
 
     def edit_limits(self, node: NodeResource) -> None:
+        """Open the dialog for the node's number of download slots and its speed limits."""
+
         async def submit(values: dict[str, Any]) -> None:
             await self._layout.store.client.set_limits(node.id, parse_limits(values, node))
             self._layout.toast(t("limits.done", node=node.name), tone="ok")
@@ -91,12 +97,16 @@ class NodeActions:
         open_dialog(t("limits.title", node=node.name), action=t("save"), submit=submit, fields=fields)
 
     async def make_leader(self, node: NodeResource) -> None:
+        """Transfer the cluster's leadership to the node."""
         with self._layout.showing_errors():
             await self._layout.store.client.transfer(node.id)
             self._layout.toast(t("leader.done", node=node.name), tone="ok")
 
     async def remove(self, node_id: str) -> None:
-        """Show what is lost with a node and ask where files go from now on. Recover the cluster first if necessary."""
+        """Open the dialog that removes a node. It shows what is lost with the node, and may ask where files go from now on.
+
+        If the cluster has no majority without the node, confirming recovers the cluster first, which only an owner may do.
+        """
         with self._layout.showing_errors():
             plan = await self._layout.store.client.removal(node_id)
             if plan.recovery is None or require_owner(self._layout):
@@ -135,7 +145,7 @@ class NodeActions:
 
 
 def parse_limits(values: dict[str, Any], node: NodeResource) -> NodePatch:
-    """Return the changed limits. `InvalidInput` names the field that is wrong."""
+    """Turn the values of the limits dialog into a patch with what has changed. Raises `InvalidInput` with the wrong field."""
     changes: dict[str, Any] = {}
     slots = str(values.get("slots", "")).strip()
     if not slots:

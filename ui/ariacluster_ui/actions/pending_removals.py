@@ -1,4 +1,4 @@
-"""Removals that the user can still undo. The node only gets them after some seconds, because it can't restore a task."""
+"""Removals that the user can still undo. They are sent to the node only after some seconds, because it can't restore a task."""
 
 import asyncio
 from collections.abc import Sequence
@@ -10,27 +10,32 @@ from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 
 DELAY_S = 7.0
-"""Time until the node gets a removal."""
+"""How long a removal waits before it is sent to the node."""
 
 UNDO_S = 6.0
-"""How long Undo is shown. Shorter than the delay, so that it never comes too late."""
+"""How long the Undo button is shown. This is shorter than `DELAY_S`, so that a click never comes too late."""
 
 
 class Removal:
-    """`visitor`: address of the browser. `undone` tells whether the user has undone it, `finished` that it is over."""
+    """One removal of tasks from the list, which waits for `DELAY_S` so that the user can undo it."""
 
     def __init__(self, ids: Sequence[str], visitor: str) -> None:
         self.ids = ids
         self.visitor = visitor
+        """The IP address of the browser. By it, a reloaded tab finds its removals again."""
         self.undone: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        """Becomes true if the user undoes the removal, and false once it is too late for that."""
         self.finished = asyncio.Event()
+        """Set when the removal has been undone, or the request to the node has ended."""
         self._timer = asyncio.get_running_loop().call_later(DELAY_S, self.confirm)
 
     def postpone(self) -> None:
+        """Start the time for an undo again."""
         self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(DELAY_S, self.confirm)
 
     def confirm(self) -> None:
+        """End the time for an undo, so that the removal is sent to the node, unless it was undone."""
         if not self.undone.done():
             self.undone.set_result(False)
 
@@ -39,7 +44,10 @@ _removals_of_all_tabs: set[Removal] = set()
 
 
 class PendingRemovals:
-    """The removals of one tab, also those from before it was reloaded. When the program ends, they are sent at once."""
+    """The removals that the user of one tab can still undo, including those from before the tab was reloaded.
+
+    When the web app stops, they are sent to the node at once.
+    """
 
     def __init__(self, layout: Layout, actions: TaskActions) -> None:
         self._layout = layout
@@ -55,11 +63,14 @@ class PendingRemovals:
 
     @property
     def ids(self) -> frozenset[str]:
-        """Tasks to hide."""
+        """The ids of the tasks that are about to be removed, which the list must hide."""
         return frozenset(task_id for removal in self._pending for task_id in removal.ids)
 
     async def add(self, ids: Sequence[str]) -> None:
-        """Raises an `AriaClusterError` at once if the node would refuse the removal, for example without a majority."""
+        """Remove the tasks after `DELAY_S`, and show a toast with Undo meanwhile.
+
+        Raises an `AriaClusterError` at once if the node would refuse the removal, for example without a majority.
+        """
         await ManyTasks.with_ids(ids).run(self._layout.store, "remove", dry_run=True)
         removal = Removal(ids, self._visitor)
         _removals_of_all_tabs.add(removal)
@@ -73,6 +84,8 @@ class PendingRemovals:
             await removal.finished.wait()
 
     def _show(self, removal: Removal) -> None:
+        """Hide the removal's tasks in this tab, and show its toast with Undo."""
+
         async def undo() -> None:
             if removal.undone.done():
                 self._layout.toast(t("tasks.too_late"), tone="error")
@@ -89,6 +102,7 @@ class PendingRemovals:
         self._layout.toast(t("tasks.done.remove", n=len(removal.ids)), undo=undo, seconds=UNDO_S)
 
     async def _send(self, removal: Removal) -> None:
+        """Wait until the time for an undo is over, and then have the node remove the tasks, unless the user has undone that."""
         try:
             if not await removal.undone:
                 with self._layout.showing_errors(t("tasks.not_removed", n=len(removal.ids))):

@@ -1,4 +1,4 @@
-"""The dialog "Save to" for one or many downloads. It copies or moves finished files, and redirects the others."""
+"""The dialog "Save to" for one or many downloads. It copies or moves finished files, and changes where unfinished ones go."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -16,18 +16,24 @@ from ariacluster_ui.form_dialog import Field, open_dialog, radio_field, save_to_
 from ariacluster_ui.i18n import t
 from ariacluster_ui.store import Store
 
-KEEP, REMOVE = "keep", "remove"
-"""The choices for the present copy. The dialog for one download offers the id of each node instead of `REMOVE`."""
+KEEP = "keep"
+"""The choice that keeps the existing files, so that they are copied to the new node."""
+
+REMOVE = "remove"
+"""The choice that moves the files. The dialog for one download instead offers the id of each node that has them."""
 
 
 def ask_for_one(store: Store, task: TaskResource, on_saved: Callable[[], Awaitable[None]]) -> None:
+    """Open the dialog "Save to" for one download. `on_saved` is awaited if the user has changed anything."""
+
     async def submit(values: dict[str, Any]) -> None:
         if await _save_one(store.client, task, values):
             await on_saved()
 
     if task.status == "completed":
         fields = _fields_for_finished(store, task)
-    elif task.group:  # Its previous target may have lost the folder in a move.
+    elif task.group:
+        # The field shows the nodes that keep the folder, and not `deliver_to`: a move may have taken it from that node.
         fields = [save_to_field("", t("save_to.unchanged", nodes=[node.name for node in task.group.keepers]))]
     else:
         fields = [save_to_field(task.deliver_to or "")]
@@ -38,10 +44,12 @@ def ask_for_one(store: Store, task: TaskResource, on_saved: Callable[[], Awaitab
 
 
 def _storing_nodes(store: Store) -> list[NodeResource]:
+    """Return the nodes that are offered as targets. Those that were started drained get no files."""
     return [node for node in store.nodes.values() if not node.drained_at_start]
 
 
 def _fields_for_finished(store: Store, task: TaskResource) -> list[Field]:
+    """Return the fields for a completed download: the node that gets the files, and whether an existing copy is deleted."""
     holders = {place.node.id: place.node.name for place in task.locations}
     others = sorted(node.name for node in _storing_nodes(store) if node.status != "offline" and node.id not in holders)
     names = list(holders.values())
@@ -54,6 +62,7 @@ def _fields_for_finished(store: Store, task: TaskResource) -> list[Field]:
 
 
 def _copies_field(node_count: int, copies: str) -> Field:
+    """Return the drop-down list for the number of nodes that keep the files. `copies` is the current choice."""
     options = {"": t("save_to.any_copies")} | {str(number): str(number) for number in range(1, node_count + 1)}
     options["all"] = t("save_to.all")
     options.setdefault(copies, copies)
@@ -61,10 +70,11 @@ def _copies_field(node_count: int, copies: str) -> Field:
 
 
 async def _save_one(client: NodeClient, task: TaskResource, values: dict[str, Any]) -> bool:
-    """Return whether the values have changed anything."""
+    """Send the values of the dialog for one download to the node. Return whether they have changed anything."""
     target, present = str(values.get("deliver_to", "")), str(values.get("present", KEEP))
     changes: dict[str, Any] = {}
-    if (copies := str(values.get("copies", ""))) != str(task.copies or ""):
+    copies = str(values.get("copies", ""))
+    if copies != str(task.copies or ""):
         changes["copies"] = _parse_copies(copies)
     is_transfer = task.status == "completed" and bool(target)
     shown_target = "" if task.group else task.deliver_to or ""
@@ -80,12 +90,13 @@ async def _save_one(client: NodeClient, task: TaskResource, values: dict[str, An
 
 
 def _parse_copies(text: str) -> int | str | None:
+    """Turn the choice of copies into the API's value: a number, "all", or None for the default."""
     return int(text) if text.isdecimal() else text or None
 
 
 async def keep_here(client: NodeClient, task: TaskResource) -> None:
     """Complete a download on the node that has its files, instead of waiting for their delivery."""
-    # A folder always has a target.
+    # A folder must have a target, so it gets this node. A single file simply loses its target.
     target = task.locations[0].node.id if task.group and task.locations else None
     await client.edit(task.id, TaskPatch(deliver_to=target))
 
@@ -93,15 +104,18 @@ async def keep_here(client: NodeClient, task: TaskResource) -> None:
 def ask_for_many(
     store: Store, tasks: ManyTasks, on_saved: Callable[[Result], Awaitable[None]], source: str = ""
 ) -> None:
-    """Open the dialog for several downloads. If the list is filtered by a node, only that `source` loses files."""
+    """Open the dialog "Save to" for several downloads.
+
+    `source` is the node by which the list is filtered, if any. Then only finished downloads on that node are copied or moved.
+    """
 
     async def submit(values: dict[str, Any]) -> None:
         if not (target := str(values.get("deliver_to", ""))):
             raise InvalidInput("save_to.missing", field="deliver_to")
         action = "move" if values.get("present") == REMOVE else "copy"
-        # The finished ones come first, because the edit may complete a download.
+        # Handle the completed downloads first. The edit below may complete others, which must not be copied as well.
         finished = await tasks.with_status("completed").on_node(source).run(store, action, node=target)
-        # A folder is unfinished again while it is copied, and must not be changed twice.
+        # Leave out the downloads just handled: a folder counts as unfinished while it is copied, and would be edited, too.
         others = ManyTasks.with_ids(sorted(set(_ids_of(tasks)) - set(_ids_of(finished.changed))))
         unfinished = await others.with_status(*UNFINISHED_STATES).run(
             store, "edit", changes=TaskPatch(deliver_to=target)

@@ -16,7 +16,10 @@ from ariacluster_ui.presenters.tasks import node_of_view
 
 
 class ListActions(TaskActions):
-    """The list actions of one tab. They outlive the page, because removals are still pending when the user leaves it."""
+    """The actions of the list of downloads in one tab.
+
+    They outlast the list's page, because removals may still be pending when the user leaves it.
+    """
 
     def __init__(self, layout: Layout) -> None:
         super().__init__(layout, on_change=self._refresh_latest_list)
@@ -29,20 +32,25 @@ class ListActions(TaskActions):
 
     @property
     def removed_ids(self) -> frozenset[str]:
-        """Tasks that the node still has, but the list must not show."""
+        """The ids of the tasks whose removal can still be undone. The node still has them, but the list must hide them."""
         return self._removals.ids
 
     async def handle(self, event: dict[str, Any], view: dict[str, Any]) -> None:
-        """`event`: an `action` with `ids`, or with `all` for everything that `view` matches."""
+        """Run the `action` of an event of the list.
+
+        It applies to the tasks with the event's `ids` or, if the event has `all`, to every task that matches the list's `view`.
+        """
         name, ids = str(event.get("action")), [str(task_id) for task_id in event.get("ids") or []]
         action = ACTIONS.get(name)
         if action is None:
             return
+        # The dialogs for a single download can show its name and its current values.
+        has_own_dialog = len(ids) == 1 and (action.form or name in ("cancel", "delete"))
         if event.get("all") and action.bulk:
             await self._run_on_all(name, view)
         elif not ids:
             return
-        elif not action.bulk or (len(ids) == 1 and (action.form or name in ("cancel", "delete"))):
+        elif not action.bulk or has_own_dialog:
             await self._open_dialog(name, ids[0])
         elif action.form:
             self._open_form(name, ManyTasks.with_ids(ids), view)
@@ -58,6 +66,7 @@ class ListActions(TaskActions):
             await self.refresh_list()
 
     async def _open_dialog(self, action: str, task_id: str) -> None:
+        """Run the action on a single task, in the same way as that task's own page does."""
         with self._layout.showing_errors():
             task: TaskResource = await self._layout.store.client.task(task_id)
             dialogs = TaskDialogs(self._layout, lambda: task, self.on_change)
@@ -65,13 +74,15 @@ class ListActions(TaskActions):
                 await dialogs.handle(action)
 
     async def _run_on_all(self, action: str, view: dict[str, Any]) -> None:
+        """Run the action on every task that matches the list's view, on all of its pages."""
         matching = matching_filter(view, action)
         if matching is None:
             self._layout.toast(t(f"tasks.nothing.{action}"))
             return
         parts = [matching]
         with self._layout.showing_errors():
-            if ACTIONS[action].final or ACTIONS[action].form:  # the dialog says how many there are
+            if ACTIONS[action].final or ACTIONS[action].form:
+                # The dialog names the number of downloads, so fix now which ones they are.
                 parts = await self._layout.store.client.freeze_filter(matching, exclude=self.removed_ids)
             target = ManyTasks(parts, sum(len(part.ids) for part in parts), all_matching=True)
             if ACTIONS[action].form:
@@ -80,6 +91,8 @@ class ListActions(TaskActions):
                 await self.run(action, target)
 
     def _open_form(self, action: str, target: ManyTasks, view: dict[str, Any]) -> None:
+        """Open the dialog of `save_to`, `edit` or `move` for several downloads."""
+
         async def report(result: Result) -> None:
             if result.changed is not None:
                 self._layout.toast(result.changed.done_text(action), tone="ok")
@@ -89,7 +102,7 @@ class ListActions(TaskActions):
             await self.on_change()
 
         async def run(**values: Any) -> None:
-            # A move of a finished download would take its files away, which "Save to" asks about.
+            # Move only unfinished downloads. Moving a finished one deletes its files on the old node, so "Save to" asks first.
             tasks = target.with_status(*sorted(TRANSITIONS["move"].sources)) if action == "move" else target
             await report(await tasks.run(self._layout.store, action, **values))
 

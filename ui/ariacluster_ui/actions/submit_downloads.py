@@ -30,28 +30,32 @@ from ariacluster_ui.presenters.tasks import cache_problem
 from ariacluster_ui.uploads import Uploads, to_base64
 
 MAX_UNDO = 1000
-"""More new downloads than this can't be removed again with one click."""
+"""The toast about new downloads has an Undo button only if there are at most this many."""
 
 SETTINGS_TIMEOUT_S = 1.0
-"""The user waits for the check of the links, which needs the settings only to recognize those of a mirror."""
+"""How long the check of typed links waits for the cluster's settings.
+
+The user waits for the check, which needs them only to recognize links to a Hugging Face mirror, and to show the default target.
+"""
 
 HINT_S = 20
-"""Enough to read a hint and to copy its command."""
+"""How long a toast with a hint stays: long enough to read it and to copy its command."""
 
 
 class AddDialog:
-    """The dialog of one tab."""
+    """Handles the events of the dialog for new downloads in one tab."""
 
     def __init__(self, layout: Layout, uploads: Uploads) -> None:
         self._layout = layout
         self._uploads = uploads
         self._listing: asyncio.Task[Any] | None = None
+        """The asyncio task that lists the folder for the latest preview. A newer preview cancels it."""
         self._choices: list[Choice] = []
-        """The rows of the latest preview."""
+        """The rows of the latest preview of a folder. The browser names the checked ones by number."""
         self._hub = ""
-        """The cluster's mirror of Hugging Face."""
+        """The URL of the Hugging Face mirror in the cluster's settings (`hf_endpoint`), or empty."""
         self._defaults: dict[str, Any] | None = None
-        """Where the settings save new downloads, and whether that depends on their tags."""
+        """Where the cluster's settings save new downloads (`deliver_to`), and whether tags can change that (`has_rules`)."""
         layout.client.on_delete(self._stop_listing)
         dialog = AddDownloads(limits=LIMITS)
         dialog.on("check", self._check)
@@ -59,6 +63,7 @@ class AddDialog:
         dialog.on("submit", self._submit)
 
     async def _check(self, event: Any) -> None:
+        """Tell the browser how many links the typed text has, and which lines are invalid."""
         text = str(event.args.get("text", ""))[:MAX_TEXT]
         with suppress(AriaClusterError, TimeoutError):
             async with asyncio.timeout(SETTINGS_TIMEOUT_S):
@@ -73,7 +78,7 @@ class AddDialog:
             self._listing.cancel()
 
     async def _preview(self, event: Any) -> None:
-        """List the event's `folder`, if it has one, instead of the previous one."""
+        """Cancel the previous listing, and send the browser the files of the event's `folder`, if the event has one."""
         self._stop_listing()
         if not event.args.get("folder"):
             return
@@ -81,8 +86,10 @@ class AddDialog:
         reply = {"type": "folder_listed", "request": event.args.get("request")}
         try:
             preview = await client.preview_group(parse_group(event.args))
-            if preview.group and (known := (await client.task(preview.group)).group):
-                reply["patterns"] = {"include": "\n".join(known.include), "exclude": "\n".join(known.exclude)}
+            if preview.group:  # The folder was added before, so the dialog starts with the patterns from then.
+                known = (await client.task(preview.group)).group
+                if known:
+                    reply["patterns"] = {"include": "\n".join(known.include), "exclude": "\n".join(known.exclude)}
         except AriaClusterError as error:
             self._layout.send(reply | _error_fields(error))
         else:
@@ -96,6 +103,7 @@ class AddDialog:
             self._layout.send({"type": "add_result", **_error_fields(error)})
 
     async def _add(self, form: dict[str, Any]) -> None:
+        """Add the links and uploaded files of the submitted form, and report which of them the node has rejected."""
         text, tokens = str(form.get("text", "")), [str(token) for token in form.get("files", [])]
         if len(text) > MAX_TEXT:
             raise InvalidInput("add.too_long", field="text")
@@ -105,10 +113,11 @@ class AddDialog:
             await self._add_group(form)
             return
         options = parse_options(form.get("values", {}), force=bool(form.get("force")))
-        client, key = self._layout.store.client, str(form.get("key", "")) or None
+        client = self._layout.store.client
+        key = str(form.get("key", "")) or None  # With this idempotency key, a repeated click adds nothing twice.
         added: list[str] = []
         rejected: dict[str, BatchItem] = {}
-        remaining = ""
+        remaining = ""  # The rejected part of the text stays in the dialog.
         pause = {PAUSE_METADATA: "true"} if form.get("values", {}).get("choose_files") else {}
         if text.strip():
             for_links = msgspec.structs.replace(options, options=options.options | pause)
@@ -116,15 +125,16 @@ class AddDialog:
             if rest.strip():
                 results += (await client.submit_list(rest, for_links, key=key and f"{key}-list")).results
             added += [item.id for item in results if item.id]
-            bad = {item.line: item for item in results if item.problem is not None}
+            rejected_by_line = {item.line: item for item in results if item.problem is not None}
             lines = text.split("\n")
-            rejected |= {lines[line - 1].strip(): item for line, item in sorted(bad.items()) if 0 < line <= len(lines)}
-            remaining = rejected_text(text, bad)
+            for line, item in sorted(rejected_by_line.items()):
+                if 0 < line <= len(lines):
+                    rejected[lines[line - 1].strip()] = item
+            remaining = rejected_text(text, rejected_by_line)
         files = {token: self._uploads.get(token) for token in tokens}
         for token, file in files.items():
-            selected = format_ranges(
-                map(int, form.get("selections", {}).get(token, [])), (row[0] for row in file.files)
-            )
+            wanted_numbers = map(int, form.get("selections", {}).get(token, []))
+            selected = format_ranges(wanted_numbers, (number for number, _, _ in file.files))
             chosen = {"select-file": selected} if selected else {}
             task = msgspec.structs.replace(
                 options, **{file.kind: to_base64(file.data)}, options=options.options | chosen
@@ -141,10 +151,12 @@ class AddDialog:
             ui.navigate.to(f"/downloads/{added[0]}" if len(added) == 1 else "/downloads")
 
     async def _add_group(self, form: dict[str, Any]) -> None:
+        """Add the form's folder, or its links under one name, as a single download, and report the result."""
         client, request = self._layout.store.client, parse_group(form)
         if folder := form.get("folder"):
             wanted = set(folder.get("wanted", []))
-            # The node adds the tag of a quantization to `include`, so only `exclude` can leave out one of its files.
+            # If the link names a model's quantization, such as `:Q4_K_M`, the node adds all its files to `include`.
+            # Then only `exclude` can leave out one of them.
             may_include = not quantization_of(request.url or "", self._hub)
             include, exclude = narrow_patterns(
                 self._choices, wanted, request.include, request.exclude, may_include=may_include
@@ -157,8 +169,8 @@ class AddDialog:
                 {"type": "add_result", "added": 0, "rejected": [row], "unlisted": 0, "text": form["text"]}
             )
             return
-        if failed := form.get("failed_task"):
-            with suppress(AriaClusterError):  # the group is added anyway
+        if failed := form.get("failed_task"):  # The link has failed as a single file, and the new folder replaces that.
+            with suppress(AriaClusterError):  # The folder was added, even if the failed download stays in the list.
                 await client.bulk_action("remove", TaskFilter(ids=[str(failed)], status=["failed"]))
             ui.navigate.to(f"/downloads/{result.task.id}")
         self._layout.send({"type": "add_result", "rejected": []})
@@ -173,11 +185,16 @@ class AddDialog:
             self._layout.toast(translate(problem), seconds=HINT_S)
 
     async def _is_out_of_reach(self, task_id: str) -> bool:
-        with suppress(AriaClusterError):  # It is then reported like any other duplicate.
+        """Return whether an existing download is completed, but all copies of its files are offline."""
+        with suppress(AriaClusterError):  # After an error, the download is reported like any other duplicate.
             return (await self._layout.store.client.task(task_id)).is_out_of_reach
         return False
 
     async def _report(self, added: list[str], rejected: dict[str, BatchItem], remaining: str) -> None:
+        """Tell the dialog which downloads were rejected, and show a toast about the added ones.
+
+        `added` has task ids, and `rejected` the node's answers by link or file name. The text `remaining` stays in the dialog.
+        """
         rows = rejected_rows(rejected)
         for row in rows:
             if row["code"] == "duplicate" and row["task"] and await self._is_out_of_reach(row["task"]):
@@ -196,8 +213,11 @@ class AddDialog:
 
 
 async def add_hub_files(client: NodeClient, text: str, defaults: TaskCreate, hub: str) -> tuple[list[BatchItem], str]:
-    """Add each file on Hugging Face as a group, as if it were alone. Return the results, and the text with their lines
-    left empty. A group that existed before has no `id` there, so that an undo doesn't remove it."""
+    """Add each link to a single file on Hugging Face as a group of its own, as if the user had entered only that link.
+
+    Return the results, and the text with the lines of those links left empty. The result for a group that existed before has
+    no `id`, so that Undo doesn't remove that group.
+    """
     lines, results = text.split("\n"), []
     entries, errors = input_file.read(text)
     invalid_lines = {error.line for error in errors}
@@ -219,6 +239,7 @@ async def add_hub_files(client: NodeClient, text: str, defaults: TaskCreate, hub
 
 
 def _out_of_reach_fields() -> dict[str, str]:
+    """Return the fields that mark a rejected link as a duplicate whose files can't be reached now."""
     return {"code": "out_of_reach", "reason": t("add.out_of_reach")}
 
 
@@ -231,9 +252,15 @@ def _lines(text: object) -> list[str]:
 
 
 def parse_group(form: dict[str, Any]) -> GroupCreate:
-    """Return the request for the form's `folder`, or else for its links. Raises like `parse_options`."""
-    values = form.get("values", {}) | {"out": ""}  # the files of a group keep their names
-    name, defaults = str(values.get("name", "")).strip() or None, parse_options(values, force=bool(form.get("force")))
+    """Turn the submitted form into the request for a group: for its `folder` if it has one, or else for its links.
+
+    Raises `InvalidInput` with the wrong field.
+    """
+    values = form.get("values", {}) | {
+        "out": ""
+    }  # A file name is ignored, because the files of a group keep their names.
+    name = str(values.get("name", "")).strip() or None
+    defaults = parse_options(values, force=bool(form.get("force")))
     if not (folder := form.get("folder")):
         return GroupCreate(text=str(form.get("text", "")), name=name, defaults=defaults)
     if token := str(folder.get("token", "")).strip():
@@ -253,7 +280,7 @@ def parse_group(form: dict[str, Any]) -> GroupCreate:
 
 
 def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
-    """Return the options for all new downloads. `InvalidInput` names the field that is wrong."""
+    """Turn the form's fields into the options that all its new downloads share. Raises `InvalidInput` with the wrong field."""
     hosts = str(values.get("trusted_hosts", "")).replace(",", " ").split()
     options: dict[str, Any] = {
         "out": str(values.get("out", "")).strip() or None,

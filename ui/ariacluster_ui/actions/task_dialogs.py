@@ -39,13 +39,13 @@ from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_
 from ariacluster_ui.presenters.tasks import file_list_warnings, skipped_rows
 
 LINK_LIFETIMES = {"hour": HOUR, "day": DAY, "week": 7 * DAY}
-"""Seconds for which a shared link can work."""
+"""The choices for how long a shared link works, in seconds, by the value of the form field."""
 
 DEFAULT_LINK_LIFETIME = next(key for key, seconds in LINK_LIFETIMES.items() if seconds == DEFAULT_SHARE_LIFETIME_S)
 
 
 class TaskDialogs(TaskActions):
-    """All actions on the task that `current_task` returns."""
+    """All actions on a single download, with their dialogs. `current_task` returns that download, or None if it is unknown."""
 
     def __init__(
         self, layout: Layout, current_task: Callable[[], TaskResource | None], on_change: Callable[[], Awaitable[None]]
@@ -54,7 +54,10 @@ class TaskDialogs(TaskActions):
         self._current_task = current_task
 
     async def handle(self, action: str, *, file: int = 0) -> None:
-        """`file`: the number of the only file to share."""
+        """Run an action of `ACTIONS` on the download, or open the action's dialog.
+
+        For `share`, `file` is the number of the file to share; 0 shares the whole download.
+        """
         task = self._current_task()
         if task is None or action not in ACTIONS:
             return
@@ -94,7 +97,10 @@ class TaskDialogs(TaskActions):
         self._layout.send({"type": "open_add_dialog", "folder": folder})
 
     async def sync(self, task: TaskResource, *, replace: bool = False, force: bool = False) -> None:
-        """Download the new files of a group, say what has changed, and offer to replace the changed files."""
+        """List a group's source again and download its new files. Then show what has changed, and offer to replace that.
+
+        With `replace`, changed files are replaced at once. `force` goes on although there is too little disk space.
+        """
         client, heading = self._layout.store.client, t("folder.sync", name=task.name)
         waiting = open_dialog(heading, t("folder.listing"))
         try:
@@ -112,7 +118,7 @@ class TaskDialogs(TaskActions):
             if not waiting.is_deleted:
                 waiting.delete()
         action = replace_action(task, result.changes)
-        with self._layout.client.content:  # the user may have left the page
+        with self._layout.client.content:  # The dialog belongs to the tab, because the user may have left the page.
             if replace:
                 self._layout.toast(t("folder.replacing", name=task.name), tone="ok")
             else:
@@ -128,7 +134,7 @@ class TaskDialogs(TaskActions):
         await self.on_change()
 
     def accept_skipped(self, task: TaskResource) -> None:
-        """Name the entries that the listing of a group has skipped, and offer to complete it without them."""
+        """Show the entries that the listing of a group has skipped, and offer to complete the group without them."""
         if task.group is None:
             return
         client, skipped = self._layout.store.client, task.group.skipped
@@ -142,7 +148,7 @@ class TaskDialogs(TaskActions):
         open_dialog(heading, text, action=action, submit=submit, fields=fields)
 
     async def exclude_failed(self, task: TaskResource) -> None:
-        """Name the failed files of a group, and offer to complete it without them."""
+        """Show the failed files of a group, and offer to complete the group without them."""
         client, paths = self._layout.store.client, list[str]()
         async for page in client.file_pages(task.id, status="failed"):
             paths += [path_in_group(task, file) for file in page.files]
@@ -160,7 +166,7 @@ class TaskDialogs(TaskActions):
             open_dialog(heading, text, action=action, submit=submit, fields=fields)
 
     def move(self, task: TaskResource) -> None:
-        """Ask for the node that continues an unfinished download."""
+        """Open the dialog that moves an unfinished download to another node."""
 
         async def submit(values: dict[str, Any]) -> None:
             moving = self._layout.store.client.move(task.id, str(values.get("node")))
@@ -171,6 +177,8 @@ class TaskDialogs(TaskActions):
             open_dialog(heading, text, action=action, submit=submit, fields=[field])
 
     def save_to(self, task: TaskResource) -> None:
+        """Open the dialog that chooses the nodes on which the download's files are saved."""
+
         async def report() -> None:
             self._layout.toast(t("task.done.save_to", name=task.name), tone="ok")
             await self.on_change()
@@ -178,6 +186,8 @@ class TaskDialogs(TaskActions):
         ask_for_one(self._layout.store, task, report)
 
     def share(self, task: TaskResource, *, file: int = 0) -> None:
+        """Open the dialog that creates or revokes links to a download's files. `file` is a file's number, or 0 for all."""
+
         async def submit(values: dict[str, Any]) -> None:
             client = self._layout.store.client
             if values.get("revoke"):
@@ -206,6 +216,8 @@ class TaskDialogs(TaskActions):
         open_dialog(t(f"{key}.title"), t(f"{key}.text"), action=action, submit=submit, fields=fields)
 
     def relink(self, task: TaskResource) -> None:
+        """Open the dialog that gives a download a new link, for example because the old one has expired."""
+
         async def submit(values: dict[str, Any]) -> None:
             links = str(values.get("url", "")).split()
             if not links:
@@ -222,7 +234,10 @@ class TaskDialogs(TaskActions):
         open_dialog(t("task.relink.title"), t("task.relink.text"), action=action, submit=submit, fields=fields)
 
     def trust(self, task: TaskResource) -> None:
-        """Ask for a login and, if the task involves other hosts, which of them may get it."""
+        """Open the dialog that retries a download with a login for its server.
+
+        If other hosts are involved, for example after a redirect, it also asks which of them may get the login.
+        """
 
         async def submit(values: dict[str, Any]) -> None:
             hosts = str(values.get("hosts", "")).replace(",", " ").split()
@@ -247,6 +262,8 @@ class TaskDialogs(TaskActions):
         open_dialog(heading, text, action=action, submit=submit, fields=fields)
 
     def edit(self, task: TaskResource) -> None:
+        """Open the dialog for a download's name, priority, tags, node, folder and limits."""
+
         async def submit(values: dict[str, Any]) -> None:
             patch = parse_changes(values, task)
             if patch != TaskPatch():
@@ -258,6 +275,7 @@ class TaskDialogs(TaskActions):
         pinned = task.pinned_node_name or ""
         nodes = {name: name for name in sorted(names.values()) if name != pinned} | {task.node or "": pinned}
         is_torrent = task.info_hash or task.url.endswith(".torrent")
+        limits = LIMITS if is_torrent else [DOWNLOAD_LIMIT]
         tags, tags_help = format_tags(task.tags), t("task.edit.tags_help")
         fields = [
             select_field("priority", t("task.priority"), task.priority, priorities),
@@ -265,15 +283,17 @@ class TaskDialogs(TaskActions):
             select_field("node", t("task.edit.node"), task.node or "", nodes | {"": t("add.any_node")}),
             text_field("dir", t("task.edit.dir"), task.dir, help=t("task.edit.dir_help")),
             text_field("max_attempts", t("task.edit.attempts"), str(task.max_attempts)),
-            *(_limit_field(name, task.options) for name in (LIMITS if is_torrent else [DOWNLOAD_LIMIT])),
+            *(_limit_field(name, task.options) for name in limits),
         ]
-        if task.group:  # the folder has to stay whole
+        if task.group:  # A group can't change its directory, because its files must stay together.
             fields = [field for field in fields if field["name"] != "dir"]
-        elif not (is_torrent or task.document):  # these name their own files
+        elif not (is_torrent or task.document):  # Torrents and Metalinks name their own files.
             fields.insert(0, text_field("out", t("add.file_name"), task.name))
         open_dialog(t("task.edit.title"), action=t("save"), submit=submit, fields=fields)
 
     def edit_schedule(self, task: TaskResource) -> None:
+        """Open the dialog that sets how often a group is synced with its source."""
+
         async def submit(values: dict[str, Any]) -> None:
             patch = TaskPatch(sync_every=parse_interval(values), sync_replaces=bool(values.get("sync_replaces")))
             await self._finish(self._layout.store.client.edit(task.id, patch), t("task.done.edit", name=task.name))
@@ -287,7 +307,7 @@ class TaskDialogs(TaskActions):
         open_dialog(t("folder.sync", name=task.name), t("sync.help"), action=t("save"), submit=submit, fields=fields)
 
     def choose_files(self, live: LiveResource) -> None:
-        """Change which files of a torrent are downloaded."""
+        """Open the dialog that changes which files of a torrent are downloaded."""
         if (task := self._current_task()) is None or not live.files:
             return
 
@@ -298,24 +318,26 @@ class TaskDialogs(TaskActions):
         open_dialog(heading, text, action=t("save"), submit=submit, fields=fields, warnings=file_list_warnings(live))
 
     async def start_with_files(self, live: LiveResource, values: dict[str, Any]) -> None:
-        """Start a torrent that waits for the choice of its files."""
+        """Start a torrent that is paused until the user has chosen its files. `values["files"]` has their numbers."""
         if (task := self._current_task()) is not None and task.file_choice:
             with self._layout.showing_errors():
                 await self._select_files(task, live, values)
                 await self.run("resume", OneTask(task))
 
     async def _select_files(self, task: TaskResource, live: LiveResource, values: dict[str, Any]) -> None:
+        """Store the chosen files of a torrent in its options. Raises `InvalidInput` if that choice is not possible."""
         numbers, offered = set(map(int, values.get("files", []))), [file.number for file in live.files]
         if not (ranges := format_ranges(numbers, offered)):
             raise InvalidInput("task.choose_files.none", field="files")
         if len(ranges) > MAX_OPTION_CHARS:
             raise InvalidInput("task.choose_files.scattered", field="files")
-        # Without the option, a magnet link's own selection would apply again.
+        # If all files are chosen, the option can go, unless a magnet link has its own selection, which would apply again.
         is_default = numbers.issuperset(offered) and not selection_of(task.urls)
         patch = TaskPatch(options={SELECT_FILE: None if is_default else ranges, PAUSE_METADATA: None})
         await self._layout.store.client.edit(task.id, patch)
 
     async def _finish(self, request: Awaitable[Any], text: str) -> None:
+        """Await a request to the node. If it succeeds, show `text` as a toast and refresh the page."""
         await request
         self._layout.toast(text, tone="ok")
         await self.on_change()
@@ -330,7 +352,10 @@ def _limit_field(name: str, options: dict[str, str]) -> Field:
 
 
 def _node_field(layout: Layout, current: str | None = None) -> Field | None:
-    """Return a field with the nodes that can take a download from the `current` one. Says so if there are none."""
+    """Return radio buttons for the nodes to which a download can move from the node `current`.
+
+    If there are none, show a toast that says so, and return None.
+    """
     nodes = [
         node
         for node in sorted(layout.store.nodes.values(), key=lambda node: node.name)
@@ -351,7 +376,7 @@ Run = Callable[..., Awaitable[None]]
 
 
 def move_many(layout: Layout, number: int, run: Run) -> None:
-    """Ask for the node that continues the downloads."""
+    """Open the dialog that moves `number` unfinished downloads to another node."""
     field = _node_field(layout)
     if field is None:
         return
@@ -364,7 +389,7 @@ def move_many(layout: Layout, number: int, run: Run) -> None:
 
 
 def edit_many(layout: Layout, number: int, run: Run) -> None:
-    """Ask for changes to many downloads. Empty fields stay as they are."""
+    """Open the dialog that edits `number` downloads at once. A field that is left empty changes nothing."""
 
     async def submit(values: dict[str, Any]) -> None:
         if (changes := parse_common_changes(values)) != TaskPatch():
@@ -383,11 +408,12 @@ def edit_many(layout: Layout, number: int, run: Run) -> None:
 
 
 def format_tags(tags: dict[str, str]) -> str:
+    """Write tags as `gpu=yes, place=attic`, the form that `parse_tags` reads."""
     return ", ".join(f"{key}={value}" for key, value in sorted(tags.items()))
 
 
 def parse_tags(text: str, field: str) -> dict[str, str]:
-    """Parse `gpu=yes, place=attic`. `InvalidInput` names the field."""
+    """Parse tags such as `gpu=yes, place=attic`. Raises `InvalidInput` for the form field named `field`."""
     tags = {}
     for part in filter(None, (part.strip() for part in text.replace("\n", ",").split(","))):
         key, equals, value = (half.strip() for half in part.partition("="))
@@ -403,18 +429,22 @@ def parse_interval(values: dict[str, Any]) -> int:
 
 
 def parse_changes(values: dict[str, Any], task: TaskResource) -> TaskPatch:
-    """Return what was changed in the edit dialog. `InvalidInput` names the field that is wrong."""
+    """Turn the values of the edit dialog into a patch with what has changed. Raises `InvalidInput` with the wrong field."""
     changes: dict[str, Any] = {}
-    if (name := str(values.get("out", task.name)).strip()) != task.name.strip():
+    name = str(values.get("out", task.name)).strip()
+    if name != task.name.strip():
         changes["out"] = name or None
-    if (priority := str(values.get("priority", task.priority))) != task.priority:
+    priority = str(values.get("priority", task.priority))
+    if priority != task.priority:
         changes["priority"] = priority
     tags = parse_tags(str(values.get("tags", format_tags(task.tags))), "tags")
     if tags != task.tags:
-        changes["tags"] = dict.fromkeys(task.tags) | tags
-    if (node := str(values.get("node", task.node or "")).strip() or None) != task.node:
+        changes["tags"] = dict.fromkeys(task.tags) | tags  # None removes the tags that are no longer listed.
+    node = str(values.get("node", task.node or "")).strip() or None
+    if node != task.node:
         changes["node"] = node
-    if (folder := str(values.get("dir", task.dir)).strip()) != task.dir:
+    folder = str(values.get("dir", task.dir)).strip()
+    if folder != task.dir:
         changes["dir"] = folder
     if options := parse_limits(values, task.options):
         changes["options"] = options
@@ -425,11 +455,12 @@ def parse_changes(values: dict[str, Any], task: TaskResource) -> TaskPatch:
 
 
 def parse_common_changes(values: dict[str, Any]) -> TaskPatch:
-    """Return what was filled in for many downloads. `InvalidInput` names the field that is wrong."""
+    """Turn the filled fields of the dialog for many downloads into a patch. Raises `InvalidInput` with the wrong field."""
     texts = {name: str(value).strip() for name, value in values.items()}
     changes: dict[str, Any] = {name: texts[name] for name in ("priority", "dir") if texts.get(name)}
     removed = (tag.partition("=")[0].strip() for tag in texts.get("untag", "").split(","))
-    if tags := dict.fromkeys(filter(None, removed)) | parse_tags(texts.get("tags", ""), "tags"):
+    tags = dict.fromkeys(filter(None, removed)) | parse_tags(texts.get("tags", ""), "tags")
+    if tags:
         changes["tags"] = tags
     if options := parse_limits(values, {}):
         changes["options"] = options

@@ -3,7 +3,7 @@
 Entry point: each module's `routes`, collected here.
 
 Invariants:
-- Everything else that a page shows, such as filters, is in the query of its URL, so a reload loses nothing.
+- A page keeps its view, such as filters and sort order, in the query of its URL, so a reload loses nothing.
 """
 
 from collections.abc import Callable
@@ -21,7 +21,7 @@ MODULES = (dashboard, task_list, task_page, nodes, activity, settings)
 
 
 class Pages(SubPages):
-    """The content of a tab: one of the pages, or an error."""
+    """The content of a tab: the page that belongs to the URL, or a message if there is none or it has failed."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout

@@ -10,14 +10,16 @@ from ariacluster_ui.live_updates import HISTORY
 from ariacluster_ui.presenters.activity import EVENT_FILTERS, OUTCOMES, event_row
 
 PAGE_SIZE = 100
-"""Older entries per request."""
+"""How many older history entries the page loads at a time."""
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
+    """Return the function that builds the activity page, by its path."""
     return {"/activity": lambda: build(layout)}
 
 
 def build(layout: Layout) -> None:
+    """Build the activity page, which loads older entries when the user scrolls down."""
     layout.start_page(t("nav.activity"), HISTORY)
 
     async def load_older(event: Any) -> None:

@@ -25,10 +25,12 @@ from ariacluster_ui.live_updates import FASTEST, HISTORY, NODE_STATS
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
+    """Return the function that builds the dashboard, by its path."""
     return {"/": lambda: build(layout)}
 
 
 def build(layout: Layout) -> None:
+    """Add the dashboard's cards to the tab, and connect their events."""
     layout.start_page(t("nav.dashboard"), NODE_STATS, FASTEST, HISTORY, speed=False, attention=False)
     steps = FirstSteps(destination=None)
     steps.on("add", lambda: layout.open_add_dialog())
@@ -53,6 +55,7 @@ def build(layout: Layout) -> None:
 
 
 async def _retry_all(layout: Layout) -> None:
+    """Retry every download that needs attention."""
     await TaskActions(layout).run("retry", ManyTasks([TaskFilter(status=[ATTENTION])], 0, all_matching=True))
 
 

@@ -1,4 +1,4 @@
-"""The files on the page of a group: one page of them, by state and name."""
+"""The list of files on the page of a group. It shows one page of files at a time, filtered by state and name."""
 
 from typing import Any
 
@@ -11,23 +11,27 @@ from ariacluster_ui.presenters.tasks import PAGE_SIZE
 
 
 class GroupFiles:
-    """Keep the page of files that one tab shows up to date, with at most one request per refresh on average."""
+    """Keeps the page of a group's files that one tab shows up to date, with at most one request per refresh on average."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
         self._view: FileView | None = None
         self._version: object = None
+        """The result of `_version_of` when the page was last read. The page is read again only if that changes."""
         self._request_count = 0
-        """Requests that no refresh has made up for yet. Finding a few files in a large group takes many."""
+        """The number of refreshes to skip. Each request to the node adds one, and each call of `refresh` subtracts one.
+
+        This slows down the refreshes of a search in a large group, which takes many requests.
+        """
         self._is_reading = False
 
     async def show(self, task: TaskResource, view: dict[str, Any]) -> None:
-        """Switch to the view that the user has chosen."""
+        """Send the browser the files for the filter, search and page that the user has chosen."""
         self._view, self._request_count = FileView.parse(view), 0
         await self._send(task, self._view)
 
     async def refresh(self, task: TaskResource) -> None:
-        """Send the page again if its files may have changed."""
+        """Send the browser the current page of files again, if they may have changed."""
         if self._view is None or self._is_reading:
             return
         self._request_count = max(0, self._request_count - 1)
@@ -53,7 +57,8 @@ class GroupFiles:
         """Return the files of the page and, if there is a next page, at least one more."""
         files: list[TaskFileResource] = []
         after: int | None = view.after
-        limit = None if view.words else PAGE_SIZE + 1  # the node can't search by name
+        # The node can't search by name, so a search reads large pages and filters them here.
+        limit = None if view.words else PAGE_SIZE + 1
         while after is not None and len(files) <= PAGE_SIZE and view is self._view:
             self._request_count += 1
             page = await self._layout.store.client.files(task.id, after=after, limit=limit, status=view.status)
@@ -63,7 +68,7 @@ class GroupFiles:
 
 
 def _version_of(task: TaskResource, view: FileView) -> object:
-    """Return a value that changes with the files in the view."""
+    """Return a value that changes whenever the files in the view may have changed."""
     if task.group and view.status == "failed":
         return task.status, task.attempt, task.group.files_by_status.get("failed")
     return task.status, task.updated_at, task.completed_bytes, task.group, task.locations, task.damaged

@@ -14,18 +14,20 @@ from ariacluster_ui.live_updates import HISTORY, NODE_STATS
 from ariacluster_ui.presenters.nodes import node_task_rows
 
 MAX_TASKS = 10
-"""Running downloads that are listed; a link leads to the others."""
+"""The most running downloads that a node's page lists. A link leads to the others."""
 
 REFRESH_S = 5.0
 """How often to ask which downloads run on the node. Their progress is updated every second."""
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
+    """Return the functions that build the pages about nodes, by path."""
+
     def one_node(ref: str) -> None:
         build_one(layout, ref)
 
     def removal(ref: str) -> None:
-        """The page of a node with its removal dialog, to which the banner about a lost majority leads."""
+        """Build a node's page with its removal dialog open. The banner about a lost majority links here."""
         build_one(layout, ref)
         ui.timer(0, lambda: NodeActions(layout).remove(ref), once=True)
 
@@ -33,6 +35,7 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 
 
 def build_all(layout: Layout) -> None:
+    """Build the page with a card for each node."""
     layout.start_page(t("nav.nodes"), NODE_STATS, speed=False)
     actions = NodeActions(layout)
     cards = NodeCards()
@@ -42,6 +45,7 @@ def build_all(layout: Layout) -> None:
 
 
 def build_one(layout: Layout, ref: str) -> None:
+    """Build the page of one node. `ref` is the node's id or name."""
     store = layout.store
     node = store.nodes.get(ref) or next((node for node in store.nodes.values() if node.name == ref), None)
     name, node_id = (node.name, node.id) if node else (ref, ref)

@@ -13,16 +13,17 @@ MOVED = {
     "/statistics": "/",
     "/connect": "/settings?focus=programs",
 }
-"""The new address by the old path. The query of a request is kept."""
+"""The new address of each page that has moved, by its old path."""
 
 
 def add_routes() -> None:
+    """Add a redirect for each path in `MOVED`."""
     for path in MOVED:
         app.add_api_route(path, _redirect)
 
 
 async def _redirect(request: Request) -> RedirectResponse:
-    """NiceGUI adds the prefix of a reverse proxy to the address."""
+    """Redirect to a page's new address, with the request's query. NiceGUI adds the prefix of a reverse proxy."""
     values = {name: quote(value, safe="") for name, value in request.path_params.items()}
     address = MOVED[request.scope["route"].path].format_map(values)
     if query := request.url.query:

@@ -14,10 +14,12 @@ from ariacluster_ui.presenters.settings import STRATEGIES, form_values, parse_fo
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
+    """Return the function that builds the settings page, by its path."""
     return {"/settings": lambda: build(layout)}
 
 
 def build(layout: Layout) -> None:
+    """Build the settings page, and handle its events: load, save, and send a test notification."""
     layout.start_page(t("nav.settings"))
     client = layout.store.client
     form = SettingsForm(values=None, strategies=STRATEGIES, error="", errorField=None, slowModeUntil=0, saveCount=0)

@@ -1,4 +1,4 @@
-"""`/downloads`: the list of all downloads. Its view is in the URL."""
+"""`/downloads`: the list of all downloads. Its filters, sort order and page number, together its view, are in the URL."""
 
 import asyncio
 from collections.abc import Callable
@@ -33,23 +33,25 @@ REFRESH_S = 2.0
 """How often to check which downloads belong on the page. Their progress is updated every second."""
 
 PREVIEW_TIMEOUT_S = 1.0
+"""How long the HTML of the page waits for the rows of `add_preview`. After that, it is sent without them."""
 
 PROGRESS_FIELDS = {"id", "done", "speed", "percent", "connections", "group"}
-"""Changes to these can wait for the next push, so that the browser draws less often."""
+"""The fields of a row that only show progress. Their changes wait for the next push, so that the browser draws less often."""
 
 LIVE_SORTS = ("speed", "progress")
-"""Sort orders that change even if no task does."""
+"""The sort orders that change without a change in the cluster's log. A list with such an order is always read again."""
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
+    """Return the function that builds the list of downloads, by its path."""
     actions = ListActions(layout)
     return {"/downloads": lambda: TasksPage(layout, actions)}
 
 
 async def add_preview(layout: Layout, prefix: str) -> None:
-    """Put the first rows into the HTML of `/downloads`: on a slow connection, it arrives many seconds before the scripts.
+    """Put the first rows into the HTML of `/downloads`. On a slow connection, that arrives many seconds before the scripts.
 
-    `prefix`: from `assets.path_prefix`. `static/js/task_list/table.js` removes the preview when it has the rows.
+    `prefix` is the result of `assets.path_prefix`. `static/js/task_list/table.js` removes these rows when it has the real ones.
     """
     request = layout.client.request
     if request.url.path == "/downloads":
@@ -63,7 +65,8 @@ async def add_preview(layout: Layout, prefix: str) -> None:
 
 
 def _preview_row(task: TaskResource, prefix: str) -> str:
-    (_, tone), percent = STATUS_ICONS[task.status], short_row(task)["percent"]
+    _, tone = STATUS_ICONS[task.status]
+    percent = short_row(task)["percent"]
     return (
         f'<a class="ac-tone-{tone}" href="{prefix}/downloads/{escape(task.id)}">'
         f'<bdi class="ac-truncate">{escape(task.name)}</bdi><span class="ac-pill">{t(f"state.{task.status}")}</span>'
@@ -72,27 +75,35 @@ def _preview_row(task: TaskResource, prefix: str) -> str:
 
 
 def _revision_of(status: StatusResource) -> tuple[int, int]:
-    """Return a value that changes when a list may have other rows. A download can come to need attention by waiting alone."""
+    """Return a value that changes whenever a list may have other rows.
+
+    The log's revision is not enough, because a download can come to need attention just by waiting too long.
+    """
     return status.revision, status.needs_attention
 
 
 class TasksPage:
-    """The list in one tab."""
+    """The list of downloads in one tab. It reads one page of tasks from the node, and sends the browser what changes."""
 
     def __init__(self, layout: Layout, actions: ListActions) -> None:
         self._layout = layout
         self._actions = actions
         self._query = list_query({})
+        """The arguments of `NodeClient.page` for the current view."""
         self._view_number = 0
-        """Number of the view that the browser shows, from its `view` event; 0 before the first one."""
+        """The number that the browser has given its current view in the `view` event; 0 before the first such event."""
         self._request_count = 0
         self._shown_request = 0
-        """The latest request whose response was shown. Responses may overtake each other."""
+        """The number of the latest request whose response was shown. A late response to an earlier request is dropped."""
         self._tasks = LatestTasks(layout.store)
         self._sent_rows: dict[str, dict[str, Any]] = {}
+        """The rows as the browser has them, by task id."""
         self._sent_view = 0
+        """The number of the view for which rows were last sent."""
         self._sent_page: dict[str, Any] = {}
+        """The order of the rows, their offset and their total, as they were last sent."""
         self._revision: tuple[int, int] | None = None
+        """The result of `_revision_of` when the list was last read."""
         actions.refresh_list = self._refresh
         layout.start_page(t("nav.tasks"))
         layout.tab.page_message = self._changes
@@ -123,6 +134,7 @@ class TasksPage:
             await self._refresh()
 
     async def _refresh(self) -> None:
+        """Ask the node for the tasks of the current view, and send the browser what has changed."""
         number, status = self._view_number, self._layout.store.status
         if not number or self._list.is_deleted:
             return
@@ -146,16 +158,17 @@ class TasksPage:
         await self._layout.watch_tasks(rows)
 
     def _send_page(self, number: int, rows: dict[str, dict[str, Any]], total: int) -> None:
-        """Send a new view as a whole; of a view that the browser has, only what has changed."""
+        """Send the browser all rows of a new view, or only the changes if it already shows this view."""
         new_view = number != self._sent_view
         page = {"number": number, "ids": [*rows], "total": total, "first": self._query["offset"]}
         changes = changed_rows({} if new_view else self._sent_rows, rows)
-        if new_view or any(row.keys() - PROGRESS_FIELDS for row in changes) or page != self._sent_page:
+        changes_more_than_progress = any(row.keys() - PROGRESS_FIELDS for row in changes)
+        if new_view or changes_more_than_progress or page != self._sent_page:
             self._layout.send({"type": "tasks_page", "new_view": new_view, "rows": changes, **page})
             self._sent_rows, self._sent_view, self._sent_page = rows, number, page
 
     def _changes(self) -> str | None:
-        """Called once per second: return the changes of the rows on the page."""
+        """Return a JSON message with the changes of the page's rows, or None. The publisher calls this once per second."""
         if self._list.is_deleted:
             return None
         rows = self._rows()
@@ -167,7 +180,7 @@ class TasksPage:
         return {task.id: list_row(task) for task in self._tasks.current().values()}
 
     async def _run_action(self, event: Any) -> None:
-        """The browser shows the expected result until it gets `action_done`."""
+        """Run an action of the list, and then send `action_done`. Until then, the browser shows the result that it expects."""
         try:
             await self._actions.handle(dict(event.args), self._query)
         finally:

@@ -22,12 +22,15 @@ from ariacluster_ui.presenters.tasks import detail_row, file_list_warnings, live
 from ariacluster_ui.store import LatestTasks
 
 REFRESH_S = 2.0
-"""How often to ask the task's node for pieces and servers."""
+"""How often the page updates the download's history, pieces, servers and files."""
 
 MAX_HISTORY = 100
+"""The most history entries that the page of a download shows."""
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
+    """Return the function that builds the page of a download, by its path."""
+
     def page(ref: str) -> None:
         TaskPage(layout, ref)
 
@@ -42,12 +45,17 @@ class TaskPage:
         self._ref = ref
         self._tasks = LatestTasks(layout.store)
         self._sent: str | None = None
+        """The message with the task that `_changes` returned last. The same one is not sent twice."""
         self._last_event_seq: int | None = None
-        """Number of the latest history entry that was sent."""
+        """The number of the newest history entry that may concern this task, as of the last time its history was sent."""
         self._published: list[tuple[str, int]] = []
+        """The path and size of each finished file in the download folder."""
         self._search = ""
+        """The text for which the user searches the download's files."""
         self._details_version: object = None
+        """Some of the task's fields as of the last request for its details. Unless it runs, only a change causes a new one."""
         self._live = LiveResource(id=ref, running=False)
+        """The latest details from the task's node: pieces, files, servers and peers."""
         known = layout.store.tasks.get(ref)
         if known is not None:
             self._tasks.replace([known])
@@ -71,6 +79,7 @@ class TaskPage:
         return next(iter(self._tasks.current().values()), None)
 
     async def _load(self) -> None:
+        """Read the task for the first time and begin to watch it, or show that it doesn't exist."""
         try:
             task = await self._read()
         except NotFound:
@@ -104,10 +113,10 @@ class TaskPage:
         self._layout.send({"type": "task_live", "row": live_row(self._live, self._published, self._search)})
 
     async def _show_change(self) -> None:
-        """Show the result of an action at once, not with the next events."""
+        """Read the task again after an action, so that the result shows at once instead of with the next events."""
         if self._detail.is_deleted:
             return
-        with suppress(AriaClusterError):  # the layout shows that the node is unreachable
+        with suppress(AriaClusterError):  # The page's frame already shows if the node is unreachable.
             try:
                 await self._read()
             except NotFound:
@@ -117,7 +126,7 @@ class TaskPage:
                 await self._refresh()
 
     def _changes(self) -> str | None:
-        """Called once per second: return the task if it has changed."""
+        """Return a JSON message with the task if it has changed, or None. The publisher calls this once per second."""
         if self._detail.is_deleted or (task := self._task) is None:
             return None
         message = msgspec.json.encode({"type": "task", "row": detail_row(task)}).decode()
@@ -133,7 +142,7 @@ class TaskPage:
             self._layout.send({"type": "task", "row": detail_row(task)})
 
     async def _send_all(self) -> None:
-        """Messages that were sent before the component was ready are lost: send them again."""
+        """Send everything again when the Vue component is ready, because it has missed any earlier messages."""
         self._sent, self._details_version, self._last_event_seq = None, None, None
         self._send_task()
         await self._refresh()
@@ -142,7 +151,7 @@ class TaskPage:
         task = self._task
         if task is None or self._detail.is_deleted or not self._layout.tab.is_active:
             return
-        with suppress(AriaClusterError):  # the layout shows that the node is unreachable
+        with suppress(AriaClusterError):  # The page's frame already shows if the node is unreachable.
             try:
                 await self._send_history(task)
                 if task.group:
@@ -153,6 +162,7 @@ class TaskPage:
                 self._layout.send({"type": "task_removed"})
 
     async def _send_details(self, task: TaskResource) -> None:
+        """Send the browser the task's pieces, files, servers and peers, if they may have changed."""
         runs = task.status == "downloading" or task.seeding == "active"
         version = (task.status, task.seeding, task.dir, task.options, task.file_choice, task.files)
         if not runs and version == self._details_version:
@@ -169,6 +179,8 @@ class TaskPage:
         self._layout.send({"type": "task_live", "row": row})
 
     async def _send_history(self, task: TaskResource) -> None:
+        """Send the browser the task's history, if the cluster's history has a new entry that may concern it."""
+        # An entry about several tasks doesn't name them all, so it may concern this one.
         newest = max(
             (entry.seq for entry in self._layout.store.history if entry.task == task.id or entry.count > 1), default=0
         )
@@ -176,6 +188,6 @@ class TaskPage:
             return
         entries = await self._layout.store.client.history(task=task.id, limit=MAX_HISTORY)
         self._last_event_seq = newest
-        # An assignment only explains the scheduler's choice. The start that follows names the node, too.
+        # Leave out assignments: they only explain the scheduler's choice, and the start that follows names the node, too.
         rows = [event_row(entry) for entry in entries if entry.kind != Kind.TASK_ASSIGNED]
         self._layout.send({"type": "task_history", "rows": rows})

@@ -57,12 +57,13 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "token_created": ("lock", "ok"),
     "token_revoked": ("lock", "ok"),
 }
-"""Icon and tone by kind. Kinds that only newer nodes know get a neutral icon."""
+"""The icon and the tone (a color) of each kind of history entry. Kinds that only newer nodes know get a neutral icon."""
 
 SCHEDULING = frozenset({"task_assigned", "task_started", "task_released", "task_lost", "task_moved", "leader_elected"})
-"""Steps by which the cluster organizes its work. They are not outcomes, so only a download's own history has them."""
+"""The kinds of history entries about how the cluster organizes its work. The activity page and the dashboard omit them."""
 
 OUTCOMES = tuple(kind for kind in EVENT_ICONS if kind not in SCHEDULING)
+"""The kinds of history entries that the activity page shows: all but those in `SCHEDULING`."""
 
 ACCESS_SETTINGS_EVENTS = ("cluster_locked", "cluster_unlocked", "password_changed", "token_created", "token_revoked")
 
@@ -80,16 +81,19 @@ EVENT_FILTERS: dict[str, tuple[str, ...]] = {
 """The filters of the activity page, with the kinds that each one shows."""
 
 REMOVAL_EVENTS = ("task_removed", "node_left")
-"""Events without a link, because there is no page for what was removed."""
+"""The kinds of history entries that get no link, because the removed download or node has no page any more."""
 
 
 def outcome_rows(entries: Iterable[HistoryEntry]) -> list[dict[str, Any]]:
-    """Return the rows for Activity. `static/js/activity/outcomes.js` folds their repeats."""
+    """Return the rows of all entries but those about scheduling. `static/js/activity/outcomes.js` merges their repeats."""
     return [event_row(entry) for entry in entries if entry.kind not in SCHEDULING]
 
 
 def event_row(entry: HistoryEntry) -> dict[str, Any]:
-    """`name`: the part of the text that is printed in bold; `to`: path of the page about it."""
+    """Return a history entry as a row for the browser.
+
+    `name` is the part of its text that is printed in bold, and `to` is the path of the page that the row links to.
+    """
     icon, tone = EVENT_ICONS.get(entry.kind, ("info", "plain"))
     to = None
     if entry.task:
@@ -113,7 +117,10 @@ def event_row(entry: HistoryEntry) -> dict[str, Any]:
 
 
 def _sender(requested_by: str) -> str:
-    """Return the part of `CLIENT ADDRESS [TOKEN]` that a user recognizes: the token, or the address of another machine."""
+    """Return who has requested an action, as a user would recognize it: a token's name, or another machine's address.
+
+    `requested_by` has the form `CLIENT ADDRESS [TOKEN]`. The result is empty for a request from this machine without a token.
+    """
     client_and_address, _, token = requested_by.partition(" [")
     if token:
         return token.removesuffix("]")

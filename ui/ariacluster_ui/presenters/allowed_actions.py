@@ -12,23 +12,26 @@ from ariacluster_ui.i18n import translate
 
 
 class Action(NamedTuple):
-    """`task.do.NAME` is its label in the language files, `task.done.NAME` and `tasks.done.NAME` what is said afterwards."""
+    """How the web app shows and runs one action on downloads, such as `pause`.
+
+    In the language files, `task.do.NAME` is its label, and `task.done.NAME` and `tasks.done.NAME` are the toasts afterwards.
+    """
 
     icon: str
     next_status: str = ""
-    """Shown at once, until the node reports the new status."""
+    """The status that the list shows right after the click, until the node reports the real one. Empty keeps the old one."""
     undo: str = ""
-    """The action that reverts it."""
+    """The name of the action that an Undo button runs to revert this one. Empty if there is none."""
     final: bool = False
-    """Deletes data and can't be reverted: ask first."""
+    """Whether the action can't be reverted, so that a dialog asks first."""
     delayed: bool = False
-    """For selected rows, don't ask but wait some seconds, while the user can undo it."""
+    """Whether the list, for selected rows, waits some seconds in which the user can undo the action, instead of asking."""
     form: bool = False
-    """Opens a dialog with a form."""
+    """Whether the action opens a dialog with a form."""
     bulk: bool = True
-    """Works for many downloads at once."""
+    """Whether the action can run on many downloads at once."""
     request: str = ""
-    """Its name in the API, if that differs."""
+    """The action's name in the API, if that differs from its key in `ACTIONS`."""
 
 
 ACTIONS: dict[str, Action] = {
@@ -59,7 +62,7 @@ ACTIONS: dict[str, Action] = {
     "delete": Action("trash-2", final=True),
     "share": Action("external-link", form=True, bulk=False),
 }
-"""In the order of the buttons for selected downloads."""
+"""All actions on downloads by name, in the order in which the list shows their buttons."""
 
 ALLOWED_ACTIONS: dict[str, tuple[str, ...]] = {
     "pending": ("pause", "edit", "save_to", "move", "relink", "cancel", "remove"),
@@ -71,35 +74,45 @@ ALLOWED_ACTIONS: dict[str, tuple[str, ...]] = {
     "canceled": ("retry", "remove"),
     "completed": ("share", "save_to", "verify", "remove", "delete"),
 }
-"""By status, the most common action first. `keep` and `trust` are offered only with the failures that they repair."""
+"""The actions that a download offers in each status, the most common first.
+
+`keep` and `trust` are missing, because they are offered only with the failures that they repair.
+"""
 
 LIST_ACTIONS = ALLOWED_ACTIONS | {ATTENTION: ("retry", "remove"), INTACT: ALLOWED_ACTIONS["completed"]}
-"""The actions for all downloads that a filter by status selects."""
+"""The actions that the list offers when all downloads of a status are selected. This includes the two filter-only statuses."""
 
 GROUP_ACTIONS = (
-    *(
-        "pause",
-        "resume",
-        "redownload",
-        "keep_here",
-        "retry",
-        "exclude_failed",
-        "accept_skipped",
-        "cancel_copies",
-        "sync",
-        "log_in",
-        "edit",
-    ),
-    *("share", "save_to", "verify", "edit_schedule", "cancel", "remove", "delete"),
+    "pause",
+    "resume",
+    "redownload",
+    "keep_here",
+    "retry",
+    "exclude_failed",
+    "accept_skipped",
+    "cancel_copies",
+    "sync",
+    "log_in",
+    "edit",
+    "share",
+    "save_to",
+    "verify",
+    "edit_schedule",
+    "cancel",
+    "remove",
+    "delete",
 )
-"""All that a group can have, the most common action first."""
+"""All actions that a group can offer, the most common first."""
 
 MAX_EXCLUDED_FILES = 100
-"""A group can be completed without this many failed files. Each becomes a pattern, and their total length is limited."""
+"""The most failed files without which the user can complete a group.
+
+Each becomes an `exclude` pattern, and the total length of those is limited.
+"""
 
 
 def allowed_actions(task: TaskResource) -> list[str]:
-    """Return the actions that the status of a task and its copies allow."""
+    """Return the names of the actions that a task offers right now, the most useful first."""
     actions = _task_actions(task)
     return _group_actions(task, task.group, actions) if task.group else actions
 
@@ -110,6 +123,7 @@ def waits_for_delivery(task: TaskResource) -> bool:
 
 
 def _task_actions(task: TaskResource) -> list[str]:
+    """Return the actions for the task's status, adjusted for its failure, its copies and its seeding."""
     actions = list(ALLOWED_ACTIONS.get(task.status, ("remove",)))
     if task.is_folder_link:
         actions.insert(0, "add_folder")
@@ -120,18 +134,22 @@ def _task_actions(task: TaskResource) -> list[str]:
     if waits_for_delivery(task) and task.locations:
         actions.insert(0, "keep_here")
     if task.seeding:
-        actions[:0] = ["resume_seeding", "stop_seeding"] if task.seeding == "paused" else ["stop_seeding"]
+        actions.insert(0, "stop_seeding")
+    if task.seeding == "paused":
+        actions.insert(0, "resume_seeding")
     if task.status == "canceled" and task.locations:
         actions.append("delete")
-    if task.result and not task.result.file_count:  # a dry run
+    if task.result and not task.result.file_count:  # The download was a dry run, which has no files.
         return ["remove"]
     if task.result and not task.locations:
         actions = [action for action in actions if action not in ("share", "save_to")]
-    return ["redownload" if task.has_lost_files else "retry", *actions] if task.can_retry_copies else actions
+    if task.can_retry_copies:
+        actions.insert(0, "redownload" if task.has_lost_files else "retry")
+    return actions
 
 
 def _group_actions(task: TaskResource, group: GroupResource, actions: list[str]) -> list[str]:
-    """Adapt the `actions` of any task to a group, which has finished files before it is completed."""
+    """Adapt the result of `_task_actions` to a group, which can be synced, and can have finished files in any status."""
     offered = {*actions, "save_to"}
     has_files = "completed" in group.files_by_status
     if task.urls:
@@ -144,14 +162,15 @@ def _group_actions(task: TaskResource, group: GroupResource, actions: list[str])
             offered.add("exclude_failed")
         if group.skipped.blocking_count and group.files_by_status.keys() == {"completed"}:
             offered.add("accept_skipped")
-            offered.discard("retry")  # Only a sync reads the folder again.
+            offered.discard("retry")  # A retry would not help, because only a sync lists the folder again.
     return [action for action in GROUP_ACTIONS if action in offered]
 
 
 def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
-    """Return a filter for all tasks of a view (see `tasks.list_query`), on every page, that allow the action.
+    """Return a filter for all tasks of a list, on every page, whose status allows the action.
 
-    None if there can't be any. The filter always has states, because the API rejects an empty one.
+    `view` is a result of `tasks.list_query`. Returns None if no status of the view allows the action. The filter always names
+    statuses, because the API rejects an empty filter.
     """
     states = [state for state in view["states"] or ALLOWED_ACTIONS if action in LIST_ACTIONS[state]]
     if not states:
@@ -166,9 +185,10 @@ def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
 
 
 def refusals(result: BulkResult) -> tuple[int, str]:
-    """Return how many tasks have refused an action, and the first reason. Those whose status it doesn't apply to are skipped.
+    """Return for how many tasks the node has refused a bulk action, and the first reason as a sentence.
 
-    The node lists only the first refusals. If it lists nothing but skipped tasks, the others count as skipped, too.
+    Tasks don't count if the action merely doesn't apply to their status, such as pausing a completed one. The node lists only
+    the first refusals. If all of those are of this harmless kind, we assume that the unlisted ones are, too.
     """
     errors = [error_from(item.problem) for item in result.refused if item.problem is not None]
     reasons = [error.message for error in errors if not isinstance(error, InvalidTransition)]

@@ -9,28 +9,33 @@ from ariacluster.messages import Values, message, message_or_text
 from ariacluster.protocol.cluster_resources import NodeResource, StatusResource
 
 WAITING = ("pending", "queued")
+"""The statuses that the summary counts as waiting."""
 
 SELF_HEALING = ("waiting.", "cluster.more_throttled")
-"""Problems with these codes end without the user: a server has asked for a pause. The downloads that wait say so."""
+"""The prefixes of the problem codes that get no banner, because they end without the user.
+
+In these cases, a server has asked for a pause, and the downloads that wait for it say so.
+"""
 
 ATTENTION_COUNT = "attention.count"
-"""The header and the dashboard show this problem as a link to the list, instead of a banner with commands."""
+"""The code of the problem that some downloads need attention. It gets no banner, but a link in the header."""
 
 MISSING_TARGETS = {
     "attention.deliver_to": "deliver_to",
     "attention.delivery_rules": "delivery_rules",
     "attention.removed_target": "deliver_to",
 }
-"""The settings that these problems are about."""
+"""The setting that the user has to correct, by the code of each problem about a missing target for files."""
 
 DISK_PROBLEMS = ("health.disk", "health.folder_full")
+"""The codes of a node's problems for which the banner offers ways to free disk space."""
 
 JOIN_PROBLEMS = ("cluster.other", "join.")
-"""There is another cluster, or this node was removed from its own."""
+"""The prefixes of the problem codes that get a Join button: there is another cluster, or this node was removed from its own."""
 
 
 def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
-    """Slots are those of the online nodes."""
+    """Return the totals and problems of the cluster, which every page shows. Slots are counted only on online nodes."""
     online = [node for node in nodes.values() if node.status != "offline"]
     counts = status.tasks_by_status
     leader = status.cluster.leader
@@ -68,14 +73,23 @@ def waiting(status: StatusResource) -> dict[str, Any]:
 
 
 def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[dict[str, Any]]:
-    """Return the problems that need the user. The banner shows the first one, and the others on request.
+    """Return the problems that need the user, as rows for the banner. It shows the first one, and the others on request.
 
-    Each has `tone` (error, warn, plain), `icon`, `to` (path of a page, or None) and `text`, a message of the node. `name` is
-    the part of it that is printed in bold, and `command` the part that the user can copy.
-    `full_disk`: the id of the node, if it lacks space. `setting`: the name of a setting that is wrong.
-    `remove`: id and name of a node that may be gone for good.
-    `join`: joining a cluster may solve it.
+    Every row has these keys:
+        text: The problem, as a message for the browser to translate.
+        tone: `error`, `warn` or `plain`.
+        icon: The name of an icon.
+        to: The path of a page with details, or None.
+
+    Some rows also have these:
+        name: The part of the text that is printed in bold.
+        command: The part of the text that the user can copy.
+        full_disk: The id of the node that lacks disk space.
+        setting: The name of the setting that is wrong.
+        remove: The id and name of a node that may never come back, so that the banner offers to remove it.
+        join: True if joining a cluster may solve the problem.
     """
+    # A problem without a code gets an empty one, so that its English text is shown.
     codes = chain(zip(status.problem_codes, status.problem_values, strict=False), repeat(("", Values())))
     found = [
         _reported(text, code, values, nodes)
@@ -92,13 +106,13 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
 
 
 def _removal(values: Values, node: NodeResource) -> dict[str, Any]:
-    """Return the fields with which a problem offers to remove a node in a dialog, instead of with a command."""
+    """Return the keys of a problem's row that offer to remove a node in a dialog, instead of with a command."""
     text = message("problem.gone_for_good", reason=values["reason"], node=node.name)
     return {"text": text, "command": None, "remove": {"id": node.id, "name": node.name}}
 
 
 def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
-    """A problem that the node reports. Link to the node whose name it begins with."""
+    """Return the banner's row for one problem that the node reports. If the text begins with a node's name, it links there."""
     problem: dict[str, Any] = {
         "tone": "warn",
         "icon": "triangle-alert",

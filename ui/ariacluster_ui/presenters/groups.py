@@ -13,46 +13,76 @@ from ariacluster_ui.i18n import t
 from ariacluster_ui.presenters.tasks import MAX_SEARCH_CHARS, skipped_rows
 
 SYNC_INTERVALS = {HOUR: "hour", DAY: "day", 7 * DAY: "week"}
-"""The seconds that the web app offers between two syncs."""
+"""The intervals that the web app offers between two syncs of a group, in seconds, each with the key of its label."""
 
 
 class Choice(NamedTuple):
-    """A row for `controls/file_picker.js`: a file, or all files of a folder that a large preview leaves out. The `path` of
-    those is their folder's, with a final slash; it is empty at the top."""
+    """One row with a checkbox in the preview of a folder (`controls/file_picker.js`).
+
+    A row is either one file, or all those files of a directory that the preview of a large folder doesn't list by name.
+    """
 
     number: int
+    """The row's index, by which the browser says which rows are checked."""
     path: str
+    """The path of the file, or that of the directory with a final slash. It is empty for the top directory."""
+    total_bytes: int
+    file_count: int
+    unsized_count: int
+    """How many of the row's files have an unknown size."""
+
+    @property
+    def is_file(self) -> bool:
+        """Whether the row is a single file, and not the unlisted files of a directory."""
+        return bool(self.path) and not self.path.endswith("/")
+
+
+class _Totals(NamedTuple):
+    """The size and number of some files."""
+
     total_bytes: int
     file_count: int
     unsized_count: int
 
-    @property
-    def is_file(self) -> bool:
-        return bool(self.path) and not self.path.endswith("/")
+    def without(self, part: "_Totals") -> "_Totals":
+        return _Totals(
+            self.total_bytes - part.total_bytes,
+            self.file_count - part.file_count,
+            self.unsized_count - part.unsized_count,
+        )
 
 
 def choices_of(preview: GroupPreview) -> list[Choice]:
-    """Return rows that have each file of the preview exactly once."""
-    rest = {"": [preview.total_bytes, preview.file_count, preview.unsized_count]}
+    """Return the rows for a folder's preview. Each of the folder's files belongs to exactly one row."""
+    # A directory starts with the totals of everything below it. Each listed entry is subtracted from its parent, so that the
+    # directory ends up with the totals of its unlisted files.
+    totals = {"": _Totals(preview.total_bytes, preview.file_count, preview.unsized_count)}
     for entry in preview.tree:
-        own = rest[entry.path + "/" * entry.is_folder] = [entry.total_bytes, entry.file_count, entry.unsized_count]
+        path = f"{entry.path}/" if entry.is_folder else entry.path
+        totals[path] = _Totals(entry.total_bytes, entry.file_count, entry.unsized_count)
         parent = entry.path[: entry.path.rfind("/") + 1]
-        rest[parent] = [whole - part for whole, part in zip(rest[parent], own, strict=True)]
-    paths = sorted(
-        (path for path in rest if rest[path][1]), key=lambda path: [(not one, one) for one in path.split("/")]
-    )
-    return [Choice(number, path, *rest[path]) for number, path in enumerate(paths)]
+        totals[parent] = totals[parent].without(totals[path])
+    paths = sorted((path for path in totals if totals[path].file_count), key=_tree_order)
+    return [Choice(number, path, *totals[path]) for number, path in enumerate(paths)]
+
+
+def _tree_order(path: str) -> list[tuple[bool, str]]:
+    """Return a key that sorts paths by name, with the row for a directory's unlisted files after its listed ones."""
+    return [(not name, name) for name in path.split("/")]
 
 
 def narrow_patterns(
     choices: list[Choice], wanted: Collection[int], include: list[str], exclude: list[str], *, may_include: bool = True
 ) -> tuple[list[str], list[str]]:
-    """Return the shortest `include` and `exclude` that select only the `wanted` rows of a preview with these patterns.
+    """Return the shortest `include` and `exclude` patterns that select only the checked rows of a folder's preview.
 
-    Raises `InvalidInput` if there are none.
+    `wanted` has the numbers of the checked rows. `include` and `exclude` are the patterns with which the preview was made.
+    Without `may_include`, only `exclude` is changed.
+
+    Raises `InvalidInput` if no row is checked, or if patterns can't express the choice.
     """
-    checked = [one for one in choices if one.number in wanted]
-    unchecked = [one for one in choices if one.number not in wanted]
+    checked = [choice for choice in choices if choice.number in wanted]
+    unchecked = [choice for choice in choices if choice.number not in wanted]
     if not unchecked:
         return include, exclude
     if not checked:
@@ -60,31 +90,44 @@ def narrow_patterns(
     options = []
     if excluded := _patterns_for(unchecked, checked):
         options.append((include, exclude + excluded))
-    # A folder's name would bring back the files in it that `include` has left out.
-    if may_include and (included := _patterns_for(checked, choices if include else unchecked)):
-        options.append((included, exclude))
+    if may_include:
+        # If the preview was made with `include`, name each file. A directory would bring back the files that it left out.
+        included = _patterns_for(checked, choices if include else unchecked)
+        if included:
+            options.append((included, exclude))
     if not options:
         raise InvalidInput("folder.unlisted_choice")
     return min(options, key=lambda option: len(" ".join(option[0] + option[1])))
 
 
 def _patterns_for(choices: list[Choice], others: list[Choice]) -> list[str]:
-    """Name each choice by its highest folder that has none of the `others`. Empty if one of them can't be named."""
-    mixed = {folder for one in others for folder in _folders_above(one.path)}
-    paths = dict.fromkeys(
-        next((folder for folder in _folders_above(one.path) if folder not in mixed), one.path if one.is_file else "")
-        for one in choices
-    )
-    return [] if "" in paths else [path_patterns.escape(path) for path in paths]
+    """Return patterns that match all `choices` and none of the `others`, or an empty list if that is impossible.
+
+    Each choice is matched by its highest directory that contains none of the `others`, or else by its own path.
+    """
+    mixed = {folder for other in others for folder in _folders_above(other.path)}
+    paths = []
+    for choice in choices:
+        whole_folder = next((folder for folder in _folders_above(choice.path) if folder not in mixed), None)
+        if whole_folder is not None:
+            paths.append(whole_folder)
+        elif choice.is_file:
+            paths.append(choice.path)
+        else:
+            return []  # The names of a directory's unlisted files are unknown.
+    return [path_patterns.escape(path) for path in dict.fromkeys(paths)]
 
 
 def _folders_above(path: str) -> Iterator[str]:
+    """Yield the directories that contain a path, from the top: `a/` and `a/b/` for `a/b/c`."""
     end = 0
     while end := path.find("/", end) + 1:
         yield path[:end]
 
 
 def preview_row(preview: GroupPreview) -> dict[str, Any]:
+    """Return what the dialog for new downloads shows about a folder, apart from its files."""
+    # For a folder that was not added before, every file is new, so only the renamed and skipped ones are worth listing.
     odd_entries = Changes(renamed=preview.changes.renamed, skipped=preview.changes.skipped)
     return {
         "name": preview.name,
@@ -104,18 +147,24 @@ def preview_row(preview: GroupPreview) -> dict[str, Any]:
 
 
 def interval_options(current: int = 0) -> dict[str, str]:
-    """Return the labels of the intervals by their seconds. The `current` one may come from the command line."""
+    """Return the choices for a group's sync interval, as labels by seconds.
+
+    The `current` interval is always among them, because the CLI can set any.
+    """
     labels = {current: t("sync.every.other", time=exact_duration(current)), 0: t("sync.every.off")}
     labels |= {seconds: t(f"sync.every.{name}") for seconds, name in SYNC_INTERVALS.items()}
     return {str(seconds): labels[seconds] for seconds in sorted(labels)}
 
 
 def result_text(result: GroupResult, *, replace: bool = False) -> str:
-    """Say what adding or synchronizing a group has done."""
+    """Return a sentence that says what adding or syncing a group has done."""
     name, changes = result.task.name, result.changes
     if result.new_keepers:
         return t("folder.new_keepers", name=name, nodes=result.new_keepers)
-    if count := changes.new.count + changes.retried.count + (changes.changed.count if replace else 0):
+    count = changes.new.count + changes.retried.count
+    if replace:
+        count += changes.changed.count
+    if count:
         return t("folder.added", name=name, n=count)
     if changes.dropped.count:
         return t("folder.dropped", name=name, n=changes.dropped.count)
@@ -132,7 +181,7 @@ def replace_action(group: TaskResource, changes: Changes) -> str:
 
 
 def change_rows(changes: Changes) -> list[dict[str, Any]]:
-    """Return a row per kind of change, for `controls/group_changes.js`."""
+    """Return how a group differs from its source, as one row per kind of change, for `controls/group_changes.js`."""
     named = {"new": changes.new, "retried": changes.retried, "changed": changes.changed, "gone": changes.gone}
     named |= {"dropped": changes.dropped, "renamed": changes.renamed}
     rows = [(kind, files.count, files.total_bytes, files.paths) for kind, files in named.items()]
@@ -144,20 +193,20 @@ def change_rows(changes: Changes) -> list[dict[str, Any]]:
 
 
 class FileView(NamedTuple):
-    """The files of a group that the user wants to see."""
+    """The filter, search and page that choose which files of a group are shown."""
 
     number: object
     """The browser's number for this view, by which it recognizes late answers."""
     status: str
-    """Empty for all files."""
+    """Only files with this status are shown. It is empty for all files."""
     words: frozenset[str]
-    """Each of them must be in a file's path."""
+    """The words of the search, in lower case. A file is shown only if its path contains all of them."""
     after: int
     """The number of the last file on the previous page."""
 
     @classmethod
     def parse(cls, view: Mapping[str, Any]) -> Self:
-        """Read the view in a URL. Invalid values are ignored."""
+        """Return the view for the URL parameters that the browser has sent. Invalid values are ignored."""
         after = view.get("after")
         return cls(
             number=view.get("number"),
@@ -168,10 +217,12 @@ class FileView(NamedTuple):
 
 
 def path_in_group(group: TaskResource, file: TaskFileResource) -> str:
+    """Return the path of a file below its group's folder."""
     return file.name.removeprefix(f"{group.name}/")
 
 
 def group_file_row(group: TaskResource, file: TaskFileResource) -> dict[str, Any]:
+    """Return one file of a group as a row for `task_page/group_files.js`."""
     return {
         "number": file.index,
         "path": path_in_group(group, file),

@@ -15,17 +15,19 @@ from ariacluster.protocol.task_resources import BatchItem
 from ariacluster_ui.i18n import t, translate
 
 MAX_LISTED = 20
-"""Invalid lines that are listed one by one."""
+"""The most invalid lines or rejected downloads that the dialog lists one by one."""
 
 MAX_TEXT = 400_000
-"""Characters, about 4,000 links. The command line takes longer lists."""
+"""The most characters in the dialog's text, enough for about 4,000 links. The CLI takes longer lists."""
 
 
 def check_text(text: str, hub: str = "") -> dict[str, Any]:
-    """Return the number of `links`, `magnets` and `invalid` lines, and the first invalid lines with the reason.
+    """Count the links in the dialog's text, and find its invalid lines. `hub` is the cluster's mirror of Hugging Face.
 
-    `only_link`: set if the text is a single link that the user could add as a folder. `hub`: the cluster's mirror of
-    Hugging Face.
+    The result has these keys:
+        links, magnets, invalid: The number of each.
+        lines: The first invalid lines, with their reasons.
+        only_link: If the text is a single link, whether it is or may be a folder or a model. Otherwise None.
     """
     try:
         entries, errors = input_file.read(text, MAX_BATCH)
@@ -42,7 +44,7 @@ def check_text(text: str, hub: str = "") -> dict[str, Any]:
         if is_folder and not is_alone:
             invalid[entry.line] = t("folder.not_alone")
             continue
-        # Among other links, a file on the hub is added without a preview.
+        # A link to Hugging Face gets a preview only if it is alone. Among other links, it is added without one.
         is_model = is_alone and hub_links.is_hub_link(link, hub)
         try:
             address = folder_links.resolve(link, hub)[0] if is_folder or is_model else link
@@ -63,28 +65,32 @@ def check_text(text: str, hub: str = "") -> dict[str, Any]:
 
 
 def rejected_text(text: str, rejected: Mapping[int, BatchItem]) -> str:
-    """Return the part of the text with the rejected downloads (by line, from 1 on) and their options."""
+    """Return the lines of the text that belong to rejected downloads, including the option lines below their links.
+
+    `rejected` is keyed by line number, from 1.
+    """
     lines = text.split("\n")
     starts = [entry.line for entry in input_file.read(text).entries]
     kept: list[str] = []
     for line in sorted(rejected):
-        after = bisect_right(starts, line)
-        end = starts[after] if after < len(starts) else len(lines) + 1
-        kept += lines[line - 1 : end - 1] if after and starts[after - 1] == line else lines[line - 1 : line]
+        next_entry = bisect_right(starts, line)
+        begins_entry = next_entry > 0 and starts[next_entry - 1] == line
+        if not begins_entry:
+            kept += lines[line - 1 : line]
+        elif next_entry < len(starts):
+            kept += lines[line - 1 : starts[next_entry] - 1]
+        else:
+            kept += lines[line - 1 :]
     return "\n".join(kept).rstrip()
 
 
 def rejected_rows(items: Mapping[str, BatchItem]) -> list[dict[str, Any]]:
-    """Return the first rejected downloads, by name or link, with the reason."""
-    return [
-        {
-            "text": name[:200],
-            "reason": t("add.duplicate")
-            if item.problem.code == "duplicate"
-            else translate(error_from(item.problem).message),
-            "code": item.problem.code,
-            "task": item.problem.task,
-        }
-        for name, item in list(items.items())[:MAX_LISTED]
-        if item.problem is not None
-    ]
+    """Return rows with the reasons for the first `MAX_LISTED` rejected downloads. `items` is keyed by link or file name."""
+    rows = []
+    for name, item in list(items.items())[:MAX_LISTED]:
+        problem = item.problem
+        if problem is None:
+            continue
+        reason = t("add.duplicate") if problem.code == "duplicate" else translate(error_from(problem).message)
+        rows.append({"text": name[:200], "reason": reason, "code": problem.code, "task": problem.task})
+    return rows

@@ -14,13 +14,17 @@ from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_ui.presenters.tasks import list_row, short_row
 
 COLORS = 8
+"""The number of different node colors in `static/css/themes.css`."""
 
-DISK_FULL, DISK_NEARLY_FULL = 0.93, 0.85
-"""Used shares of a disk from which its bar is red or yellow."""
+DISK_FULL = 0.93
+"""The bar of a disk is red if at least this share of it is used."""
+
+DISK_NEARLY_FULL = 0.85
+"""The bar of a disk is yellow if at least this share of it is used."""
 
 
 def node_row(node: NodeResource, *, leader: str | None, color: int) -> dict[str, Any]:
-    """`leader`: id of the leader; `color`: index of the node's color."""
+    """Return the facts about a node that rarely change. `leader` is the leader's id, and `color` the number of a color."""
     return {
         "id": node.id,
         "name": node.name,
@@ -46,7 +50,10 @@ def node_row(node: NodeResource, *, leader: str | None, color: int) -> dict[str,
 
 
 def stats_row(node: NodeResource) -> dict[str, Any]:
-    """Values are rounded, so that the row changes less often: disk space to 10 MB, uptime to minutes, loads to 1 %."""
+    """Return a node's load, disk space and uptime.
+
+    The values are rounded, so that the row changes less often: disk space to 10 MB, uptime to minutes, loads to 1 %.
+    """
     return {
         "used": node.used_slots,
         "peak": round(node.peak_speed, 3 - len(str(node.peak_speed))),
@@ -62,19 +69,28 @@ def stats_row(node: NodeResource) -> dict[str, Any]:
 
 
 def node_task_rows(node: NodeResource, tasks: list[TaskResource], now: float) -> list[dict[str, Any]]:
-    """Return the downloads that run on the node. While it drains: those that it waits for, each with the `reason`."""
+    """Return the rows for the downloads that run on a node.
+
+    While the node drains, return those that hold up the drain instead, each with a `reason`.
+    """
     if node.drain_until is None:
         return [short_row(task) for task in tasks if task.status == "downloading" and task.node_id == node.id]
-    staying = "drain.waits.finish" if node.drain_until.timestamp() > now else "drain.waits.node"
     return [
-        short_row(task)
-        | {"reason": staying if task.node_id == node.id else list_row(task)["reason"] or "drain.waits.handoff"}
+        short_row(task) | {"reason": _drain_reason(task, node.id, may_finish=node.drain_until.timestamp() > now)}
         for task in tasks
         if task.id in node.waits_for
     ]
 
 
+def _drain_reason(task: TaskResource, node_id: str, *, may_finish: bool) -> str:
+    """Return the message that says why a task holds up a node's drain. `may_finish` is true until the drain's deadline."""
+    if task.node_id != node_id:
+        return str(list_row(task)["reason"] or "drain.waits.handoff")
+    return "drain.waits.finish" if may_finish else "drain.waits.node"
+
+
 def disk_tone(free: int, total: int) -> str:
+    """Return the color of a disk's bar, by how full the disk is: `ok`, `warn` or `error`."""
     used = 1 - free / total if total else 0.0
     if used >= DISK_FULL:
         return "error"
@@ -82,7 +98,7 @@ def disk_tone(free: int, total: int) -> str:
 
 
 def always_on_setup(setup: ClientSetupResource, nodes: Iterable[NodeResource]) -> ClientSetupResource:
-    """Return the values with the address of a node that is always on, if the one that gave them sleeps at times.
+    """Return the connection values for aria2 clients, pointed at an always-on node if the answering node sleeps at times.
 
     A node that gets the files is preferred, because a program often runs next to them.
     """
@@ -101,6 +117,6 @@ def always_on_setup(setup: ClientSetupResource, nodes: Iterable[NodeResource]) -
         https=bool(node.https_url),
         local_only=contains(LOOPBACK, node.address),
         sleeps=False,
-        # Only that node knows whether it has an RPC secret.
+        # A token works on every node. But only the other node itself knows whether it has an RPC secret.
         secret="token" if setup.secret == "token" else "unknown",
     )

@@ -15,7 +15,11 @@ DEFAULTS = ClusterSettings()
 
 
 def form_values(settings: ClusterSettings) -> dict[str, Any]:
-    """Return the text of each field, empty for defaults. `origin_limits`: pairs of text; a switch: a boolean."""
+    """Return the value of each field of the settings form, by the setting's name.
+
+    Most values are text, which is empty for a setting that is not set. A switch is a boolean, and `origin_limits` is a list
+    of pairs of server and limit.
+    """
     return {name: _to_text(name, getattr(settings, name)) for name in SETTINGS}
 
 
@@ -29,13 +33,15 @@ def _to_text(name: str, value: Any) -> Any:
         return ""
     if kind == "speed":
         return f"{units.exact_size(value)}/s"
-    return (
-        units.exact_size(value) if kind == "size" else units.exact_duration(value) if kind == "duration" else str(value)
-    )
+    if kind == "size":
+        return units.exact_size(value)
+    if kind == "duration":
+        return units.exact_duration(value)
+    return str(value)
 
 
 def parse_form(values: Mapping[str, Any], before: ClusterSettings) -> SettingsPatch:
-    """Return the changed settings. `InvalidInput` names the field that is wrong."""
+    """Turn the changed fields of the settings form into a patch. Raises `InvalidInput` with the wrong field."""
     changes: dict[str, Any] = {}
     for name, value in values.items():
         if name == "origin_limits":
@@ -55,7 +61,10 @@ def parse_form(values: Mapping[str, Any], before: ClusterSettings) -> SettingsPa
 
 
 def _parse_limits(pairs: Any, before: Mapping[str, int]) -> dict[str, int | None]:
-    """Servers that are no longer listed get null, which removes their limit."""
+    """Turn the form's pairs of server and connection limit into a patch for `origin_limits`.
+
+    Servers that are in `before` but no longer in the form get None, which removes their limit.
+    """
     limits: dict[str, int | None] = dict.fromkeys(before)
     for pair in pairs:
         server, limit = str(pair[0]).strip().lower(), str(pair[1]).strip()
@@ -98,4 +107,4 @@ PARSERS: dict[str, Callable[[str, str], Any]] = {
     "speed": _parse_speed,
     "duration": _parse_duration,
 }
-"""By kind of setting."""
+"""The function that parses a field's text, by the kind of setting. Each takes the field's name and its text."""

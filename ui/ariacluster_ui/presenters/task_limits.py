@@ -10,23 +10,31 @@ from ariacluster_ui.presenters.settings import PARSERS
 
 DOWNLOAD_LIMIT = "max-download-limit"
 LIMITS = (DOWNLOAD_LIMIT, "max-upload-limit", "seed-ratio", "seed-time")
-"""All but the first only apply to torrents. `option.NAME` is the label."""
+"""The aria2 options that forms offer as limits. All but the first apply only to torrents. `option.NAME` is the label."""
 
 _NUMBER = re.compile(r"[0-9]{1,9}(\.[0-9]+)?")
 
 
 def limit_text(name: str, options: Mapping[str, str]) -> str:
-    """Return the option as users write it. aria2 counts the seeding time in minutes, and its K and M are powers of 1024."""
+    """Return the value of one of aria2's `options` as users write it, such as `2 h` or `1 MB/s`.
+
+    aria2 counts the seeding time in minutes, and its K and M are powers of 1024.
+    """
     value = options.get(name, "")
     if name == "seed-time" and _NUMBER.fullmatch(value):
         return units.exact_duration(round(float(value) * 60))
-    if name.endswith("-limit") and (speed := units.parse_size(value if value.isdecimal() else f"{value}iB")):
-        return f"{units.exact_size(speed)}/s"
+    if name.endswith("-limit"):
+        speed = units.parse_size(value if value.isdecimal() else f"{value}iB")
+        if speed:
+            return f"{units.exact_size(speed)}/s"
     return value
 
 
 def parse_limits(values: Mapping[str, Any], before: Mapping[str, str]) -> dict[str, str | None]:
-    """Return the options that the user has changed; None for those that are now empty. `InvalidInput` names the field."""
+    """Return the limits that the user has changed in a form, as aria2 options. An emptied field gives None.
+
+    `before` has the options that the form showed. Raises `InvalidInput` with the wrong field.
+    """
     texts = {name: str(values[name]).strip() for name in LIMITS if name in values}
     return {
         name: _parse(name, text) if text else None for name, text in texts.items() if text != limit_text(name, before)
@@ -34,6 +42,7 @@ def parse_limits(values: Mapping[str, Any], before: Mapping[str, str]) -> dict[s
 
 
 def _parse(name: str, text: str) -> str:
+    """Turn the text of a limit's field into the value of its aria2 option. This is the inverse of `limit_text`."""
     if name == "seed-time":
         return f"{PARSERS['duration'](name, text) / 60:.2f}"
     if name != "seed-ratio":

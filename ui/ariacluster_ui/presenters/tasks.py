@@ -25,7 +25,10 @@ from ariacluster_ui.presenters.allowed_actions import allowed_actions, waits_for
 from ariacluster_ui.presenters.task_limits import LIMITS, limit_text
 
 OPTIONS_WITH_CONTROLS = frozenset({*LIMITS, KEEP_PAGE, PAUSE_METADATA, SELECT_FILE, TRUSTED_HOSTS})
-"""The web app sets these options, so users don't know their names. Any other one is shown as it was typed."""
+"""The aria2 options that the page of a download doesn't list by name.
+
+The web app's own fields set them, so users don't know their names. Any other option is shown as it was typed.
+"""
 
 STATUS_ICONS: dict[str, tuple[str, str]] = {
     "pending": ("clock", "plain"),
@@ -37,13 +40,13 @@ STATUS_ICONS: dict[str, tuple[str, str]] = {
     "failed": ("x", "error"),
     "canceled": ("ban", "plain"),
 }
-"""Icon and tone by status."""
+"""The icon and the tone (a color) of each status of a download."""
 
 FILE_REASON_PREFIXES = ("copy.", "file_error.", "seeding.", "sync.")
 """Reason codes with these prefixes describe the files, not the choice of the node."""
 
 TRANSFER_PROGRESS = ("copy.to", "copy.delivering")
-"""These reasons only repeat the progress of the transfers."""
+"""The reason codes that are not shown, because they only repeat the progress of the task's transfers."""
 
 LIST_TABS: dict[str, tuple[str, ...]] = {
     "all": (),
@@ -56,7 +59,7 @@ LIST_TABS: dict[str, tuple[str, ...]] = {
     "failed": ("failed",),
     "canceled": ("canceled",),
 }
-"""The tabs of the list with the states that each one shows; none means all."""
+"""The statuses that each tab of the list shows. An empty tuple means all."""
 
 PAGE_SIZE = 50
 MAX_SEARCH_CHARS = 200
@@ -65,15 +68,16 @@ DEFAULT_SORTS = dict.fromkeys(LIST_TABS, "-updated") | {
     "downloading": "-active",
     "waiting": "created",
 }
+"""The sort order of each tab of the list, unless the user chooses another. A `-` reverses an order."""
 
 MAX_FILES = 240
-"""Files of a torrent that are sent to the browser, with their total number."""
+"""The most files of a download that are sent to the browser. It also gets their total number."""
 
 MAX_CELLS = 240
-"""Cells in the picture of the pieces."""
+"""The most cells in the picture of a download's pieces. With more pieces, each cell stands for several."""
 
 CELL_LEVELS = 9
-"""A cell stands for many pieces. It shows in this many steps how many of them are complete."""
+"""The number of shades in which a cell of the pieces' picture shows how many of its pieces are complete."""
 
 
 def short_row(task: TaskResource) -> dict[str, Any]:
@@ -88,9 +92,12 @@ def short_row(task: TaskResource) -> dict[str, Any]:
         done, speed, percent = task.total_bytes, 0, 100
     elif task.status == "delivering" and not task.group:
         moving = [transfer for transfer in task.transfers if not transfer.reason]
-        percent = _percent(sum(one.completed_bytes for one in moving), sum(one.total_bytes for one in moving))
-        done, speed = round(task.total_bytes * percent / 100), sum(one.speed for one in moving) // max(1, len(moving))
-    # If the files have left the cluster with their node, the API names the downloader, which may be another one.
+        moved_bytes = sum(transfer.completed_bytes for transfer in moving)
+        percent = _percent(moved_bytes, sum(transfer.total_bytes for transfer in moving))
+        done = round(task.total_bytes * percent / 100)
+        speed = sum(transfer.speed for transfer in moving) // max(1, len(moving))
+    # If the files were lost with a removed node, the API names the node that once downloaded them. If that is another node,
+    # showing it would mislead.
     has_no_node = task.has_lost_files and not task.damaged and task.reason_values.get("node") != task.node_name
     return {
         "id": task.id,
@@ -104,6 +111,7 @@ def short_row(task: TaskResource) -> dict[str, Any]:
 
 
 def list_row(task: TaskResource) -> dict[str, Any]:
+    """Return a task as a row of the list of downloads: `short_row` with its status, reason, copies and actions."""
     reason = _reason(task)
     if task.file_choice == "ready" or (task.file_choice and not reason):
         reason = f"task.choice.{task.file_choice}"
@@ -126,8 +134,10 @@ def list_row(task: TaskResource) -> dict[str, Any]:
 
 
 def detail_row(task: TaskResource) -> dict[str, Any]:
+    """Return everything that the page of a download shows about the task itself, without its live details."""
     icon, tone = STATUS_ICONS.get(task.status, ("info", "plain"))
-    # While a folder waits for a node that is not in the cluster, its keepers only stand in for that.
+    # A group normally shows the nodes that keep it. But while it waits for a target that is not in the cluster, those nodes
+    # hold it only for the time being, so it shows the target.
     lacks_target = task.status == "delivering" and not task.transfers
     return short_row(task) | {
         "status": task.status,
@@ -178,14 +188,19 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
 
 
 def copy_rows(task: TaskResource) -> list[dict[str, Any]]:
-    """Return the copies, then the transfers. `state`: a key of `COPY_STATES` in `static/js/files/copies.js`. `intact`: the
-    node can send the files while it is online. `percent`: only while they are copied or verified."""
+    """Return a row for each copy of the task's files, followed by one for each transfer to a node.
 
-    def row(one: LocationResource | TransferResource, state: str) -> dict[str, Any]:
+    Some of the keys are these:
+        state: A key of `COPY_STATES` in `static/js/files/copies.js`.
+        intact: Whether the node can send the files while it is online.
+        percent: The progress, only while the files are copied or verified.
+    """
+
+    def row(copy: LocationResource | TransferResource, state: str) -> dict[str, Any]:
         return {
-            "node": one.node.id,
+            "node": copy.node.id,
             "state": state,
-            "reason": message_or_text(one.reason_code, one.reason_values, one.reason),
+            "reason": message_or_text(copy.reason_code, copy.reason_values, copy.reason),
         }
 
     rows = []
@@ -203,9 +218,10 @@ def copy_rows(task: TaskResource) -> list[dict[str, Any]]:
 
 
 def live_row(live: LiveResource, published: Sequence[tuple[str, int]] = (), search: str = "") -> dict[str, Any]:
-    """Pieces, nodes and servers of a download, and the files with all words of `search`. The selected files come first.
+    """Return a download's pieces, files, peers and servers for its page.
 
-    `published`: path and length of the finished files.
+    Only files whose path has all words of `search` are listed, the selected ones first. `published` has the path and size of
+    each finished file.
     """
     words = set(search[:MAX_SEARCH_CHARS].lower().split())
 
@@ -214,6 +230,7 @@ def live_row(live: LiveResource, published: Sequence[tuple[str, int]] = (), sear
 
     files = sorted((file for file in live.files if matches(file.path)), key=lambda file: not file.selected)
     finished = [[path, length, number] for number, (path, length) in enumerate(published, 1) if matches(path)]
+    match_count = len(finished) if published else len(files)
     return {
         "running": live.running,
         "cells": piece_cells(live.pieces, live.piece_count),
@@ -222,7 +239,7 @@ def live_row(live: LiveResource, published: Sequence[tuple[str, int]] = (), sear
         "files": [[file.path, file.length, file.completed, file.selected] for file in files[:MAX_FILES]],
         "file_count": live.file_count,
         "published": finished[:MAX_FILES],
-        "match_count": len(finished if published else files) if words else None,
+        "match_count": match_count if words else None,
         "peers": [
             [host_port(peer.address, peer.port), peer.seeder, peer.speed, peer.upload_speed] for peer in live.peers
         ],
@@ -242,9 +259,9 @@ def file_list_warnings(live: LiveResource) -> list[str]:
 
 
 def piece_cells(pieces: str, count: int) -> str:
-    """Turn aria2's bitfield (hex, the first piece is the highest bit) into at most `MAX_CELLS` digits from 0 to 8.
+    """Turn aria2's bitfield of `count` pieces into at most `MAX_CELLS` digits, from 0 (none complete) to 8 (all complete).
 
-    Returns an empty string if the bitfield is invalid.
+    `pieces` is hexadecimal, and the first piece is the highest bit. Returns an empty string if it is invalid.
     """
     try:
         bits = "".join(f"{byte:08b}" for byte in bytes.fromhex(pieces))[:count]
@@ -259,7 +276,7 @@ def piece_cells(pieces: str, count: int) -> str:
 
 
 def kind_of(task: TaskResource) -> str:
-    """Return `group`, `torrent`, `metalink`, `magnet`, or the scheme of the first link."""
+    """Return the kind of a download: `group`, `torrent`, `metalink`, `magnet`, or the scheme of its first link."""
     if task.group:
         return "group"
     if task.info_hash:
@@ -279,19 +296,24 @@ def changed_rows(before: Mapping[str, dict[str, Any]], now: Mapping[str, dict[st
 
 
 def list_query(view: Mapping[str, Any]) -> dict[str, Any]:
-    """Turn the view in a URL into arguments of `NodeClient.page`. Invalid values are ignored.
+    """Turn the URL parameters of the list into arguments of `NodeClient.page`. Invalid values are ignored.
 
-    Among the completed downloads, `node` is any node that has the files.
+    In the tab of completed downloads, the filter `node` matches any node that has the files.
     """
     node = str(view.get("node") or "")
-    tab = show if (show := str(view.get("show"))) in LIST_TABS else "all"
+    tag = str(view.get("tag") or "")
+    show = str(view.get("show"))
+    tab = show if show in LIST_TABS else "all"
     sort = str(view.get("sort"))
     page = str(view.get("page") or "1")
     number = int(page) if page.isascii() and page.isdigit() and len(page) < 7 else 1
+    node_filter: dict[str, Any] = {"node": node}
+    if node and tab == "completed":
+        node_filter = {"node": "", "files": {"stored_on": node}}
     return {
         "states": LIST_TABS[tab],
-        **({"node": "", "files": {"stored_on": node}} if node and tab == "completed" else {"node": node}),
-        "tags": [tag] if (tag := str(view.get("tag") or "")) else [],
+        **node_filter,
+        "tags": [tag] if tag else [],
         "q": str(view.get("q") or "")[:MAX_SEARCH_CHARS],
         "sort": sort if sort.removeprefix("-") in SORTS else DEFAULT_SORTS[tab],
         "offset": (max(1, number) - 1) * PAGE_SIZE,
@@ -305,7 +327,10 @@ def node_of_view(query: Mapping[str, Any]) -> str:
 
 
 def skipped_rows(skipped: SkippedResource) -> list[dict[str, Any]]:
-    """Return rows for `controls/group_changes.js`, with a reason for each path."""
+    """Return the entries that a folder's listing has skipped, with their reasons, as rows for `controls/group_changes.js`.
+
+    One row has those that keep the group from being completed, and another has the rest.
+    """
     rows = []
     for kind, count in (("blocking", skipped.blocking_count), ("skipped", skipped.count - skipped.blocking_count)):
         entries = [entry for entry in skipped.entries if entry.is_blocking == (kind == "blocking")]
@@ -317,6 +342,7 @@ def skipped_rows(skipped: SkippedResource) -> list[dict[str, Any]]:
 
 
 def _group_row(task: TaskResource) -> dict[str, Any] | None:
+    """Return the counts of a group's files, or None if the task is not a group."""
     if (group := task.group) is None:
         return None
     row = {"count": group.file_count, "states": group.files_by_status, "unsized": group.unsized_count}
@@ -334,12 +360,16 @@ def _sync_row(sync: SyncScheduleResource) -> dict[str, Any]:
 
 
 def cache_problem(task: TaskResource) -> str:
+    """Return the message that says why a model is not linked into the cache of Hugging Face, or an empty string."""
     group = task.group
     return message_or_text(group.cache_problem_code, group.cache_problem_values, group.cache_problem) if group else ""
 
 
 def _delivery_row(task: TaskResource) -> dict[str, Any] | None:
-    """Return the `targets` of a task that is delivering, as values of `deliver_to`, and whether it `waits` for them."""
+    """Return where the files of a task with the status `delivering` go, or None for any other task.
+
+    `targets` has values of `deliver_to`, and `waits` is true while no transfer runs.
+    """
     if task.status != "delivering":
         return None
     targets = [transfer.node.name for transfer in task.transfers] or [task.deliver_to_name or ""]
@@ -347,20 +377,27 @@ def _delivery_row(task: TaskResource) -> dict[str, Any] | None:
 
 
 def _reason(task: TaskResource) -> str:
-    """Return why the task waits, or what went wrong. Why its node was chosen is of no use to most people."""
+    """Return the message that says why the task waits or what went wrong, or an empty string.
+
+    The reason why the scheduler chose its node is left out, because it is of no use to most people.
+    """
     is_stored = task.status == "completed" and not task.reason_code.startswith(FILE_REASON_PREFIXES)
     if task.reason_code.startswith("placement.") or task.reason_code in TRANSFER_PROGRESS:
         return ""
-    if task.reason_code == "copy.waiting" and task.transfers:  # The node is named beside the reason.
+    if (
+        task.reason_code == "copy.waiting" and task.transfers
+    ):  # The page already names the node, so show only why it waits.
         blocked = max(task.transfers, key=lambda transfer: transfer.reachable)
         is_obvious = blocked.reason_code == "unavailable.offline"
         return "" if is_obvious else message_or_text(blocked.reason_code, blocked.reason_values, blocked.reason)
-    if task.has_lost_files and task.damaged:  # without the advice to retry, because there is a button for that
+    if task.has_lost_files and task.damaged:
+        # The task's own reason would also advise a retry, for which the page has a button.
         copy = task.damaged[0]
         return message_or_text(copy.reason_code, copy.reason_values, copy.reason)
-    if task.reason_code.startswith("group.skipped"):  # The page lists these entries, and has buttons for the commands.
+    # The node's texts for the next two cases name CLI commands. The page has buttons instead, and lists the skipped entries.
+    if task.reason_code.startswith("group.skipped"):
         return "task.reason.skipped"
-    if task.reason_code == "sync.changed":  # The page has buttons for these commands, too.
+    if task.reason_code == "sync.changed":
         return "task.reason.changed"
     if is_stored and not task.attention:
         return ""
@@ -389,8 +426,9 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
 
 
 def _group_advice(task: TaskResource) -> dict[str, Any] | None:
+    """Return what may repair a failed or outdated group, in the form of `_advice`, or None if it needs no repair."""
     if task.attention == Trouble.OUTDATED:
-        # A plain sync would give a model the files of two commits.
+        # If files have changed, they must be replaced. A plain sync would leave a model with the files of two commits.
         action = "replace_changed" if task.reason_code == "sync.changed" else "sync"
         return {"text": "task.advice.outdated", "actions": [action, "edit_schedule"]}
     if task.status != "failed":
