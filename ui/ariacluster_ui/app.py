@@ -210,11 +210,10 @@ async def prune_clients() -> None:
 def _malloc_trim() -> Callable[[], object]:
     """Return a function that gives free heap memory back to the operating system (glibc's `malloc_trim`).
 
-    If the C library can't be loaded, the function does nothing.
+    With another C library, as on macOS or Alpine, the function does nothing.
     """
     try:
-        library = ctypes.CDLL(None)
-        return lambda: library.malloc_trim(0)
+        return functools.partial(ctypes.CDLL(None).malloc_trim, 0)
     except (OSError, AttributeError):
         return lambda: None
 
@@ -232,7 +231,7 @@ def check_nicegui() -> None:
 
 
 def create_app(store: Store, policy: AccessPolicy) -> WebApp:
-    """Register the routes, the middleware and the background tasks with NiceGUI. Pass `build_page` of the result to `ui.run`."""
+    """Register routes, middleware and background tasks with NiceGUI. Pass `build_page` of the result to `ui.run`."""
     webapp = WebApp(store)
     webapp.add_routes()
     assets.register()

@@ -122,7 +122,7 @@ class Store:
         `Logins` sets it after construction, because `Logins` itself needs the store to ask the node.
         """
         self.node_name = ""
-        """The name of the node. The first call of `access` sets it, even if the node has no cluster and therefore no `status`."""
+        """The node's name. The first call of `access` sets it, even if the node has no cluster and therefore no `status`."""
         self.connected = False
         """Whether the event stream from the node is open."""
         self.error = ""

@@ -41,7 +41,7 @@ class Upload(NamedTuple):
     expires: float
     """When the upload may be dropped, on the monotonic clock."""
     files: tuple[tuple[int, str, int], ...] = ()
-    """The files of a torrent among which the user can choose: number (as in aria2's `select-file`), path and bytes of each."""
+    """The files of a torrent among which the user can choose: the number (as in `select-file`), path and bytes of each."""
     visitor: str = ""
     """The IP address of the browser that has sent the file."""
 

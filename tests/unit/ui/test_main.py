@@ -39,3 +39,8 @@ async def test_web_app_exits_when_the_store_fails(tmp_path: Path) -> None:
     app = await processes.start(command, tmp_path, name="app")
     assert await app.wait(timeout=15) == 1
     assert "on purpose" in await app.text()
+
+
+def test_memory_is_trimmed_without_an_error_if_the_c_library_is_not_glibc(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ctypes.CDLL", lambda _: object())
+    assert app._malloc_trim()() is None
