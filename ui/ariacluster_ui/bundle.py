@@ -6,6 +6,8 @@ of a line, and there must be no circle of imports:
 
     import { a, b } from "…";    import * as a from "…";    export { a, b } from "…";    export { a, b };
     export const a = …           export function a(…        export default …
+
+Lines that have only a comment are left out, so that comments don't slow down the first visit.
 """
 
 import json
@@ -17,6 +19,7 @@ from typing import NamedTuple
 PACKAGE = "ariacluster"
 """The prefix under which our modules import each other, as in "ariacluster/state.js". Alone, it stands for `index.js`."""
 
+_COMMENT_LINE = re.compile(r"^ *//.*\n", re.MULTILINE)
 _IMPORT = re.compile(r'^(import|export) (?:\{([^{}]*)\}|\* as (\w+)) from "([^"]+)";', re.MULTILINE)
 _EXPORT_LIST = re.compile(r"^export \{([^{}]*)\};", re.MULTILINE)
 _EXPORT = re.compile(r"^export (?=(?:const|class|function|async function) (\w+))", re.MULTILINE)
@@ -70,7 +73,8 @@ def _convert(source: str) -> Module:
             return ""
         return f"const {namespace or '{' + listed + '}'} = {module};"
 
-    code = _IMPORT.sub(replace_import, source)
+    code = _COMMENT_LINE.sub("", source)
+    code = _IMPORT.sub(replace_import, code)
     for listed in [*_EXPORT_LIST.findall(code), *_EXPORT.findall(code)]:
         exports.update({name: name for name in re.findall(r"\w+", listed)})
     code = _EXPORT_LIST.sub("", code)

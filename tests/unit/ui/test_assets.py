@@ -74,6 +74,11 @@ def test_modules_use_only_forms_that_the_bundle_knows_and_names_that_exist() -> 
     assert "window.AC_COMPONENTS" in bundle.join(modules, {}), "it raises for a circle of imports"
 
 
+def test_bundle_leaves_out_lines_of_comments(tmp_path: Path) -> None:
+    (tmp_path / "index.js").write_text('// About.\nexport const a = "ftp://b";\n  // Indented.\n')
+    assert bundle.read_modules(tmp_path)[bundle.PACKAGE].code == 'const a = "ftp://b";\nreturn { a: a };'
+
+
 def test_urls_contain_a_hash_of_the_content() -> None:
     head = assets.head_html("/aria")
     assert f'href="/aria/static/{assets.VERSION}/all.css"' in head
