@@ -41,7 +41,7 @@ class Upload(NamedTuple):
     expires: float
     """When the upload may be dropped, on the monotonic clock."""
     files: tuple[tuple[int, str, int], ...] = ()
-    """The files of a torrent among which the user can choose: the number (as in `select-file`), path and bytes of each."""
+    """The files of a torrent among which the user can choose: number (as in `select-file`), path and bytes of each."""
     visitor: str = ""
     """The IP address of the browser that has sent the file."""
 
@@ -54,7 +54,7 @@ class Uploads:
         self._parser_limit = ConcurrencyLimit(1)
 
     async def add(self, data: bytes) -> tuple[str, Upload]:
-        """Parse and keep an uploaded file, and return its new token and contents. Raises `PayloadTooLarge` or `InvalidInput`."""
+        """Parse and keep an uploaded file, and return its token and contents. Raises `PayloadTooLarge` or `InvalidInput`."""
         if len(data) > MAX_DOCUMENT:
             raise too_large()
         async with self._parser_limit.slot_for(visitor_limits.visitor.get()):

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster.domain import task
 from ariacluster_ui import assets, bundle
 from ariacluster_ui.presenters.activity import EVENT_ICONS
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
@@ -77,6 +78,24 @@ def test_modules_use_only_forms_that_the_bundle_knows_and_names_that_exist() -> 
 def test_bundle_leaves_out_lines_of_comments(tmp_path: Path) -> None:
     (tmp_path / "index.js").write_text('// About.\nexport const a = "ftp://b";\n  // Indented.\n')
     assert bundle.read_modules(tmp_path)[bundle.PACKAGE].code == 'const a = "ftp://b";\nreturn { a: a };'
+
+
+@pytest.mark.parametrize("script", SCRIPTS, ids=name_of)
+def test_expressions_in_templates_are_plain(script: Path) -> None:
+    """The linter sees a template only as a string, so its rules against nested conditions and `one` don't reach there."""
+    for template in re.findall(r"template: `(.*?)`,?\n", script.read_text(), re.DOTALL):
+        expressions = re.findall(r'\{\{.*?\}\}|="[^"]*"', template)
+        assert [text for text in expressions if text.count(" ? ") > 1 or re.search(r"\bone\b", text)] == []
+
+
+def test_browser_has_the_same_sets_of_statuses_as_the_node() -> None:
+    lists = re.findall(r"export const (\w+) = \[(.*)\];", (assets.SCRIPTS / "task_states.js").read_text())
+    assert {name: set(re.findall(r"\w+", statuses)) for name, statuses in lists} == {
+        "ASSIGNED": task.ASSIGNED,
+        "DOWNLOADED": task.DOWNLOADED,
+        "FINAL": task.FINAL,
+        "UNFINISHED": set(task.UNFINISHED_STATES),
+    }
 
 
 def test_urls_contain_a_hash_of_the_content() -> None:

@@ -3,7 +3,7 @@ import { prefix } from "ariacluster/browser/url.js";
 
 const { language, languages, texts } = window.AC_I18N;
 const COOKIE = "ariacluster_language";
-const MAX_LISTED = 4;
+const MAX_LISTED = 4; // A longer list of values is cut: "a, b, c and 5 more".
 const PLACEHOLDER = /\{(\w+)(?::(\w+))?\}/g;
 const MESSAGE = /^([a-z_]+(?:\.[a-z0-9_]+)+)(?: (\{.*\}))?$/s;
 
@@ -16,24 +16,28 @@ const choiceFormat = new Intl.ListFormat(locale, { type: "disjunction" });
 
 export const formatNumber = (n) => numberFormat.format(n ?? 0);
 
-// The text of `key` with its placeholders replaced by the values. ariacluster/messages.py explains them.
+// Return the text of `key` with its placeholders replaced by the values. ariacluster/messages.py explains placeholders.
 export function t(key, values = {}) {
   const text = (values.n === 1 && texts[`${key}.one`]) || texts[key] || key;
   return text.replaceAll("`", "").replace(PLACEHOLDER, (_, name, kind) => formatValue(values[name] ?? "…", kind));
 }
 
-// A message of a node as a sentence; any other text as it is.
+// Turn a node's message, which is a code with values, into a sentence. Any other text is returned as it is.
 export function translate(message) {
   const [, code, values] = MESSAGE.exec(message) || [];
   return code in texts ? t(code, JSON.parse(values || "{}")) : message;
 }
 
+// Translate a message that is the value of a placeholder in another message.
 const nested = (message) => (message?.code ? t(message.code, message.values) : translate(String(message)));
+// Translate a nested message without its final period, so that it can be part of a sentence.
 const clause = (message) => nested(message).replace(/[. ]+$/, "");
-// The bare label of a setting stands for a change whose value isn't shown.
+// Translate one item of a list of clauses. An item that is only a setting's label means that the setting has changed
+// to a value that isn't shown.
 const listedClause = (part) =>
   String(part?.code ?? part).startsWith("set.") ? t("event.setting_new", { label: part }) : clause(part);
 
+// Format the value of a placeholder. `kind` is the part after the colon in `{name:kind}`.
 function formatValue(value, kind) {
   if (kind === "size") return String(value).replace(".", texts["language.decimal"]);
   if (kind === "text") return nested(value);
@@ -48,11 +52,11 @@ function formatValue(value, kind) {
   return listFormat.format([...shown, t("more", { n: value.length - shown.length })]);
 }
 
-// The language that the user chose on the settings page; empty for that of the browser.
+// The language that the user chose on the settings page. It is empty if the page follows the browser's language.
 export const chosenLanguage = document.cookie.includes(`${COOKIE}=${language}`) ? language : "";
 
 export function chooseLanguage(code) {
   document.cookie = `${COOKIE}=${code}; path=${prefix || "/"}; max-age=${code ? 31536000 : 0}; samesite=lax`;
-  void document.cookie; // waits until the browser has stored it, or the next request could lack it
+  void document.cookie; // Reading waits until the cookie is stored. Otherwise the reload could lack it.
   location.reload();
 }

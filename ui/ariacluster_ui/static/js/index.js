@@ -1,4 +1,5 @@
-// Shared by all components. They import it from "ariacluster"; Python calls the functions of `window.ariacluster`.
+// The functions and small components that all pages share. Modules import them from "ariacluster".
+// Python calls the functions of `window.ariacluster`.
 import * as format from "ariacluster/format.js";
 import { push, receive } from "ariacluster/frame_rate.js";
 import { loadSnapshot, showToast, state, watchSocket } from "ariacluster/state.js";

@@ -3,42 +3,43 @@ import { markRaw, reactive, toRaw } from "vue";
 import { url } from "ariacluster/browser/url.js";
 import { t } from "ariacluster/i18n.js";
 
-const SPEED_POINTS = 300;
+const SPEED_POINTS = 300; // The speed charts have one point per second, for five minutes.
 const MAX_HISTORY = 200;
-const MAX_TASK_POINTS = 60;
-const MAX_QUEUED = 20;
-const MAX_SILENCE_MS = 8000;
-const REORDER_INTERVAL = 10; // pushes
+const MAX_TASK_POINTS = 60; // the most points in the small speed chart of one of the fastest downloads
+const MAX_QUEUED = 20; // the most pushes that are kept while a snapshot is loading
+const MAX_SILENCE_MS = 8000; // After this long without a push, the connection counts as lost.
+const REORDER_INTERVAL = 10; // The fastest downloads are sorted again once in this many pushes.
 
 export const state = reactive({
-  sequence: 0, // of the last push
+  sequence: 0, // the number of the latest push that was applied
   ready: false, // whether a snapshot was loaded
   now: Date.now() / 1000, // clock of the server, in seconds
   summary: {},
-  nodes: {}, // by id: what rarely changes
-  nodeStats: {}, // by id: load, slots, disk
-  nodeSpeeds: {}, // by id: [down, up]
+  nodes: {}, // the facts about each node that rarely change, by id
+  nodeStats: {}, // the load, used slots and disk space of each node, by id
+  nodeSpeeds: {}, // [download, upload] in bytes per second, by node id
   fastest: [],
   taskSpeeds: {}, // last speeds of the fastest downloads, by id
-  history: [], // newest first
+  history: [], // the rows of the latest history entries, the newest first
   speedHistory: { time: 0, down: [], up: [], nodes: {} }, // last five minutes, one point per second
-  backgroundSpeed: null, // the only figure that a tab in the background gets
-  socketConnected: true, // to the web app's server
+  backgroundSpeed: null, // the download speed while the tab is hidden and gets no summary; otherwise null
+  socketConnected: true, // whether the WebSocket to the web app's server is open
   disconnectedAt: 0,
   theme: window.AC_THEME || "auto",
   dark: false,
   phone: false,
   reducedMotion: matchMedia("(prefers-reduced-motion: reduce)").matches,
   toasts: [],
-  unsavedSettings: null, // edits, by the name of the setting
+  unsavedSettings: null, // the unsaved edits in the settings form, by the name of the setting; or null
 });
 
 // -- messages
 
-const SHARED_TYPES = new Set(["summary", "nodes", "node_stats", "fastest", "history"]); // a snapshot has them, too
+// The types of the messages that are the same for all tabs. A snapshot contains their data, too.
+const SHARED_TYPES = new Set(["summary", "nodes", "node_stats", "fastest", "history"]);
 const handlers = {
   summary(message) {
-    // Only components that show a changed field are drawn again.
+    // Assign only the changed fields, so that Vue redraws only the components that show them.
     for (const [name, value] of Object.entries(message))
       if (JSON.stringify(value) !== JSON.stringify(toRaw(state.summary)[name])) state.summary[name] = value;
     state.now = message.now;
@@ -53,7 +54,7 @@ const handlers = {
     state.nodeSpeeds = message.speeds;
     if (message.history) addSpeeds(message.history);
   },
-  // Rows keep their places for some seconds, so that they can be read and clicked.
+  // The rows of the fastest downloads keep their places for some seconds, so that the user can read and click them.
   fastest(message) {
     const rows = new Map(message.rows.map((row) => [row.id, row]));
     const kept =
@@ -69,7 +70,7 @@ const handlers = {
   },
 };
 
-// Handle messages of a type; returns a function that stops it.
+// Register the only handler for the server's messages of a type. Return a function that removes the handler again.
 export function onMessage(type, handler) {
   handlers[type] = handler;
   return () => {
@@ -77,13 +78,15 @@ export function onMessage(type, handler) {
   };
 }
 
-// A message for this tab only.
+// Pass a message from the server to the handler for its type, if there is one.
 export const receive = (message) => handlers[message.type]?.(message);
 
-// The changes of the last second. A gap in the sequence means that some were lost: load everything again.
+// Apply a push, which has the changes of the last second. A gap in the numbers means that pushes were lost, so the
+// whole state is loaded again.
 export function push(sequence, messages) {
   if (loading) {
-    // There is no snapshot while the node doesn't answer, because it checks every request. The user must see why.
+    // While the node is down, no snapshot can load, because the node has to check the login of every request.
+    // So take the error from the push, to show the user why the page waits.
     const { connected, error, age } = messages.find((message) => message.type === "summary") ?? {};
     if (connected === false) Object.assign(state.summary, { connected, error, age });
     queue.push([sequence, messages]);
@@ -98,12 +101,12 @@ export function push(sequence, messages) {
 
 function apply(sequence, messages) {
   if (sequence <= state.sequence) {
-    // The snapshot was newer. Messages of the page are sent only once: keep them.
+    // The snapshot is newer than this push. But a snapshot lacks the page's own messages, so those are still applied.
     messages.filter((message) => !SHARED_TYPES.has(message.type)).forEach(receive);
     return;
   }
   state.sequence = sequence;
-  // The nodes first, then what refers to them.
+  // Apply the summary and the nodes first, because the other messages refer to nodes.
   const order = { summary: 0, nodes: 1 };
   messages.sort((a, b) => (order[a.type] ?? 2) - (order[b.type] ?? 2)).forEach(receive);
 }
@@ -113,11 +116,12 @@ function mergeRows(rows, message) {
   for (const id of message.removed) delete rows[id];
 }
 
-// The new points end at `time`, and replace the known ones where they overlap.
+// Add new points to the speed charts. The last new point is for `time`. New points replace known ones for the same second.
 function addSpeeds({ time, down, up, nodes }) {
   const known = state.speedHistory;
+  const elapsedSeconds = time - known.time;
   const join = (old, added) =>
-    Array.from({ length: SPEED_POINTS }, (_, i) => added.at(i - SPEED_POINTS) ?? old?.[i + time - known.time] ?? 0);
+    Array.from({ length: SPEED_POINTS }, (_, i) => added.at(i - SPEED_POINTS) ?? old?.[i + elapsedSeconds] ?? 0);
   state.speedHistory = markRaw({
     time,
     down: join(known.down, down),
@@ -137,9 +141,10 @@ function updateTaskSpeeds() {
 
 // -- snapshots
 
-let loading = null;
+let loading = null; // the promise of the snapshot that is loading, or null
 let queue = []; // pushes that arrive while a snapshot is loading
 
+// Load the whole state from the server, and retry until that works. Then apply the pushes that have arrived meanwhile.
 export function loadSnapshot() {
   loading ||= (async () => {
     for (let pause = 500; ; pause = Math.min(5000, pause * 2)) {
@@ -160,7 +165,7 @@ export function loadSnapshot() {
 }
 
 async function fetchSnapshot() {
-  // The page requests the first one in its <head>, while the scripts are still loading.
+  // The page requests the first snapshot in its <head>, while the scripts are still loading.
   const early = window.AC_SNAPSHOT;
   window.AC_SNAPSHOT = null;
   const response = (await early) || (await fetch(url("/ui/state"), { cache: "no-store" }));
@@ -187,8 +192,10 @@ addEventListener("beforeunload", () => {
   unloading = true;
 });
 
-// A machine that loses power doesn't close the socket, which would notice that only after half a minute.
 let silenceTimer = null;
+
+// Report a lost connection unless another push arrives soon. A machine that loses power doesn't close the socket,
+// and Socket.IO would notice that only after half a minute.
 export function expectPush() {
   clearTimeout(silenceTimer);
   if (!document.hidden) silenceTimer = setTimeout(() => disconnect(Date.now() - MAX_SILENCE_MS), MAX_SILENCE_MS);
@@ -200,7 +207,7 @@ function disconnect(atMs) {
   state.socketConnected = false;
 }
 
-// NiceGUI creates the socket after this module is loaded.
+// Keep `state.socketConnected` up to date. NiceGUI creates the socket after this module is loaded, so wait for that.
 export function watchSocket() {
   const socket = window.socket;
   if (!socket) {
@@ -217,14 +224,14 @@ export function watchSocket() {
 
 // -- login
 
-// The server answers the reload with the login form, which leads back to this page.
+// Reload the page if the response says that the login has ended. The server then shows the login form, which leads back here.
 function reloadIfLoggedOut(response) {
   if (response.status === 401) location.reload();
 }
 
-// A WebSocket doesn't tell why it was closed or refused.
+// Ask the server over HTTP whether the login has ended, because a WebSocket doesn't tell why it was closed or refused.
 function checkLogin(reason) {
-  if (unloading && !(reason instanceof Error)) return; // the browser closes the socket when the user leaves
+  if (unloading && !(reason instanceof Error)) return; // The browser closes the socket when the user leaves.
   fetch(url("/ui/state"), { cache: "no-store" }).then(reloadIfLoggedOut, () => {});
 }
 
@@ -238,8 +245,11 @@ export async function logOut() {
 
 let toastCount = 0;
 
-// {text, tone, seconds, id, action, link}: with an `action`, the toast has a button with that label. With a `link`
-// ({path, label}), it has one that opens this page.
+// Show a short message for some seconds. The options are:
+//   text, tone, seconds: The message, its color ("plain", "ok" or "error"), and how long it stays.
+//   id: A toast replaces an earlier one with the same id.
+//   action: The label of an Undo button.
+//   link: {path, label} of a button that opens another page.
 export function showToast(options) {
   toastCount += 1;
   const toast = { tone: "plain", id: `toast-${toastCount}`, seconds: options.action ? 8 : 5, ...options };

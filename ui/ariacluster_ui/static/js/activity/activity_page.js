@@ -30,6 +30,7 @@ export default {
       }
       return days.map((day) => ({ ...day, rows: foldEvents(day.rows) }));
     },
+    // Identifies the current filter. The server repeats it in its answer, so that an outdated answer is noticed.
     key() {
       return `${this.show}|${this.node}`;
     },
@@ -72,12 +73,13 @@ export default {
     addOlder(message) {
       this.loading = false;
       if (message.key !== this.key) {
-        this.loadOlder(); // the filter has changed since the request
+        this.loadOlder(); // The filter has changed since the request.
         return;
       }
       this.older = [...this.older, ...message.rows];
       this.ended = message.ended;
-      // Folded rows may add no height. A new observation reports if the end is still in view.
+      // The new rows may all be repeats, which add no height. Observing the list's end again makes the observer report
+      // once more if it is still in view, which loads further rows.
       this.observer.unobserve(this.$refs.end);
       this.$nextTick(() => this.$refs.end && this.observer.observe(this.$refs.end));
     },
@@ -92,18 +94,18 @@ export default {
   <div class="ac-toolbar">
     <div class="ac-filters" role="group" :aria-label="t('activity.filter')">
       <button type="button" class="ac-filter" :aria-pressed="show ? 'false' : 'true'" @click="setQuery({show: null})">{{ t('activity.show.all') }}</button>
-      <button v-for="(kinds, f) in filters" :key="f" type="button" class="ac-filter" :aria-pressed="show === f ? 'true' : 'false'" @click="setQuery({show: f})">{{ t('activity.show.' + f) }}</button>
+      <button v-for="(kinds, filter) in filters" :key="filter" type="button" class="ac-filter" :aria-pressed="show === filter ? 'true' : 'false'" @click="setQuery({show: filter})">{{ t('activity.show.' + filter) }}</button>
     </div>
     <div class="ac-toolbar-end"><label class="ac-select"><span class="ac-visually-hidden">{{ t('tasks.node') }}</span>
       <select class="ac-input" :value="node" @change="setQuery({node: $event.target.value || null})"><option value="">{{ t('tasks.any_node') }}</option>
-        <option v-for="m in Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name))" :key="m.id" :value="m.id">{{ m.name }}</option></select></label></div>
+        <option v-for="member in Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name))" :key="member.id" :value="member.id">{{ member.name }}</option></select></label></div>
   </div>
-  <section v-for="d in days" :key="d.start" class="ac-card ac-day"><div class="ac-card-head"><h2>{{ d.name }}</h2></div>
-    <ol class="ac-list"><li v-for="r in d.rows" :key="r.seq"><component :is="r.to ? 'a' : 'div'" :href="r.to ? url(r.to) : null" class="ac-event">
-      <time :datetime="new Date(r.at * 1000).toISOString()">{{ time(r.at) }}</time>
-      <span :class="'ac-icon-tile ac-tone-' + r.tone"><Icon :name="r.icon"/></span>
-      <EventText :line="r"/>
-      <span v-if="r.client" class="ac-tag" :title="t('activity.requested_by', {client: r.client})"><Icon name="user"/><bdi class="ac-truncate">{{ r.client }}</bdi></span>
+  <section v-for="day in days" :key="day.start" class="ac-card ac-day"><div class="ac-card-head"><h2>{{ day.name }}</h2></div>
+    <ol class="ac-list"><li v-for="row in day.rows" :key="row.seq"><component :is="row.to ? 'a' : 'div'" :href="row.to ? url(row.to) : null" class="ac-event">
+      <time :datetime="new Date(row.at * 1000).toISOString()">{{ time(row.at) }}</time>
+      <span :class="'ac-icon-tile ac-tone-' + row.tone"><Icon :name="row.icon"/></span>
+      <EventText :line="row"/>
+      <span v-if="row.client" class="ac-tag" :title="t('activity.requested_by', {client: row.client})"><Icon name="user"/><bdi class="ac-truncate">{{ row.client }}</bdi></span>
     </component></li></ol></section>
   <div v-if="!rows.length && ended" class="ac-card ac-empty"><Icon name="activity"/><b>{{ t(show || node ? 'activity.none' : 'activity.empty') }}</b><p>{{ t(show || node ? 'activity.none_text' : 'activity.empty_text') }}</p>
     <button v-if="show || node" type="button" class="ac-button" @click="setQuery({show: null, node: null})">{{ t('filter.clear') }}</button></div>

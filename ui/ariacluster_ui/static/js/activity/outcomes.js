@@ -1,18 +1,20 @@
-// One line for each outcome: repeats are folded, and the steps of a download give way to its result.
+// Shorten the history to one line for each outcome. Repeated entries become one line with a count, and the earlier steps
+// of a download, such as "added" or "retried", are hidden once it has a result.
 import { format, t, translate } from "ariacluster";
 
 const ATTEMPTS = new Set(["task_attempt_failed", "task_error"]);
 const RESULTS = new Set(["task_completed", "task_failed", "task_canceled"]);
 const STEPS = new Set(["task_submitted", "task_retried", "task_restarted", ...ATTEMPTS]);
 
-// Attempts are the same line even if they ran on different nodes, or failed in different words.
+// Return a key that is equal for the entries that share a line. The failed attempts of a download share one even if
+// they ran on different nodes, or failed with different errors.
 const identityOf = (row) =>
   JSON.stringify(ATTEMPTS.has(row.kind) ? [row.kind, row.to] : [row.kind, row.to, row.text, row.client]);
 
-// `rows`: the newest first. Each line is the newest of its rows, and `times` is their number.
+// Merge history rows, the newest first, into lines. Each line is the newest of its rows, and `times` is their number.
 export function foldEvents(rows) {
-  const lines = new Map(); // by identity
-  const latest = new Map(); // by download: the line with its result, or else with its failed attempts
+  const lines = new Map(); // by the result of `identityOf`
+  const latest = new Map(); // the newest line with a result or a failed attempt, by task id
   for (const row of rows) {
     const identity = identityOf(row);
     const later = latest.get(row.task);

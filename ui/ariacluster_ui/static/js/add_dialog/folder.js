@@ -1,24 +1,31 @@
-// The part of the dialog for a folder or model: its files with check boxes, patterns, the token, and where it all goes.
-// It exists for one link only, so a token never reaches the server of another. For the same reason, the server of a
-// model counts only once you leave its field: half of an address may be somebody else's.
+// The part of the dialog for new downloads that previews a folder or model: its files with checkboxes, patterns, the
+// token, and where the files go.
+// Each link gets a new instance, so that a token for one server never reaches another. For the same reason, the address
+// of a model's server is used only once the user leaves its field: half of an address may be somebody else's.
 import { Icon, format, onMessage, state, t, translate, url } from "ariacluster";
 import { FileChoice } from "ariacluster/controls/file_picker.js";
 import { GroupChanges } from "ariacluster/controls/group_changes.js";
 
 const LIST_DELAY_MS = 500;
-const PREVIEWED = ["name", "dir", "node", "deliver_to", "copies", "headers", "trusted_hosts"]; // values that change a preview
+// The fields of the dialog whose values change a preview.
+const PREVIEWED = ["name", "dir", "node", "deliver_to", "copies", "headers", "trusted_hosts"];
 
 let lastRequest = 0;
 
 export const FolderPreview = {
   components: { FileChoice, GroupChanges, Icon },
-  // `link`: from `check_text`. `detect`: the link may turn out to be a file. `automatic`: list it without a click.
-  // `optionsElement`: where its fields go. It emits `failed` if they may be needed, such as a token.
-  props: { link: Object, values: Object, detect: Boolean, automatic: Boolean, optionsElement: Object },
+  props: {
+    link: Object, // `only_link` in the result of `check_text` (presenters/link_check.py)
+    values: Object, // the values of the dialog's other fields
+    detect: Boolean, // whether the link may turn out to be a single file
+    automatic: Boolean, // whether the folder is listed at once, without a click
+    optionsElement: Object, // the element under "More options" in which this component's fields appear
+  },
+  // `failed` makes the dialog open "More options", because a listing may fail for lack of a token or a pattern.
   emits: ["preview", "status", "file", "failed", "leave"],
   data: () => ({
     fields: { include: "", exclude: "", token: "", hub: "", replace: false },
-    syncEvery: "0", // seconds; not among the `fields`, because it doesn't change the preview
+    syncEvery: "0", // The sync interval in seconds. It is not among the `fields`, because it doesn't change the preview.
     preview: null,
     files: [],
     wanted: [],
@@ -32,7 +39,7 @@ export const FolderPreview = {
   beforeUnmount() {
     this.unsubscribe();
     clearTimeout(this.timer);
-    this.$emit("preview", {}); // cancels the listing
+    this.$emit("preview", {}); // A preview without a folder cancels the running listing.
   },
   computed: {
     query: ({ fields, values }) => JSON.stringify([fields, PREVIEWED.map((name) => values[name])]),
@@ -52,7 +59,7 @@ export const FolderPreview = {
   },
   watch: {
     query: "list",
-    // The check box is hidden again, and must not replace any files.
+    // Without an interval, its checkbox "replace" is hidden. Uncheck it, so that no files are replaced unnoticed.
     syncEvery(seconds) {
       if (seconds === "0") this.fields.replace = false;
     },
@@ -71,6 +78,7 @@ export const FolderPreview = {
       const { fields, link, preview, wanted, syncEvery } = this;
       return { ...fields, url: link.url, listing: preview?.listing, wanted, sync_every: syncEvery };
     },
+    // Ask the server for the folder's files, after a short delay in which the user may type on.
     list() {
       lastRequest += 1;
       this.requestNumber = lastRequest;
@@ -81,6 +89,7 @@ export const FolderPreview = {
       const event = { folder: { ...this.request(), detect: this.detect }, values, request: lastRequest };
       this.timer = setTimeout(() => this.$emit("preview", event), LIST_DELAY_MS);
     },
+    // Show the answer to the latest listing. Files that the user has unchecked stay unchecked.
     show({ request, error, code, files, patterns, preview }) {
       if (request !== this.requestNumber) return;
       this.listingSince = null;
@@ -88,7 +97,7 @@ export const FolderPreview = {
       if (code === "not_a_folder" && this.detect) this.$emit("file");
       else if (error || !files.length) this.$emit("failed");
       if (error) return;
-      // Without its patterns, an existing group would get all the files that the user once left out.
+      // Start with the patterns of an existing group. Without them, it would get all the files that the user once left out.
       if (!this.preview && !this.fields.include && !this.fields.exclude) Object.assign(this.fields, patterns);
       const wanted = new Set(this.wanted);
       const unchecked = new Set(this.files.filter(([number]) => !wanted.has(number)).map(([, path]) => path));

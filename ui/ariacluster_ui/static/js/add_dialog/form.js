@@ -11,9 +11,9 @@ const LIST_FILE = /\.(txt|list)$/i;
 const DOCUMENT_FILE = /\.(torrent|metalink|meta4)$/i;
 const MAX_FILES = 20;
 const MAX_TEXT = 400000;
-const MAX_DRAFT = 100000;
+const MAX_DRAFT = 100000; // the most characters of the text that survive a reload
 const CHECK_DELAY_MS = 200;
-const DRAFT_KEY = "ac-add"; // in localStorage
+const DRAFT_KEY = "ac-add"; // the key of the unsent form in localStorage
 const DEFAULTS = {
   name: "",
   out: "",
@@ -31,14 +31,16 @@ const DEFAULTS = {
   paused: false,
   choose_files: false,
 };
-const ALWAYS_VISIBLE = [null, undefined, "text", "deliver_to", "dir"]; // fields outside "More options"
-const FOLDER_LABELS = { unlisted: "folder.list", known: "task.do.sync" }; // by the status of the preview
+const ALWAYS_VISIBLE = [null, undefined, "text", "deliver_to", "dir"]; // the fields outside "More options"
+// The label of the submit button, by the status of the folder's preview.
+const FOLDER_LABELS = { unlisted: "folder.list", known: "task.do.sync" };
 const DRAG_EVENTS = ["dragenter", "dragover", "dragleave", "drop"];
 
 const isField = (element) => element?.closest?.("input, textarea, select, [contenteditable]");
-// An idempotency key: a repeated click sends the same one, so the node adds nothing twice.
+// Return a new idempotency key. A repeated click sends the same key, so the node adds nothing twice.
 const newKey = () =>
   Array.from(crypto.getRandomValues(new Uint8Array(12)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+// Whether the user has unchecked some files of an uploaded torrent.
 const isPartial = (upload) => upload.wanted.length < upload.files.length;
 const joinLines = (...texts) =>
   texts
@@ -56,12 +58,16 @@ export default {
     text: "",
     files: [],
     values: { ...DEFAULTS },
-    check: null,
-    declared: null, // {url, isFolder}, if the user or the server has said what a link is; `task` has failed with it
+    check: null, // the server's latest answer about the text
+    // {url, isFolder} once the user or the server has said whether a link is a folder. If the link has failed as a
+    // single file, `task` is the id of that download.
+    declared: null,
     folderStatus: "",
-    entered: false, // any web page can open `/?add=LINK`, which must not make the node request that link
+    // Whether the user has typed, pasted or dropped the text. Only then is a folder listed without a click: any web page
+    // can open `/?add=LINK`, which must not make the node request that link.
+    entered: false,
     lacksSpace: false,
-    request: 0,
+    request: 0, // counts the changes of the text, so that an outdated check is recognized
     busy: false,
     error: "",
     field: null,
@@ -71,7 +77,7 @@ export default {
     moreOptions: false,
     key: newKey(),
     folderOptions: null, // the element under "More options" for the fields of a folder
-    defaults: null, // of the settings
+    defaults: null, // where the cluster's settings save new downloads
   }),
   created() {
     const subscriptions = [
@@ -84,7 +90,7 @@ export default {
   mounted() {
     addEventListener("paste", this.onPaste);
     for (const name of DRAG_EVENTS) addEventListener(name, this.onDrag);
-    // `/?add=LINK`: from bookmarks, magnet links, and phones that share a page. `/?add=` only opens the dialog.
+    // Bookmarklets, magnet links and phones that share a page open `/?add=LINK`. `/?add=` only opens the dialog.
     const shared = [...new Set(queryParams().getAll("add"))].filter((text) => LINK.test(text));
     if (queryParams().has("add")) {
       this.open(joinLines(...shared));
@@ -103,6 +109,7 @@ export default {
     count() {
       return (this.check ? this.check.links + this.check.magnets : 0) + this.uploads.length;
     },
+    // The server's description of the text if that is a single link, and no files were dropped.
     link: ({ check, files }) => (files.length ? null : check?.only_link),
     declaration: ({ declared, link }) => (declared?.url === link?.url ? declared : null),
     isFolder: {
@@ -117,7 +124,7 @@ export default {
       return !this.files.length && (this.count > 1 || this.isFolder);
     },
     isGroup: ({ isFolder, offersName, values }) => isFolder || (offersName && !!values.name.trim()),
-    // Torrents and Metalinks name their own files.
+    // Only a single link can be given a file name. Torrents and Metalinks name their own files.
     offersFileName() {
       return this.count === 1 && this.check?.links === 1 && !this.isGroup && !DOCUMENT_FILE.test(this.text.trim());
     },
@@ -131,7 +138,7 @@ export default {
       return this.count > 1 ? t("add.action_many", { n: this.count }) : t("add.action");
     },
     linksTorrent: ({ text, isGroup }) => !isGroup && /magnet:|torrent/i.test(text),
-    // The fields under "More options" that only some downloads have a use for.
+    // Which optional fields under "More options" are useful for these downloads, by name.
     offered() {
       const nodes = Object.values(state.nodes);
       const isTorrent = this.linksTorrent || this.uploads.some((file) => file.kind === "torrent");
@@ -145,7 +152,7 @@ export default {
         trusted_hosts: !!this.values.headers || /:\/\/[^/\s]*@/.test(this.text),
       };
     },
-    // Where the files go if the user chooses nothing. Empty: they stay with the node that the cluster chooses.
+    // The label for where the files go if the user chooses nothing. It is empty if they stay on whichever node downloads them.
     defaultTarget({ defaults, values }) {
       if (!defaults) return "…";
       if (defaults.has_rules && (values.tags || values.prefer_tags)) return t("add.by_rules");
@@ -176,7 +183,6 @@ export default {
   methods: {
     t,
     url,
-    size: format.size,
     async open(text = "") {
       if (!this.shown) {
         this.loadDraft();
@@ -242,7 +248,7 @@ export default {
         const isChanged = (name) => (this.values[name] ?? "") !== (DEFAULTS[name] ?? "");
         this.moreOptions ||= Object.keys(this.values).some((name) => !ALWAYS_VISIBLE.includes(name) && isChanged(name));
       } catch {
-        // As above.
+        // Without storage, there are no drafts.
       }
     },
     reset() {
@@ -259,9 +265,9 @@ export default {
     onPaste(event) {
       const files = [...(event.clipboardData?.files || [])];
       const text = event.clipboardData?.getData("text/plain") || "";
+      const isOnPage = !this.shown && !isField(event.target) && !document.querySelector("dialog[open]");
       if (files.length) this.open().then(() => this.addFiles(files));
-      else if (!this.shown && !isField(event.target) && !document.querySelector("dialog[open]") && LINK.test(text))
-        this.open(text);
+      else if (isOnPage && LINK.test(text)) this.open(text);
       else return;
       this.entered = true;
       event.preventDefault();
@@ -293,7 +299,12 @@ export default {
         }
       }
     },
-    isPartial,
+    // The text beside a dropped file: the size of what will be downloaded, or else its kind.
+    uploadText(upload) {
+      if (!upload.token) return t("add.uploading");
+      if (!upload.size) return t(`kind.${upload.kind}`);
+      return format.size(isPartial(upload) ? this.wantedSize(upload) : upload.size);
+    },
     wantedSize(upload) {
       const wanted = new Set(upload.wanted);
       return upload.files.reduce((sum, [number, , length]) => sum + (wanted.has(number) ? length : 0), 0);
@@ -318,13 +329,14 @@ export default {
     submit(force = false) {
       if (this.busy) return;
       if (this.text && this.check?.request !== this.request) {
-        // Only the check tells whether the link may be a folder.
+        // Wait for the server's check of the text, because only that tells whether the link may be a folder.
         this.pendingSubmit = { request: this.request, force };
         this.checkText();
       } else if (this.isFolder && this.folderStatus === "unlisted") this.$refs.folder.list();
       else if (!this.isFolder || this.canSubmit) this.send(force);
     },
-    // The files are on an offline node, which the download must not wait for.
+    // Add a download again whose existing files are on an offline node. If the chosen target is offline too, save it on
+    // this node, so that it doesn't have to wait.
     downloadAgain() {
       const chosen = Object.values(state.nodes).find((node) => node.name === nodeName(this.values.deliver_to));
       if (!chosen || chosen.status === "offline") this.values.deliver_to = state.summary.node.id;
@@ -406,14 +418,14 @@ export default {
           <span v-if="check.magnets" class="ac-pill ac-tone-seeding">{{ t('add.n_magnets', {n: check.magnets}) }}</span>
           <span v-if="check.invalid" class="ac-pill ac-tone-error">{{ t('add.n_invalid', {n: check.invalid}) }}</span></template>
         <small v-else class="ac-faint">{{ t('add.help') }}</small></div>
-      <ul v-if="check && check.lines.length && text.trim()" class="ac-add-invalid" tabindex="0" :aria-label="t('add.n_invalid', {n: check.invalid})"><li v-for="w in check.lines" :key="w.line"><span class="ac-num">{{ w.line }}</span><bdi class="ac-mono ac-truncate" :title="w.text">{{ w.text }}</bdi><small>{{ w.reason }}</small></li></ul>
+      <ul v-if="check && check.lines.length && text.trim()" class="ac-add-invalid" tabindex="0" :aria-label="t('add.n_invalid', {n: check.invalid})"><li v-for="invalid in check.lines" :key="invalid.line"><span class="ac-num">{{ invalid.line }}</span><bdi class="ac-mono ac-truncate" :title="invalid.text">{{ invalid.text }}</bdi><small>{{ invalid.reason }}</small></li></ul>
       <label v-if="link?.may_be_folder && !link.is_folder" class="ac-check"><input type="checkbox" v-model="isFolder" name="is_folder"><span>{{ t('folder.declare') }}</span></label>
       <FolderPreview v-if="isFolder" ref="folder" :key="link.url" :link="link" :values="values" :detect="!declaration && !link.is_folder" :automatic="entered || !!declaration" @preview="$emit('preview', $event)" @status="folderStatus = $event" :options-element="folderOptions" @failed="moreOptions = true" @file="isFolder = false" @leave="close"/>
       <label v-if="linksTorrent" class="ac-check"><input type="checkbox" v-model="values.choose_files" name="choose_files"><span>{{ t('add.choose_first') }}<small class="ac-muted">{{ t('add.choose_first_help') }}</small></span></label>
       <label v-if="!isGroup" class="ac-drop"><Icon name="file-up"/><span>{{ t('add.files') }} <u>{{ t('add.choose_files') }}</u></span><input type="file" multiple accept=".torrent,.metalink,.meta4,.txt" class="ac-visually-hidden" @change="selectFiles"></label>
-      <ul v-if="files.length" class="ac-add-files"><li v-for="(f, i) in files" :key="i"><Icon :name="f.kind === 'torrent' ? 'magnet' : 'file-down'"/><bdi class="ac-truncate">{{ f.name }}</bdi><small v-if="f.error" class="ac-danger">{{ f.error }}</small><small v-else class="ac-faint">{{ f.token ? (f.size ? size(isPartial(f) ? wantedSize(f) : f.size) : t('kind.' + f.kind)) : t('add.uploading') }}</small><button type="button" class="ac-icon-button" :aria-label="t('add.discard_file', {name: f.name})" @click="files.splice(i, 1)"><Icon name="x"/></button>
-        <details v-if="f.files.length"><summary>{{ t('add.torrent_files', {wanted: f.wanted.length, n: f.files.length}) }}</summary>
-          <FileChoice :files="f.files" v-model="f.wanted"/></details></li></ul>
+      <ul v-if="files.length" class="ac-add-files"><li v-for="(file, i) in files" :key="i"><Icon :name="file.kind === 'torrent' ? 'magnet' : 'file-down'"/><bdi class="ac-truncate">{{ file.name }}</bdi><small v-if="file.error" class="ac-danger">{{ file.error }}</small><small v-else class="ac-faint">{{ uploadText(file) }}</small><button type="button" class="ac-icon-button" :aria-label="t('add.discard_file', {name: file.name})" @click="files.splice(i, 1)"><Icon name="x"/></button>
+        <details v-if="file.files.length"><summary>{{ t('add.torrent_files', {wanted: file.wanted.length, n: file.files.length}) }}</summary>
+          <FileChoice :files="file.files" v-model="file.wanted"/></details></li></ul>
       <div class="ac-field-pair"><label class="ac-field"><span>{{ t('save_to.label') }}</span><SaveTo v-model="values.deliver_to" :empty-label="defaultTarget" :aria-invalid="field === 'deliver_to' ? 'true' : null"/></label>
         <label class="ac-field"><span>{{ t('add.dir') }}</span><input v-model="values.dir" name="dir" :aria-invalid="field === 'dir' ? 'true' : null" :placeholder="t('task.folder_top')" autocomplete="off" spellcheck="false"></label></div>
       <button type="button" class="ac-add-more-options" :aria-expanded="moreOptions ? 'true' : 'false'" @click="moreOptions = !moreOptions"><Icon :name="moreOptions ? 'chevron-down' : 'chevron-right'"/>{{ t('add.more_options') }}</button>

@@ -4,15 +4,21 @@ import { state, t } from "ariacluster";
 const PRIORITIES = ["low", "normal", "high", "urgent"];
 
 export const MoreOptions = {
-  // `offered`: see form.js. `limits`: their names; all but the first are for torrents. `field`: the one with an error.
-  props: { values: Object, offered: Object, limits: Array, field: String, isFolder: Boolean },
+  props: {
+    values: Object,
+    offered: Object, // which optional fields are useful; see `offered` in form.js
+    limits: Array, // the names of the limits; all but the first are only for torrents
+    field: String, // the name of the field that has an error
+    isFolder: Boolean,
+  },
   data: () => ({ priorities: PRIORITIES }),
   computed: {
     nodes: () =>
       Object.values(state.nodes)
         .filter((node) => !node.drained_at_start)
         .sort((a, b) => a.name.localeCompare(b.name)),
-    shownLimits: ({ limits, offered, values }) => limits.filter((name, i) => !i || offered.seeding || values[name]),
+    shownLimits: ({ limits, offered, values }) =>
+      limits.filter((name, index) => index === 0 || offered.seeding || values[name]),
   },
   methods: {
     t,

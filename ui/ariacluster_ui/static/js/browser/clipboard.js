@@ -1,10 +1,12 @@
-// The clipboard API only works on https and localhost. The older method works on any page.
+// Copy a text to the clipboard, and return whether that has worked.
+// The Clipboard API works only on HTTPS and localhost, so other pages use the older `execCommand`.
 export async function copyText(text) {
   try {
     await navigator.clipboard.writeText(text);
     return true;
   } catch {
-    const parent = document.querySelector("dialog[open]") || document.body; // nothing behind a dialog can be selected
+    // Text behind a modal dialog can't be selected, so the field goes into the dialog.
+    const parent = document.querySelector("dialog[open]") || document.body;
     const field = parent.appendChild(document.createElement("textarea"));
     field.value = text;
     field.select();

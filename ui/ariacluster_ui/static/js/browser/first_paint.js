@@ -1,6 +1,6 @@
 // Runs inline before the first paint of every page, also of the login, so that a dark page does not flash white.
 (() => {
-  // A browser has separate storage for each node, so links to other nodes take these along (`webAppUrl`).
+  // Links to other nodes take these preferences along (`webAppUrl`), because each node has its own localStorage.
   window.AC_CARRIED = ["ac-theme", "ac-detailed-rows", "ac-columns", "ac-column-widths"];
   window.AC_THEME = "auto";
   const root = document.documentElement;

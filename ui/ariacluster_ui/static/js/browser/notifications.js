@@ -8,18 +8,18 @@ import { onMessage, state } from "ariacluster/state.js";
 // The number of downloads that were completed since the user left the tab.
 export const completedInBackground = ref(0);
 
-// Browsers only allow notifications on https and localhost.
+// Whether this page may show notifications. Browsers allow them only on HTTPS and localhost.
 export const canNotify = isSecureContext && "Notification" in window;
 
 export const notifies = preference("notify", false);
 notifies.value &&= canNotify && Notification.permission === "granted";
 
-// Asks for permission if necessary.
+// Turn notifications on or off. Turning them on makes the browser ask for permission, if necessary.
 export async function setNotifies(on) {
   notifies.value = on && (await Notification.requestPermission()) === "granted";
 }
 
-// The only message that tabs in the background get (ariacluster_ui/live_updates.py).
+// A hidden tab gets no pushes, but this short message every few seconds (ariacluster_ui/live_updates.py).
 onMessage("background", ({ down, completed, name }) => {
   state.backgroundSpeed = down;
   if (!completed || !document.hidden) return;

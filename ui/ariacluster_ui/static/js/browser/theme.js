@@ -4,7 +4,7 @@ import { state } from "ariacluster/state.js";
 const prefersDark = matchMedia("(prefers-color-scheme: dark)");
 const narrow = matchMedia("(max-width: 820px)");
 
-// `choice`: light, dark or auto; without it, apply the current one again.
+// Store and apply a theme: "light", "dark" or "auto". Without a `choice`, apply the current one again.
 export function setTheme(choice) {
   if (choice) {
     state.theme = choice;

@@ -1,7 +1,8 @@
-// The URL: `route` is where the user is; all view state is in its query. Paths in the code have no prefix of a reverse proxy.
+// Read and change the page's URL. `route` has the current path and query, and a page keeps its whole view in the query.
+// Paths in our code lack the prefix of a reverse proxy; `url()` adds it.
 import { reactive } from "vue";
 
-// The URL of this file shows from the start which prefix the proxy uses.
+// The path below which a reverse proxy serves the web app, or "". It is taken from this script's own URL.
 export const prefix = new URL(import.meta.url).pathname.replace(/\/static\/\w+\/all\.js$/, "");
 export const url = (path) => prefix + path;
 
@@ -14,7 +15,7 @@ export const route = reactive({ path: location.pathname.slice(prefix.length) || 
 const lastQueries = { [route.path]: route.search };
 export const lastView = (path) => path + (lastQueries[path] || "");
 
-// The browser would restore the scroll position before the page has its content.
+// We restore the scroll position ourselves. The browser would do it too early, before the page has its content.
 history.scrollRestoration = "manual";
 const RESTORE_MS = 3000;
 const scrollPositions = {}; // by URL
@@ -23,6 +24,7 @@ const saveScroll = () => {
 };
 addEventListener("click", saveScroll, { capture: true });
 
+// Scroll to the saved position of this URL, as soon as the page has grown long enough.
 function restoreScroll() {
   const top = scrollPositions[location.href] || 0;
   const observer = new ResizeObserver(() => {
@@ -40,6 +42,7 @@ function update() {
   if (route.search || lastQueries[route.path]) lastQueries[route.path] = route.search;
 }
 
+// These two methods fire no event, so wrap them to keep `route` up to date.
 for (const name of ["pushState", "replaceState"]) {
   const original = history[name].bind(history);
   history[name] = (...args) => {

@@ -1,4 +1,4 @@
-// The values at the grid lines of a chart: round numbers in about four steps, from 0 to at least `highest`.
+// Return the values for the grid lines of a chart: round numbers in about four steps, from 0 to at least `highest`.
 export function chartScale(highest) {
   const least = Math.max(10, highest / 4);
   const power = 10 ** Math.floor(Math.log10(least));

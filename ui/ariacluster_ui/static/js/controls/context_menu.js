@@ -1,4 +1,5 @@
-// A menu at the pointer, after a right click or a long press. Items as in controls/menu.js, with `key`: a keyboard shortcut.
+// A menu at the pointer, after a right click or a long press.
+// Its items are like those of controls/menu.js, and `key` is a keyboard shortcut to show beside an item.
 import { Icon } from "ariacluster/controls/icon.js";
 import { moveFocus } from "ariacluster/controls/menu.js";
 
@@ -51,7 +52,7 @@ export const ContextMenu = {
   },
   template: `
 <div role="menu" class="ac-menu-list ac-context" :aria-label="label" :style="position" @keydown="onKey" @contextmenu.prevent>
-  <template v-for="i in items" :key="i.id"><hr v-if="i.separator">
-    <button type="button" role="menuitem" tabindex="-1" :class="i.danger && 'ac-danger'" @click.stop="pick(i)"><Icon :name="i.icon"/>{{ i.text }}<kbd v-if="i.key" class="ac-desktop-only">{{ i.key }}</kbd></button></template>
+  <template v-for="item in items" :key="item.id"><hr v-if="item.separator">
+    <button type="button" role="menuitem" tabindex="-1" :class="item.danger && 'ac-danger'" @click.stop="pick(item)"><Icon :name="item.icon"/>{{ item.text }}<kbd v-if="item.key" class="ac-desktop-only">{{ item.key }}</kbd></button></template>
 </div>`,
 };

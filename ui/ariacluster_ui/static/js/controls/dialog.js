@@ -1,6 +1,6 @@
-// A modal dialog. The browser keeps the focus inside; Escape cancels. On a phone it slides in from below.
-// Fields: {name, type, label, value, help, options, placeholder}; types: text, password, radio, select, files, checkbox, link, copy,
-// changes, button, save_to. A field with `needs` is shown only while the field of that name has a value.
+// A modal dialog with form fields. The browser keeps the focus inside, and Escape cancels. On a phone it slides in from below.
+// The `*_field` functions of ariacluster_ui/form_dialog.py describe the fields.
+// A field with `needs` is shown only while the field of that name has a value.
 import { Icon, copyText, t } from "ariacluster";
 import { FileChoice } from "ariacluster/controls/file_picker.js";
 import { GroupChanges } from "ariacluster/controls/group_changes.js";
@@ -39,7 +39,9 @@ export default {
     const first = this.$refs.dialog.querySelector(
       "input:not([type=radio], [type=checkbox]), select, input:checked, .ac-copy-field button",
     );
-    (first || (this.danger ? this.$refs.cancel : this.$refs.confirm)).focus(); // a careless Enter must not delete anything
+    // A destructive dialog starts on Cancel, so that a careless Enter deletes nothing.
+    const button = this.danger ? this.$refs.cancel : this.$refs.confirm;
+    (first || button).focus();
     first?.select?.();
   },
   unmounted() {
@@ -67,26 +69,26 @@ export default {
     <div class="ac-dialog-body" :class="fields.length > 4 && 'ac-two-columns'">
       <p v-for="paragraph in paragraphs">{{ paragraph }}</p>
       <p v-for="warning in warnings" :key="warning" class="ac-warning">{{ warning }}</p>
-      <template v-for="f in shownFields" :key="f.name">
-        <fieldset v-if="f.type === 'radio'" class="ac-choices"><legend>{{ f.label }}</legend>
-          <label v-for="o in f.options" :key="o.value" :class="['ac-choice', values[f.name] === o.value && 'ac-selected']">
-            <input type="radio" :name="f.name" :value="o.value" v-model="values[f.name]"><span><b>{{ o.label }}</b><small v-if="o.help">{{ o.help }}</small></span></label>
+      <template v-for="field in shownFields" :key="field.name">
+        <fieldset v-if="field.type === 'radio'" class="ac-choices"><legend>{{ field.label }}</legend>
+          <label v-for="option in field.options" :key="option.value" :class="['ac-choice', values[field.name] === option.value && 'ac-selected']">
+            <input type="radio" :name="field.name" :value="option.value" v-model="values[field.name]"><span><b>{{ option.label }}</b><small v-if="option.help">{{ option.help }}</small></span></label>
         </fieldset>
-        <div v-else-if="f.type === 'link'" class="ac-link-field"><img v-if="f.image" :src="f.image" :alt="t('task.share.qr')">
-          <a class="ac-mono" :href="f.value" target="_blank" rel="noopener">{{ f.value }}</a>
-          <button type="button" class="ac-button" @click="copy(f.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ t(copied ? 'task.copied' : 'task.do.copy_link') }}</button></div>
-        <div v-else-if="f.type === 'copy'" class="ac-copy-field"><p v-if="f.help" class="ac-muted">{{ f.help }}</p><code class="ac-code">{{ f.value }}</code>
-          <button type="button" class="ac-button" @click="copy(f.value)"><Icon :name="copied === f.value ? 'check' : 'copy'"/>{{ copied === f.value ? t('task.copied') : f.label }}</button></div>
-        <label v-else-if="f.type === 'checkbox'" class="ac-check"><input type="checkbox" v-model="values[f.name]"><span>{{ f.label }}</span></label>
-        <div v-else-if="f.type === 'button'" class="ac-button-field"><small class="ac-muted">{{ f.help }}</small><button type="button" class="ac-button" :disabled="busy" @click="confirm({[f.name]: true})">{{ f.label }}</button></div>
-        <GroupChanges v-else-if="f.type === 'changes'" :rows="f.rows"/>
-        <FileChoice v-else-if="f.type === 'files'" :files="f.files" v-model="values[f.name]"/>
-        <label v-else-if="f.type === 'select'" class="ac-field"><span>{{ f.label }}</span>
-          <select :name="f.name" v-model="values[f.name]"><option v-for="[value, label] in f.options" :key="value" :value="value">{{ label }}</option></select><small v-if="f.help">{{ f.help }}</small></label>
-        <label v-else-if="f.type === 'save_to'" class="ac-field"><span>{{ t('save_to.label') }}</span><SaveTo v-model="values[f.name]" :empty-label="f.empty" :nodes-only="f.nodes_only"/></label>
-        <label v-else class="ac-field"><span>{{ f.label }}</span>
-          <input :type="f.type" :name="f.name" v-model="values[f.name]" :placeholder="f.placeholder" :aria-invalid="errorField === f.name ? 'true' : null" autocomplete="off" spellcheck="false">
-          <small v-if="f.help">{{ f.help }}</small></label>
+        <div v-else-if="field.type === 'link'" class="ac-link-field"><img v-if="field.image" :src="field.image" :alt="t('task.share.qr')">
+          <a class="ac-mono" :href="field.value" target="_blank" rel="noopener">{{ field.value }}</a>
+          <button type="button" class="ac-button" @click="copy(field.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ t(copied ? 'task.copied' : 'task.do.copy_link') }}</button></div>
+        <div v-else-if="field.type === 'copy'" class="ac-copy-field"><p v-if="field.help" class="ac-muted">{{ field.help }}</p><code class="ac-code">{{ field.value }}</code>
+          <button type="button" class="ac-button" @click="copy(field.value)"><Icon :name="copied === field.value ? 'check' : 'copy'"/>{{ copied === field.value ? t('task.copied') : field.label }}</button></div>
+        <label v-else-if="field.type === 'checkbox'" class="ac-check"><input type="checkbox" v-model="values[field.name]"><span>{{ field.label }}</span></label>
+        <div v-else-if="field.type === 'button'" class="ac-button-field"><small class="ac-muted">{{ field.help }}</small><button type="button" class="ac-button" :disabled="busy" @click="confirm({[field.name]: true})">{{ field.label }}</button></div>
+        <GroupChanges v-else-if="field.type === 'changes'" :rows="field.rows"/>
+        <FileChoice v-else-if="field.type === 'files'" :files="field.files" v-model="values[field.name]"/>
+        <label v-else-if="field.type === 'select'" class="ac-field"><span>{{ field.label }}</span>
+          <select :name="field.name" v-model="values[field.name]"><option v-for="[value, label] in field.options" :key="value" :value="value">{{ label }}</option></select><small v-if="field.help">{{ field.help }}</small></label>
+        <label v-else-if="field.type === 'save_to'" class="ac-field"><span>{{ t('save_to.label') }}</span><SaveTo v-model="values[field.name]" :empty-label="field.empty" :nodes-only="field.nodes_only"/></label>
+        <label v-else class="ac-field"><span>{{ field.label }}</span>
+          <input :type="field.type" :name="field.name" v-model="values[field.name]" :placeholder="field.placeholder" :aria-invalid="errorField === field.name ? 'true' : null" autocomplete="off" spellcheck="false">
+          <small v-if="field.help">{{ field.help }}</small></label>
       </template>
       <p v-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert"/>{{ error }}</p>
     </div>

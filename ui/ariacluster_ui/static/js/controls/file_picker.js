@@ -1,13 +1,19 @@
-// Checkboxes for the files and folders of a torrent or a listing. The model has the selected numbers.
-// `files`: [number, path, bytes] of each; a listing adds two counts, see `Choice` in presenters/groups.py.
+// A tree of checkboxes for the files of a torrent or a folder. The model value is the list of the checked files' numbers.
+// Each of the `files` is [number, path, bytes]. A folder's preview adds two counts; see `Choice` in presenters/groups.py.
 import { Icon, format, t } from "ariacluster";
 
-const FEW_FILES = 12; // up to this number, folders start open and there is no search
-const PAGE_ROWS = 200; // thousands of rows would make every click slow
+const FEW_FILES = 12; // With at most this many files, folders start open and there is no search.
+const PAGE_ROWS = 200; // Rows are shown this many at a time, because thousands would make every click slow.
 const MAX_INDENT = 6;
 
+// The positions of the values in the array of a file.
+const PATH = 1;
+const BYTES = 2;
+const FILE_COUNT = 3;
+const UNSIZED_COUNT = 4;
+
 const sum = (files, column, fallback = 0) => files.reduce((total, file) => total + (file[column] ?? fallback), 0);
-const countOf = (files) => sum(files, 3, 1);
+const countOf = (files) => sum(files, FILE_COUNT, 1);
 
 function hasWords(path, search) {
   const words = search.toLowerCase().split(" ");
@@ -18,7 +24,8 @@ function hasWords(path, search) {
 function entriesOf(files, start, depth) {
   const entries = new Map();
   for (const file of files) {
-    const path = file[1].slice(0, file[1].indexOf("/", start) + 1 || undefined);
+    const slash = file[PATH].indexOf("/", start);
+    const path = slash < 0 ? file[PATH] : file[PATH].slice(0, slash + 1);
     const isFolder = path.slice(start).endsWith("/");
     if (!entries.has(path)) entries.set(path, { path, start, depth, isFolder, files: [] });
     entries.get(path).files.push(file);
@@ -34,23 +41,24 @@ export const FileChoice = {
   computed: {
     selected: ({ modelValue }) => new Set(modelValue),
     many: ({ files }) => files.length > FEW_FILES,
-    // The length of the folders that all paths begin with, which are not shown.
+    // The number of characters in the folders that all paths begin with. These folders are not shown.
     start() {
       if (this.wholePaths) return 0;
-      let common = this.files[0][1].replace(/[^/]+$/, "");
+      let common = this.files[0][PATH].replace(/[^/]+$/, "");
       for (const [, path] of this.files) while (!path.startsWith(common)) common = common.replace(/[^/]*\/$/, "");
       return common.length;
     },
     matches() {
       return this.files.filter(([, path]) => hasWords(path.slice(this.start), this.search));
     },
-    // One more than `limit` if there are more.
+    // The visible rows of the tree. If there are more than `limit`, one extra row tells the template to offer "Show more".
     rows() {
       const rows = [];
       let waiting = entriesOf(this.matches, this.start, 0);
+      const startsOpen = !this.many || Boolean(this.search);
       while (waiting.length && rows.length <= this.limit) {
         const entry = waiting.shift();
-        const open = entry.isFolder && this.toggled.has(entry.path) === (this.many && !this.search);
+        const open = entry.isFolder && (this.toggled.has(entry.path) ? !startsOpen : startsOpen);
         const name = entry.path.slice(entry.start).replace("/", "") || t("picker.rest", { n: countOf(entry.files) });
         rows.push({ ...entry, open, name });
         if (open)
@@ -77,8 +85,8 @@ export const FileChoice = {
     t,
     countOf,
     size(files) {
-      const bytes = sum(files, 2);
-      if (!sum(files, 4)) return format.size(bytes);
+      const bytes = sum(files, BYTES);
+      if (!sum(files, UNSIZED_COUNT)) return format.size(bytes);
       return bytes ? `≥ ${format.size(bytes)}` : "";
     },
     selectedOf(files) {
@@ -91,8 +99,12 @@ export const FileChoice = {
     },
     select(files, event) {
       const selected = new Set(this.selected);
-      for (const [number] of files) selected[event.target.checked ? "add" : "delete"](number);
-      this.$emit("update:modelValue", Object.freeze([...selected])); // so that Vue doesn't watch each number
+      for (const [number] of files) {
+        if (event.target.checked) selected.add(number);
+        else selected.delete(number);
+      }
+      // The list is frozen, so that Vue doesn't watch each of its numbers.
+      this.$emit("update:modelValue", Object.freeze([...selected]));
     },
     toggleFolder(path) {
       if (!this.toggled.delete(path)) this.toggled.add(path);

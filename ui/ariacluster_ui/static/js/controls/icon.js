@@ -1,4 +1,4 @@
-// An icon of static/icons.svg, which is part of the page.
+// Shows one of the icons of static/icons.svg, by name. That file is part of every page.
 export const Icon = {
   props: { name: String },
   template: `<svg class="ac-icon" aria-hidden="true" focusable="false"><use :href="'#i-' + name"></use></svg>`,

@@ -1,4 +1,8 @@
-// A menu behind a button. Items: {id, text, help, icon, danger, href, disabled, separator}; `separator`: with a line above.
+// A menu behind a button. Each item has an `id`, a `text` and an `icon`, and may have these:
+//   help: A tooltip.
+//   href: The item is a link that opens in a new tab.
+//   danger, disabled: The item is red, or can't be chosen.
+//   separator: A line is drawn above the item.
 import { Icon } from "ariacluster/controls/icon.js";
 
 let openMenu = null;
@@ -36,7 +40,8 @@ export const Menu = {
       await this.$nextTick();
       this.menuItems()[0]?.focus({ preventScroll: true });
     },
-    // Below the button, or above it if there is no space. Fixed, so that a scrolling parent does not clip it.
+    // Place the menu below its button, or above it if there is no space. The position is relative to the window, so that a
+    // scrolling parent doesn't clip the menu.
     findPosition() {
       const button = this.$refs.button.getBoundingClientRect();
       const list = this.$refs.list.getBoundingClientRect();
@@ -73,9 +78,9 @@ export const Menu = {
 <div class="ac-menu" @click.stop>
   <button ref="button" type="button" class="ac-icon-button" aria-haspopup="menu" :aria-expanded="shown ? 'true' : 'false'" :aria-label="label" @click="toggle"><slot><Icon name="ellipsis-vertical"/></slot></button>
   <div v-if="shown" ref="list" role="menu" class="ac-menu-list" :style="position" @keydown="onKey">
-    <template v-for="i in items" :key="i.id"><hr v-if="i.separator">
-      <a v-if="i.href" role="menuitem" tabindex="-1" :href="i.href" target="_blank" rel="noopener" @click="close()"><Icon :name="i.icon"/>{{ i.text }}</a>
-      <button v-else type="button" role="menuitem" tabindex="-1" :class="i.danger && 'ac-danger'" :aria-disabled="i.disabled ? 'true' : null" :title="i.help" @click="pick(i)"><Icon :name="i.icon"/>{{ i.text }}</button>
+    <template v-for="item in items" :key="item.id"><hr v-if="item.separator">
+      <a v-if="item.href" role="menuitem" tabindex="-1" :href="item.href" target="_blank" rel="noopener" @click="close()"><Icon :name="item.icon"/>{{ item.text }}</a>
+      <button v-else type="button" role="menuitem" tabindex="-1" :class="item.danger && 'ac-danger'" :aria-disabled="item.disabled ? 'true' : null" :title="item.help" @click="pick(item)"><Icon :name="item.icon"/>{{ item.text }}</button>
     </template>
   </div>
 </div>`,

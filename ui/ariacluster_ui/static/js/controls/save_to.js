@@ -1,14 +1,19 @@
-// The choice of where finished files go. Its value is a `deliver_to`: a node, a tag of nodes, "all", or empty.
+// The drop-down list that chooses where finished files go.
+// Its value is a `deliver_to`: a node, a tag of nodes, "all", or empty.
 import { nodeName, state, t } from "ariacluster";
 
+// Return the label for a value of `deliver_to`.
 export function targetName(target) {
   if (target === "all") return t("save_to.all");
   return target.includes("=") ? t("save_to.tag", { tag: target }) : nodeName(target);
 }
 
 export const SaveTo = {
-  // `emptyLabel`: what happens without a choice. `nodesOnly`: offer no target that stands for several nodes.
-  props: { modelValue: String, emptyLabel: String, nodesOnly: Boolean },
+  props: {
+    modelValue: String,
+    emptyLabel: String, // the label of the empty choice, which says where the files go by default
+    nodesOnly: Boolean, // whether to leave out the targets that stand for several nodes
+  },
   emits: ["update:modelValue"],
   computed: {
     targets({ modelValue, emptyLabel, nodesOnly }) {
@@ -20,7 +25,7 @@ export const SaveTo = {
         targets.push("all", ...new Set(nodes.flatMap((node) => node.tags).filter((tag) => tag.includes("="))));
       const offered = targets.filter((target) => targetName(target) !== emptyLabel);
       if (!modelValue || offered.includes(modelValue)) return offered;
-      // The present value may be the id of a node, or name one that is gone.
+      // Always offer the current value, although it may be a node's id instead of its name, or a node that is gone.
       return [modelValue, ...offered.filter((target) => targetName(target) !== targetName(modelValue))];
     },
   },

@@ -1,5 +1,5 @@
-// SVG paths of a line through `values` and of the area below it, in a box of `width` by `height`.
-// `top`: free space above the highest value; `minPoints`: repeat the first value until there are that many.
+// Return the SVG paths of a small chart: a line through `values`, and the area below it, in a box of `width` by `height`.
+// `top` is the free space above the highest value. With fewer than `minPoints` values, the first one is repeated.
 export function sparkline(values, width, height, { top = 2, minPoints = 2 } = {}) {
   const missing = Math.max(0, minPoints - values.length);
   const points = [...Array(missing).fill(values[0] || 0), ...values];

@@ -1,4 +1,4 @@
-// The running downloads, the fastest first, and the number of the others.
+// The dashboard's card with the fastest running downloads, and the numbers of those that wait, are paused or don't fit.
 import { Icon, NodeChip, format, sparkline, state, t, url } from "ariacluster";
 
 export default {
@@ -31,12 +31,12 @@ export default {
 <section class="ac-card" :aria-label="t('fastest.title')">
   <div class="ac-card-head"><h2>{{ t('fastest.title') }}</h2><small>{{ others }}</small><a class="ac-more-link" :href="url('/downloads')">{{ t('fastest.all') }}<Icon name="chevron-right"/></a></div>
   <ul v-if="rows.length" class="ac-list">
-    <li v-for="r in rows" :key="r.id"><a class="ac-download-row" :href="url('/downloads/' + r.id)">
-      <span><b class="ac-truncate"><bdi>{{ r.name }}</bdi></b>
-        <span class="ac-download-progress"><span class="ac-bar"><i :style="{width: r.percent + '%'}"></i></span><span>{{ r.total ? percent(r.percent) + ' ' + t('of', {size: size(r.total)}) : size(r.done) }}</span></span></span>
-      <svg class="ac-sparkline" viewBox="0 0 96 24" preserveAspectRatio="none" aria-hidden="true"><path :d="r.line.line"/><path :d="r.line.area"/></svg>
-      <span class="ac-download-speed"><b>{{ speed(r.speed) }}</b><small>{{ r.timeLeft }}</small></span>
-      <NodeChip v-if="r.node" :id="r.node"/>
+    <li v-for="row in rows" :key="row.id"><a class="ac-download-row" :href="url('/downloads/' + row.id)">
+      <span><b class="ac-truncate"><bdi>{{ row.name }}</bdi></b>
+        <span class="ac-download-progress"><span class="ac-bar"><i :style="{width: row.percent + '%'}"></i></span><span>{{ row.total ? percent(row.percent) + ' ' + t('of', {size: size(row.total)}) : size(row.done) }}</span></span></span>
+      <svg class="ac-sparkline" viewBox="0 0 96 24" preserveAspectRatio="none" aria-hidden="true"><path :d="row.line.line"/><path :d="row.line.area"/></svg>
+      <span class="ac-download-speed"><b>{{ speed(row.speed) }}</b><small>{{ row.timeLeft }}</small></span>
+      <NodeChip v-if="row.node" :id="row.node"/>
     </a></li>
   </ul>
   <div v-else-if="delivering" class="ac-empty"><Icon name="arrow-right"/><b>{{ t('fastest.undelivered', {n: delivering}) }}</b>

@@ -1,5 +1,5 @@
-// The things to do first, while the cluster has no downloads.
-// The password comes first, because setting it resets the settings that a visitor has made.
+// Cards that tell a new user what to do first, shown while the cluster has no downloads.
+// The password comes first, because locking the cluster resets the settings that ordinary visitors have made before.
 import { Icon, state, t, url } from "ariacluster";
 
 export default {
@@ -19,7 +19,7 @@ export default {
   methods: {
     t,
     url,
-    // NiceGUI would look for the target of a link among its own pages.
+    // The form is not a NiceGUI page, so it needs a full page load. NiceGUI would intercept a plain link, and not find it.
     openLockForm: () => location.assign(url("/lock")),
   },
   template: `

@@ -25,7 +25,8 @@ export default {
         };
       });
     },
-    // Files that stay where they are downloaded can use all disks. Otherwise each node of the destination gets every file.
+    // The free space for new files. If files stay where they are downloaded, it is the sum of all disks. Otherwise each
+    // node of the destination gets every file, so the disk with the least free space counts.
     free() {
       const { nodes: names = [], scattered } = this.destination ?? {};
       const disks = Object.values(state.nodes)
@@ -40,7 +41,7 @@ export default {
       const note = t("kpi.on_nodes", { size: format.size(total), n: counted.length, node: disks[0].name });
       return { value, unit, note, used: 1 - free / total, tone: counted.at(-1).tone };
     },
-    // Where files go changes with the nodes, and with the settings.
+    // A value that changes when the destination of new files may have changed: with the nodes, and with the settings.
     version() {
       const change = state.history.find((row) => row.kind === "settings_changed");
       return [state.summary.connected, Object.keys(state.nodes), change?.seq].join();

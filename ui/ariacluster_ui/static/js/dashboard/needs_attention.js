@@ -1,7 +1,7 @@
 // The downloads that can't go on without the user, or have lost their files: how many, why, and one action for all.
 import { Icon, state, t, url } from "ariacluster";
 
-// Another attempt doesn't help these kinds. The user has to decide about each download.
+// The kinds of trouble that a retry doesn't help. The user has to decide about each of these downloads.
 const NEED_DECISION = new Set(["held", "choice", "login"]);
 
 export default {

@@ -2,13 +2,13 @@
 import { COLORS, format, nodeName, state, t } from "ariacluster";
 import { chartScale } from "ariacluster/controls/chart_scale.js";
 
-const IDLE_SCALE = 1e6; // bytes per second
-const LEAD_POINTS = 10;
-const MIN_POINTS = 60; // the time axis always spans at least this many points
-const MAX_LAYERS = 8; // with more nodes, the slowest ones share the last layer
-const RERANK_INTERVAL = 7; // updates between two reorderings of the layers
+const IDLE_SCALE = 1e6; // the top of the speed axis while nothing downloads, in bytes per second
+const LEAD_POINTS = 10; // The chart begins this many seconds before the first download.
+const MIN_POINTS = 60; // The time axis spans at least this many seconds.
+const MAX_LAYERS = 8; // With more nodes than this, the slowest ones share one layer.
+const RERANK_INTERVAL = 7; // The nodes that get their own layer are chosen again once in this many updates.
 const AXIS_HEIGHT = 22;
-const LABEL_MARGIN = 26; // pixels; a time closer to the edge would be cut off
+const LABEL_MARGIN = 26; // A time label that is fewer pixels from the edge is left out, because it would be cut off.
 
 const add = (a, b) => a.map((value, i) => value + b[i]);
 const sum = (values) => values.reduce((total, value) => total + value, 0);
@@ -20,13 +20,13 @@ export default {
   props: { node: String },
   data: () => ({ state, width: 0, height: 0, hovered: null, highlighted: null, ranked: [], updates: 0 }),
   computed: {
-    // The chart begins shortly before the first download, so that a short one is wide enough to see.
+    // The number of points shown. The chart begins just before the first download, so that a short one is easy to see.
     length() {
       const { down } = state.speedHistory;
       const first = down.findIndex((speed) => speed > 0);
       return Math.min(down.length, Math.max(MIN_POINTS, down.length - first + LEAD_POINTS));
     },
-    // [{id, name, fill, values}], from bottom to top
+    // The stacked layers from bottom to top, each as {id, name, fill, values}.
     layers() {
       const zeros = Array(this.length).fill(0);
       const speedsOf = (id) => [...zeros, ...(state.speedHistory.nodes[id] || [])].slice(-this.length || Infinity);
@@ -50,7 +50,7 @@ export default {
       }
       return layers;
     },
-    // The upper edge of each layer; the first one is the axis.
+    // The speeds at the upper edge of each layer, after a first row of zeros for the time axis.
     edges() {
       const edges = [Array(this.length).fill(0)];
       for (const layer of this.layers) edges.push(add(edges.at(-1), layer.values));
@@ -120,7 +120,7 @@ export default {
     t,
     speed: format.speed,
     pastel: (color) => `color-mix(in srgb, ${color} 82%, var(--ac-surface))`,
-    // The node's own color, or the next one that no other layer has.
+    // Return a node's own color or, if another layer has `taken` that, the next free one.
     freeColor(color, taken) {
       let free = color;
       while (taken.has(free) && taken.size < COLORS) free = (free + 1) % COLORS;
@@ -128,7 +128,7 @@ export default {
       return free;
     },
     strokeOf: (layer) => `var(--ac-node-${state.nodes[layer.id]?.color ?? 0})`,
-    // The chart of a single node is a line above a tint.
+    // Return a layer's style. The chart of a single node has a lighter area, because a line is drawn above it.
     styleOf(layer) {
       if (!this.node) return { fill: layer.fill };
       return { fill: `color-mix(in srgb, ${this.strokeOf(layer)} 20%, var(--ac-surface))`, stroke: "none" };
@@ -143,7 +143,7 @@ export default {
       const box = this.$refs.clip?.getBoundingClientRect();
       if (box) [this.width, this.height] = [box.width, box.height];
     },
-    // Choose the fastest nodes, in the order of their names.
+    // Choose the fastest nodes to get their own layers, and sort them by name.
     rank() {
       if (this.node) {
         this.ranked = [this.node];
@@ -166,23 +166,23 @@ export default {
 <section class="ac-card ac-chart" :aria-label="t('chart.title')">
   <div class="ac-card-head"><h2>{{ node ? t('chart.title_one') : t('chart.title') }}</h2><small>{{ t('chart.span') }}</small></div>
   <ul v-if="!node" class="ac-legend">
-    <li v-for="l in layers" :key="l.id"><button type="button" @mouseenter="highlighted = l.id" @mouseleave="highlighted = null" @focus="highlighted = l.id" @blur="highlighted = null"><i :style="{background: l.fill}"></i><bdi class="ac-truncate">{{ l.name }}</bdi></button></li>
+    <li v-for="layer in layers" :key="layer.id"><button type="button" @mouseenter="highlighted = layer.id" @mouseleave="highlighted = null" @focus="highlighted = layer.id" @blur="highlighted = null"><i :style="{background: layer.fill}"></i><bdi class="ac-truncate">{{ layer.name }}</bdi></button></li>
   </ul>
   <div class="ac-chart-plot" ref="plot" @pointermove="hover" @pointerleave="hovered = null">
     <svg class="ac-chart-grid" aria-hidden="true">
-      <g v-for="l in gridLines" :key="l.speed"><line x1="68" x2="100%" :y1="l.y" :y2="l.y"/><text x="60" :y="l.y + 4" text-anchor="end">{{ l.text }}</text></g>
+      <g v-for="line in gridLines" :key="line.speed"><line x1="68" x2="100%" :y1="line.y" :y2="line.y"/><text x="60" :y="line.y + 4" text-anchor="end">{{ line.text }}</text></g>
     </svg>
     <p v-if="idle" class="ac-chart-empty">{{ t('chart.idle') }}</p>
     <div class="ac-chart-clip" ref="clip">
       <svg role="img" :aria-label="t('chart.now', {speed: speed(edges.at(-1).at(-1) || 0)})">
-        <path v-for="l in paths" :key="l.id" :d="l.area" :class="['ac-chart-layer', highlighted !== null && highlighted !== l.id && 'ac-chart-dimmed']" :style="styleOf(l)"/>
-        <template v-if="node"><path v-for="l in paths" :key="'t' + l.id" :d="l.line" fill="none" stroke-width="1.6" stroke-linejoin="round" :style="{stroke: strokeOf(l)}"/></template>
-        <text v-for="m in minutes" :key="m.text" :x="m.x" :y="height - 4" text-anchor="middle">{{ m.text }}</text>
+        <path v-for="layer in paths" :key="layer.id" :d="layer.area" :class="['ac-chart-layer', highlighted !== null && highlighted !== layer.id && 'ac-chart-dimmed']" :style="styleOf(layer)"/>
+        <template v-if="node"><path v-for="layer in paths" :key="'t' + layer.id" :d="layer.line" fill="none" stroke-width="1.6" stroke-linejoin="round" :style="{stroke: strokeOf(layer)}"/></template>
+        <text v-for="minute in minutes" :key="minute.text" :x="minute.x" :y="height - 4" text-anchor="middle">{{ minute.text }}</text>
       </svg>
       <template v-if="tooltip"><div class="ac-crosshair" :style="{left: tooltip.x + 'px'}"></div>
         <div class="ac-tooltip" :style="tooltip.onLeft ? {right: (width - tooltip.x + 12) + 'px'} : {left: tooltip.x + 12 + 'px'}">
           <header><span>{{ tooltip.time }}</span><b>{{ speed(tooltip.total) }}</b></header>
-          <div v-for="l in tooltip.rows.slice(0, 9)" :key="l.id"><i :style="{background: l.fill}"></i><bdi>{{ l.name }}</bdi><span>{{ speed(l.speed) }}</span></div>
+          <div v-for="layer in tooltip.rows.slice(0, 9)" :key="layer.id"><i :style="{background: layer.fill}"></i><bdi>{{ layer.name }}</bdi><span>{{ speed(layer.speed) }}</span></div>
         </div></template>
     </div>
   </div>

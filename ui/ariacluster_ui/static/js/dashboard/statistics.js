@@ -1,5 +1,5 @@
-// Bytes per day as stacked bars, their totals, and the data caps. The view is in the URL (`by`, `span`).
-// A year has many numbers, so they are loaded only while this part of the dashboard is in view.
+// The downloaded bytes per day as stacked bars, their totals, and the data caps. The view is in the URL (`by`, `span`).
+// The statistics of a year are large, so they are loaded only while this part of the dashboard is scrolled into view.
 import { COLORS, Icon, format, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
 import { chartScale } from "ariacluster/controls/chart_scale.js";
 
@@ -18,7 +18,7 @@ export default {
   computed: {
     span: () => chosen("span", SPANS),
     by: () => chosen("by", GROUPS),
-    // Every day up to today, also those without downloads.
+    // The bytes of every day in the chosen span up to today, including the days without downloads.
     days() {
       const known = new Map(this.statistics.days.map((usage) => [usage.day, usage[this.by]]));
       const first = Date.parse(this.statistics.today) - (this.span - 1) * DAY_MS;
@@ -28,7 +28,7 @@ export default {
         return { day, bytes, total: sum([...bytes.values()]) };
       });
     },
-    // The nodes or tags, the largest first.
+    // The nodes or tags by which the bars are divided, with their totals and colors, the largest first.
     series() {
       return [...new Set(this.days.flatMap(({ bytes }) => [...bytes.keys()]))]
         .map((name) => ({ name, total: sum(this.days.map(({ bytes }) => bytes.get(name) || 0)) }))
@@ -39,13 +39,13 @@ export default {
         });
     },
     hasTags: ({ statistics }) => statistics.days.some((usage) => Object.keys(usage.tags).length),
-    // With one uplink and no cap, the month would only repeat the totals.
+    // Whether to show this month's use of each internet connection. With only one, and no cap, it would repeat the totals.
     showsUplinks: ({ statistics }) => statistics.uplinks.length > 1 || statistics.uplinks.some((uplink) => uplink.cap),
     highest() {
       return Math.max(...this.days.map(({ total }) => total));
     },
     scale: ({ highest }) => chartScale(highest).reverse(),
-    // One path for each series, in a box of one unit per day by 100.
+    // The bars as one SVG path for each node or tag. A day is one unit wide, and the chart is 100 units high.
     bars() {
       const tops = this.days.map(() => 100);
       return this.series.map(({ name, fill }) => {

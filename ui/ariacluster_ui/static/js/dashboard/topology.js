@@ -1,5 +1,5 @@
-// The leader and the other nodes around it. After an election, the old and the new leader change places. If there are too many
-// nodes for that, each one is a cell of a honeycomb.
+// A diagram of the leader with the other nodes around it. After an election, the old and the new leader change places.
+// A cluster of more than `MAX_AROUND` nodes is drawn as a honeycomb instead, with one cell for each node.
 import { Icon, format, isMissing, nodeColor, state, t, url } from "ariacluster";
 
 const MAX_AROUND = 12;
@@ -9,7 +9,7 @@ const HEIGHT = 330;
 const RADIUS = 20;
 const CIRCUMFERENCE = 2 * Math.PI * RADIUS;
 const CENTER = { x: WIDTH / 2, y: 150 };
-// Offsets from the center, the leader first: two nodes are side by side, three in a triangle.
+// The positions for clusters of two and three nodes, as offsets from the center, the leader first.
 const SMALL_CLUSTERS = {
   2: [
     [-80, 0],
@@ -126,12 +126,14 @@ export default {
   methods: {
     t,
     url,
-    // A line from the leader to another node, with a gap at both ends.
+    // Return the SVG path of the line from the leader to another node, with a gap at both ends.
     edge(circle) {
       const [dx, dy] = [circle.x - this.center.x, circle.y - this.center.y];
       const distance = Math.hypot(dx, dy) || 1;
       const [ux, uy] = [dx / distance, dy / distance];
-      const [start, end] = [RADIUS + (uy > 0.6 ? 50 : 8), RADIUS + (uy < -0.6 ? 44 : 7)]; // labels are below the nodes
+      // A node's label is below it, so a line that leaves a node downwards needs a larger gap there.
+      const start = RADIUS + (uy > 0.6 ? 50 : 8);
+      const end = RADIUS + (uy < -0.6 ? 44 : 7);
       return `M${this.center.x + ux * start} ${this.center.y + uy * start}L${circle.x - ux * end} ${circle.y - uy * end}`;
     },
     dash: (circle) => `${circle.arc} ${CIRCUMFERENCE}`,

@@ -4,6 +4,7 @@ import { Icon, NodeChip, absenceOf, fileUrl, format, nodeName, state, t, transla
 const VIEWABLE = /\.(mp4|m4v|webm|mkv|mov|mp3|m4a|m4b|flac|ogg|opus|wav|jpe?g|png|gif|webp|avif|pdf|txt)$/i;
 
 const MAX_PILLS = 3;
+// The icon and color of each state of a copy, the most important state first.
 const COPY_STATES = {
   failed: { icon: "x", tone: "error" },
   damaged: { icon: "triangle-alert", tone: "error" },
@@ -17,19 +18,24 @@ const COPY_STATES = {
   dropping: { icon: "trash-2", tone: "plain" },
   surplus: { icon: "log-out", tone: "plain" },
   stored: { icon: "check", tone: "ok" },
-}; // the most important first
+};
 
-export const isViewable = (path) => VIEWABLE.test(path); // in a browser
+// Whether a browser can show or play the file, judging by its extension.
+export const isViewable = (path) => VIEWABLE.test(path);
 
 export const isOnline = ({ node }) => state.nodes[node]?.status !== "offline";
 
 const isReadable = (copy) => copy.intact && isOnline(copy);
 
+// Whether the task was completed, but no node has its files any more.
 export const isLost = (task) => task.actions.includes("redownload");
 
-// The URL of the file, or of a zip archive if there are several. Empty if no node can send them.
-export const downloadUrl = ({ id, copies, group, file_count: count }) =>
-  count && copies.some(isReadable) ? fileUrl(id, count === 1 && !group ? 1 : 0) : "";
+// Return the URL of a task's file, or of a zip archive if it has several. It is empty if no node can send them.
+export function downloadUrl({ id, copies, group, file_count: count }) {
+  if (!count || !copies.some(isReadable)) return "";
+  const isSingleFile = count === 1 && !group;
+  return fileUrl(id, isSingleFile ? 1 : 0);
+}
 
 // The URL that opens a single finished file in the browser. Empty if a browser can't show it.
 export function viewUrl(task) {
@@ -40,6 +46,7 @@ export function viewUrl(task) {
 // Whether all nodes that have the files are offline.
 export const isAway = ({ copies }) => copies.some((copy) => copy.intact) && !copies.some(isReadable);
 
+// Return a sentence that names the offline node with the task's files. It is empty if the files can be read.
 export function awayText(task) {
   if (!isAway(task)) return "";
   const { node } = task.copies.find((copy) => copy.intact);
@@ -48,17 +55,19 @@ export function awayText(task) {
   return t("files.away_until", { node: nodeName(node), status: absenceOf(node) }) + since;
 }
 
+// Whether a copy waits for a node that has not failed, but is, for example, asleep or stopped.
 const isNormalWait = (copy) => copy.state === "waiting" && state.nodes[copy.node].shown_status !== "offline";
 
+// Add the icon, color and texts to a copy. On a node that is not online, a good copy shows the node's status instead.
 function describe(copy) {
-  const name =
-    isOnline(copy) || !(copy.intact || isNormalWait(copy)) ? copy.state : state.nodes[copy.node].shown_status;
+  const showsNodeStatus = !isOnline(copy) && (copy.intact || isNormalWait(copy));
+  const name = showsNodeStatus ? state.nodes[copy.node].shown_status : copy.state;
   const percent = "percent" in copy ? format.wholePercent(Math.floor(copy.percent)) : "";
   const reason = translate(copy.reason) || (name === "surplus" ? t("copies.surplus_help") : "");
   return { ...copy, ...COPY_STATES[name], state: name, label: t(`copies.state.${name}`), progress: percent, reason };
 }
 
-// For a row of a list: one pill per node. A repair replaces the damaged copy that it is for.
+// The copies in a row of the list, as one pill per node. If a node's damaged copy is being repaired, it shows the repair.
 export const CopyPills = {
   components: { Icon },
   props: { copies: Array },
@@ -73,10 +82,10 @@ export const CopyPills = {
   },
   methods: {
     nodeName,
-    title: (c) => [`${nodeName(c.node)}: ${c.label}`, c.reason, c.path].filter(Boolean).join("\n"),
+    title: (copy) => [`${nodeName(copy.node)}: ${copy.label}`, copy.reason, copy.path].filter(Boolean).join("\n"),
   },
   template: `
-<span v-for="c in pills.shown" :key="c.node" :class="'ac-pill ac-copy-pill ac-tone-' + c.tone" :title="title(c)"><Icon :name="c.icon"/><bdi class="ac-truncate">{{ nodeName(c.node) }}</bdi><span v-if="c.state !== 'stored'" class="ac-num">{{ c.state === 'running' ? '' : c.label }} {{ c.progress }}</span></span>
+<span v-for="copy in pills.shown" :key="copy.node" :class="'ac-pill ac-copy-pill ac-tone-' + copy.tone" :title="title(copy)"><Icon :name="copy.icon"/><bdi class="ac-truncate">{{ nodeName(copy.node) }}</bdi><span v-if="copy.state !== 'stored'" class="ac-num">{{ copy.state === 'running' ? '' : copy.label }} {{ copy.progress }}</span></span>
 <span v-if="pills.rest.length" class="ac-pill" :title="pills.rest.map(title).join('\\n')">+{{ pills.rest.length }}</span>`,
 };
 
@@ -87,11 +96,11 @@ export const CopiesCard = {
   methods: { t, describe, size: format.size, speed: format.speed },
   template: `
 <section class="ac-card ac-copies"><div class="ac-card-head"><h2>{{ t('add.copies') }}</h2></div>
-  <ul class="ac-list"><li v-for="c in copies.map(describe)" :key="c.node + !c.path" :class="'ac-copy ac-tone-' + c.tone">
-    <div><NodeChip :id="c.node" link/><span class="ac-pill ac-num"><Icon :name="c.icon"/>{{ c.label }} {{ c.progress }}</span>
-      <small v-if="c.total" class="ac-muted ac-num">{{ size(c.done) }} {{ t('of', {size: size(c.total)}) }}<template v-if="c.speed"> · {{ speed(c.speed) }}</template></small></div>
-    <span v-if="c.progress" class="ac-bar"><i :style="{width: c.percent + '%'}"></i></span>
-    <div v-if="c.path"><bdi class="ac-mono ac-muted">{{ c.path }}</bdi><button type="button" class="ac-icon-button" :aria-label="t('files.copy_path')" :title="t('files.copy_path')" @click="$emit('copy', c.path)"><Icon name="copy"/></button></div>
-    <p v-if="c.reason" :class="c.tone === 'error' ? 'ac-danger' : 'ac-muted'">{{ c.reason }}</p>
+  <ul class="ac-list"><li v-for="copy in copies.map(describe)" :key="copy.node + !copy.path" :class="'ac-copy ac-tone-' + copy.tone">
+    <div><NodeChip :id="copy.node" link/><span class="ac-pill ac-num"><Icon :name="copy.icon"/>{{ copy.label }} {{ copy.progress }}</span>
+      <small v-if="copy.total" class="ac-muted ac-num">{{ size(copy.done) }} {{ t('of', {size: size(copy.total)}) }}<template v-if="copy.speed"> · {{ speed(copy.speed) }}</template></small></div>
+    <span v-if="copy.progress" class="ac-bar"><i :style="{width: copy.percent + '%'}"></i></span>
+    <div v-if="copy.path"><bdi class="ac-mono ac-muted">{{ copy.path }}</bdi><button type="button" class="ac-icon-button" :aria-label="t('files.copy_path')" :title="t('files.copy_path')" @click="$emit('copy', copy.path)"><Icon name="copy"/></button></div>
+    <p v-if="copy.reason" :class="copy.tone === 'error' ? 'ac-danger' : 'ac-muted'">{{ copy.reason }}</p>
   </li></ul></section>`,
 };

@@ -1,9 +1,9 @@
-// Save files of the cluster on this device.
+// Have the browser download files of the cluster to the user's own device.
 import { showToast, t } from "ariacluster";
 
-const PAUSE_MS = 200; // browsers drop downloads that start in a burst
+const PAUSE_MS = 200; // the pause between two files, because browsers drop downloads that start in a burst
 
-// A browser doesn't show why a download has failed, so ask for the file first.
+// Return why the server can't send a file, or "". We ask first, because a browser doesn't show why a download has failed.
 async function problemWith(href) {
   try {
     if ((await fetch(href, { method: "HEAD" })).ok) return "";

@@ -19,8 +19,9 @@ import {
 import { ConnectionMessage } from "ariacluster/layout/connection_lost.js";
 import { ShortcutsHelp } from "ariacluster/layout/shortcuts_help.js";
 import { slowModeText } from "ariacluster/settings/weekly_hours.js";
+import { UNFINISHED } from "ariacluster/task_states.js";
 
-// `shortcut`: the key after "g".
+// The entries of the navigation. Pressing "g" and then the `shortcut` opens a page.
 const PAGES = [
   { path: "/", icon: "layout-dashboard", key: "nav.dashboard", shortcut: "d" },
   { path: "/downloads", icon: "download", key: "nav.tasks", shortcut: "t" },
@@ -28,8 +29,7 @@ const PAGES = [
   { path: "/activity", icon: "activity", key: "nav.activity", shortcut: "a" },
   { path: "/settings", icon: "settings", key: "nav.settings", shortcut: "s" },
 ];
-const SEQUENCE_TIMEOUT_MS = 1500;
-const UNFINISHED = ["pending", "queued", "downloading", "delivering", "paused"];
+const SEQUENCE_TIMEOUT_MS = 1500; // how long after "g" the second key of a shortcut is accepted
 
 export default {
   components: { ConnectionMessage, Icon, ShortcutsHelp },
@@ -88,11 +88,8 @@ export default {
     onKey(event) {
       const { key, target } = event;
       if (document.querySelector("dialog[open]")) return;
-      if (
-        key === "z" &&
-        !event.altKey &&
-        !target.closest?.("input:not([type=checkbox]), textarea, select, [contenteditable]")
-      ) {
+      const isTyping = target.closest?.("input:not([type=checkbox]), textarea, select, [contenteditable]");
+      if (key === "z" && !event.altKey && !isTyping) {
         const last = state.toasts.findLast((toast) => toast.action);
         if (last) this.undo(last);
         return;
@@ -129,8 +126,8 @@ export default {
   <div class="ac-sidebar">
     <a class="ac-brand" :href="url('/')"><span class="ac-logo"><Icon name="logo"/></span><span>Aria Cluster</span></a>
     <nav :aria-label="t('nav.label')">
-      <a v-for="p in pages" :key="p.path" class="ac-nav" :href="url(p.path)" :title="t(p.key)" :aria-current="isCurrent(p) ? 'page' : null">
-        <Icon :name="p.icon"/><span>{{ t(p.key) }}</span><small v-if="badge(p)">{{ badge(p) }}</small>
+      <a v-for="page in pages" :key="page.path" class="ac-nav" :href="url(page.path)" :title="t(page.key)" :aria-current="isCurrent(page) ? 'page' : null">
+        <Icon :name="page.icon"/><span>{{ t(page.key) }}</span><small v-if="badge(page)">{{ badge(page) }}</small>
       </a>
     </nav>
     <div class="ac-sidebar-footer">
@@ -148,8 +145,8 @@ export default {
     <button class="ac-icon-button ac-slow" type="button" :aria-pressed="summary.slow_mode ? 'true' : 'false'" :aria-label="t('slow.mode')" @click="$emit('slow')"><Icon name="gauge"/></button>
   </div>
   <nav class="ac-bottom" :aria-label="t('nav.label')">
-    <a v-for="p in pages" :key="p.path" :href="url(p.path)" :aria-current="isCurrent(p) ? 'page' : null">
-      <Icon :name="p.icon"/><span>{{ t(p.key) }}</span>
+    <a v-for="page in pages" :key="page.path" :href="url(page.path)" :aria-current="isCurrent(page) ? 'page' : null">
+      <Icon :name="page.icon"/><span>{{ t(page.key) }}</span>
     </a>
   </nav>
   <button class="ac-fab" type="button" :aria-label="t('add.title')" @click="$emit('add')"><Icon name="plus"/></button>

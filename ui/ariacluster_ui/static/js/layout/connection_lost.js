@@ -1,15 +1,17 @@
-// Shown while the connection is lost: how old the data is, and other nodes whose web apps can go on with this page.
+// The notice that is shown while the connection is lost. It says how old the data is, and links to the same page in the
+// web apps of other nodes. After a while, it switches to one of them by itself.
 import { format, prefix, route, showToast, state, t, url } from "ariacluster";
 import { webAppUrl } from "ariacluster/nodes/status_and_menu.js";
 
-const SEARCH_AFTER_S = 3; // shorter interruptions are not worth a search
-const SWITCH_AFTER_S = 12; // a node that restarts is back by then
+const SEARCH_AFTER_S = 3; // Look for other nodes only after this time, because most interruptions are shorter.
+const SWITCH_AFTER_S = 12; // Switch to another node only after this time, because a node that restarts is back by then.
 const SEARCH_INTERVAL_MS = 4000;
 const PROBE_TIMEOUT_MS = 2500;
-const NOTICE_S = 20; // the user may have looked away during the wait
+const NOTICE_S = 20; // The toast about the switch stays this long, because the user may have looked away.
 const MAX_OFFERED = 3;
 
-// Any answer will do. Browsers don't let a page read those of other hosts, nor send requests from https to http.
+// Return whether a server answers at all. Browsers don't let a page read the response of another host, and don't let
+// an HTTPS page ask an HTTP one.
 const answers = (address) =>
   fetch(address, { mode: "no-cors", cache: "no-store", signal: AbortSignal.timeout(PROBE_TIMEOUT_MS) }).then(
     () => true,
@@ -27,7 +29,7 @@ function explainSwitch() {
     const text = t("connection.switched", { failed: failed.name, node: state.summary.node.name });
     showToast({ text, seconds: NOTICE_S });
   } catch {
-    // Without storage, first_paint.js could not note it.
+    // Without storage, first_paint.js could not record which node has failed.
   }
 }
 
@@ -88,8 +90,9 @@ export const ConnectionMessage = {
       const found = await Promise.all(others.map((node) => answers(new URL("/healthz", pageOn(node)))));
       if (!this.isLost) return;
       this.nodes = others.filter((_, i) => found[i]).slice(0, MAX_OFFERED);
-      const busy = prefix || state.unsavedSettings || document.querySelector("dialog[open]");
-      if (this.nodes.length && !busy && lostFor() > SWITCH_AFTER_S) location.replace(pageOn(this.nodes[0]));
+      // Switching would lose unsaved input. Behind a reverse proxy, the other nodes' own addresses may be the wrong ones.
+      const mustStay = prefix || state.unsavedSettings || document.querySelector("dialog[open]");
+      if (this.nodes.length && !mustStay && lostFor() > SWITCH_AFTER_S) location.replace(pageOn(this.nodes[0]));
     },
   },
   template: `

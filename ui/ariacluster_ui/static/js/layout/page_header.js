@@ -24,10 +24,10 @@ export default {
   data: () => ({ state, expanded: false }),
   computed: {
     summary: () => state.summary,
-    // There was never a connection to a node: the page has nothing to show.
+    // Whether the web app has never reached its node, so that the page has nothing to show.
     noData: () => state.ready && !state.summary.connected && state.summary.nodes_total === undefined,
     isLost: () => !state.socketConnected || (state.ready && !state.summary.connected),
-    // Downloads that were completed while the tab was in the background, and the speed.
+    // The title of the browser tab. It begins with the downloads completed while the tab was hidden, and the speed.
     documentTitle() {
       const down = state.backgroundSpeed ?? this.speed;
       const done = completedInBackground.value;
@@ -37,7 +37,7 @@ export default {
     speed: () => state.summary.down,
     attentionText: () => t("header.attention", { n: state.summary.needs_attention }),
     tone: clusterTone,
-    // "All 3 nodes online", or how many are, and why the others are not.
+    // The texts about the nodes: "All 3 nodes online", or how many are online and why the others are not.
     nodeTexts() {
       const { alone, node, nodes_online: n, nodes_total: all } = state.summary;
       if (alone) return [t("header.standalone", { node: node.name })];
@@ -45,9 +45,11 @@ export default {
       const texts = [n === all ? t("header.all_online", { n }) : t("header.online", { n, all })];
       if (absent.length === 1)
         texts.push(t("header.absent", { node: absent[0].name, status: absenceOf(absent[0].id) }));
-      for (const reason of absent.length > 1 ? ["asleep", "stopped"] : []) {
-        const count = absent.filter((other) => other.shown_status === reason).length;
-        if (count) texts.push(t(`header.${reason}`, { n: count }));
+      if (absent.length > 1) {
+        for (const reason of ["asleep", "stopped"]) {
+          const count = absent.filter((other) => other.shown_status === reason).length;
+          if (count) texts.push(t(`header.${reason}`, { n: count }));
+        }
       }
       return state.phone ? texts.slice(-1) : texts;
     },
@@ -75,7 +77,7 @@ export default {
     },
   },
   mounted() {
-    // The tab has missed the messages of topics that only this page subscribes to.
+    // If the previous page had other topics, the tab has missed updates that this page needs. So load the whole state.
     const topics = (this.topics || []).join();
     if (lastTopics !== null && lastTopics !== topics) loadSnapshot();
     lastTopics = topics;
@@ -104,14 +106,14 @@ export default {
     </div>
   </div>
   <div v-if="problemRows.length" :class="'ac-problems ac-problem-' + problemRows[0].tone" role="region" :aria-label="t('problem.label')">
-    <div v-for="(p, row) in expanded ? problemRows : problemRows.slice(0, 1)" :key="p.text" class="ac-problem">
-      <Icon :name="p.icon"/>
-      <p><template v-for="(part, i) in p.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><Copyable v-if="p.command" :text="p.command"/>{{ p.end }}</p>
-      <template v-if="p.full_disk"><a :href="largestFilesUrl(p.name)">{{ t('problem.largest_files') }}</a><a :href="url('/settings?focus=min_free')">{{ t('problem.min_free') }}</a></template>
-      <a v-else-if="p.setting" :href="url('/settings?focus=' + p.setting)">{{ t('problem.setting') }}</a>
-      <a v-else-if="p.remove" :href="url('/nodes/' + p.remove.id + '/remove')">{{ t('problem.remove', {node: p.remove.name}) }}</a>
-      <a v-else-if="p.to" :href="url(p.to)">{{ p.name ? t('problem.view') : t('problem.view_all') }}</a>
-      <button v-if="p.join" type="button" @click="$emit('join')">{{ t('join_dialog.title') }}</button>
+    <div v-for="(problem, row) in expanded ? problemRows : problemRows.slice(0, 1)" :key="problem.text" class="ac-problem">
+      <Icon :name="problem.icon"/>
+      <p><template v-for="(part, i) in problem.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><Copyable v-if="problem.command" :text="problem.command"/>{{ problem.end }}</p>
+      <template v-if="problem.full_disk"><a :href="largestFilesUrl(problem.name)">{{ t('problem.largest_files') }}</a><a :href="url('/settings?focus=min_free')">{{ t('problem.min_free') }}</a></template>
+      <a v-else-if="problem.setting" :href="url('/settings?focus=' + problem.setting)">{{ t('problem.setting') }}</a>
+      <a v-else-if="problem.remove" :href="url('/nodes/' + problem.remove.id + '/remove')">{{ t('problem.remove', {node: problem.remove.name}) }}</a>
+      <a v-else-if="problem.to" :href="url(problem.to)">{{ problem.name ? t('problem.view') : t('problem.view_all') }}</a>
+      <button v-if="problem.join" type="button" @click="$emit('join')">{{ t('join_dialog.title') }}</button>
       <button v-if="!row && summary.away" type="button" @click="$emit('home')">{{ t('problem.home') }}</button>
       <button v-if="!row && problemRows.length > 1" type="button" :aria-expanded="expanded" @click="expanded = !expanded">{{ t('problem.more', {n: problemRows.length - 1}) }}</button>
     </div>

@@ -11,13 +11,14 @@ export function nodeColor(id) {
 
 export const nodeName = (id) => state.nodes[id]?.name || state.summary.removed_names?.[id] || id || "";
 
-// For `{status:text}` in a text about a node that is offline: the word "asleep", "stopped" or "offline".
+// Return the key of the word for why a node is away: "asleep", "stopped" or "offline". Texts take it as `{status:text}`.
 export const absenceOf = (id) => `absence.${state.nodes[id]?.shown_status}`;
 
-// Whether a node is offline although it should be on. A node that works on its own can't tell.
+// Whether a node is offline although it should be on. It is false while our own node is cut off and works standalone,
+// because that node can't tell.
 export const isMissing = (node) => node.shown_status === "offline" && !state.summary.alone;
 
-// The color of the dot that sums up the cluster. It is green only if nothing waits for the user.
+// Return the color of the dot that sums up the cluster's health. It is green only if nothing needs the user.
 export function clusterTone() {
   const { needs_attention: stuck, problems = [], alone, private: isPrivate, leader } = state.summary;
   if (stuck || problems.some((problem) => problem.tone !== "plain")) return "warn";

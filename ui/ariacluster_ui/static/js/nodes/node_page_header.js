@@ -2,7 +2,7 @@
 import { Icon, Menu, format, state, t, translate, url } from "ariacluster";
 import { LoadBars, Slots, largestFilesUrl, nodeActions, nodeView } from "ariacluster/nodes/status_and_menu.js";
 
-const BUTTONS = ["drain", "undrain", "limits"]; // not repeated in the menu
+const BUTTONS = ["drain", "undrain", "limits"]; // These actions have their own buttons, so the menu leaves them out.
 
 export default {
   components: { Icon, LoadBars, Menu, Slots },
@@ -65,7 +65,7 @@ export default {
   <p v-if="view.problem" class="ac-warning">{{ translate(view.problem) }}</p>
   <p v-if="draining" class="ac-warning">{{ [draining, ...view.stop_warnings.map(translate)].join(' ') }}</p>
   <div class="ac-node-header-body"><LoadBars :node="view"/>
-    <dl class="ac-facts"><div v-for="f in facts" :key="f.name" :class="f.wide && 'ac-wide-field'"><dt>{{ f.name }}</dt><dd :class="['ac-truncate', f.mono && 'ac-mono']" :title="f.text">{{ f.text }}</dd></div></dl></div>
+    <dl class="ac-facts"><div v-for="fact in facts" :key="fact.name" :class="fact.wide && 'ac-wide-field'"><dt>{{ fact.name }}</dt><dd :class="['ac-truncate', fact.mono && 'ac-mono']" :title="fact.text">{{ fact.text }}</dd></div></dl></div>
 </div>
 <div v-else-if="state.ready" class="ac-card ac-empty"><Icon name="server"/><b>{{ t('node.not_found') }}</b><p>{{ t('node.not_found_text') }}</p><a class="ac-button" :href="url('/nodes')">{{ t('nodes.back') }}</a></div>`,
 };

@@ -1,4 +1,4 @@
-// The parts that the card and the page of a node share.
+// The parts that a node's card and its page share: the status, the menu, the load bars, the slots and the speed chart.
 import { chosenLanguage, format, isMissing, nodeColor, sparkline, state, t, url } from "ariacluster";
 import { carriedPreferences } from "ariacluster/browser/preferences.js";
 
@@ -18,7 +18,7 @@ function statusPill(node) {
   return { tone: busy ? "accent" : "ok", icon: busy ? "zap" : "check", text: t(`status.${node.status}`) };
 }
 
-// Menu items for a node. `ownPage`: the menu is on the page of that node.
+// Return the items of a node's menu. `ownPage` is true on that node's own page, which needs no item that opens it.
 export function nodeActions(node, ownPage) {
   const disabled = node.status === "offline";
   const items = [];
@@ -39,7 +39,8 @@ export function nodeActions(node, ownPage) {
   return items;
 }
 
-// A page in the web app of this node, with the user's preferences. `offline`: the id of the node that has failed.
+// Return the URL of a page in another node's web app, with the user's preferences in its fragment.
+// `offline` is the id of the node whose failure makes the user switch, if any.
 export function webAppUrl(node, path, offline = "") {
   const carried = new URLSearchParams({ language: chosenLanguage, offline, ...carriedPreferences() });
   return `${node.api_url.replace(/\d+$/, node.ui_port)}${path}#${carried}`;
@@ -52,7 +53,7 @@ function uptimeText(node, stats) {
   return stats.uptime === undefined ? "" : t("node.up", { time: format.age(stats.uptime) });
 }
 
-// Everything that is shown of a node.
+// Return everything that the templates show about a node: its facts, its load, and the texts and colors derived from them.
 export function nodeView(id) {
   const node = state.nodes[id];
   const stats = state.nodeStats[id] || {};

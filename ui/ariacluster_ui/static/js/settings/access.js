@@ -1,4 +1,4 @@
-// Who can use the cluster: the lock, the password, and the tokens of programs.
+// The section of the settings about who can use the cluster: the lock, the password, and the tokens of programs.
 import { Icon, format, logOut, queryParams, setQuery, showToast, state, t, url } from "ariacluster";
 
 export default {
@@ -24,7 +24,7 @@ export default {
     url,
     logOut,
     dateTime: format.dateTime,
-    // NiceGUI would look for the target of a link among its own pages.
+    // The forms are not NiceGUI pages, so they need a full page load. NiceGUI would intercept a plain link, and not find it.
     openForm: (path) => location.assign(url(path)),
   },
   template: `

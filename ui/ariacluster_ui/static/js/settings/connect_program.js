@@ -1,15 +1,16 @@
-// The values to enter in an aria2 client, named and ordered as in its own form, and those for clients of Hugging Face.
-// The section is open while the URL names a `program`.
+// The section "Connect a program": the values to enter in an aria2 client, named and ordered as in that client's own
+// form, and the values for clients of Hugging Face. The section is open while the URL has the parameter `program`.
 import { Icon, canNotify, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
 import { copyAndConfirm } from "ariacluster/controls/copyable.js";
 
 const PROGRAMS = ["sonarr", "ariang", "extension", "hub", "other"];
-const ROOT = "/downloads"; // the name of the download folder on every node
+const ROOT = "/downloads"; // the path under which aria2 clients see the download folder of any node
 
-// Opens this web app with the address of the page that the user is looking at.
+// A bookmark that opens this web app's dialog for new downloads, with the address of the page that the user is on.
 const BOOKMARKLET = `javascript:void open("${location.origin}${url("/?add=")}"+encodeURIComponent(location.href))`;
 
-// `rows`: {label, help} with a `value` to copy, a `text` to read, or `token` for the button that creates one.
+// A list of labeled values. Each row has a `label` and maybe a `help`, and one of these: a `value` to copy, a `text` to
+// read, or `token` for a button that creates a token.
 const ValueList = {
   components: { Icon },
   props: { rows: Array },
@@ -50,9 +51,10 @@ export default {
       const { host, port, api_port: apiPort, https, secret: kind } = this.setup;
       const urlHost = host.includes(":") ? `[${host}]` : host;
       const address = (scheme, path, at = port) => `${scheme}${https ? "s" : ""}://${urlHost}:${at}${path}`;
+      const adminHelp = this.program === "ariang" ? t("connect.admin_token") : "";
       const secret =
         kind === "token"
-          ? { ...choice("secret"), token: true, help: this.program === "ariang" ? t("connect.admin_token") : "" }
+          ? { ...choice("secret"), token: true, help: adminHelp }
           : choice("secret", t(`connect.secret.${kind}`, { node: this.setup.node.name }));
       const jsonRpc = row("json_url", address("http", "/jsonrpc"));
       const hub = [row("hub_endpoint", `export HF_ENDPOINT=${address("http", "/hf", apiPort)}`)];
@@ -78,13 +80,18 @@ export default {
         other: [jsonRpc, row("ws_url", address("ws", "/jsonrpc")), row("xml_url", address("http", "/rpc")), secret],
       }[this.program];
     },
-    // A node in a container doesn't know the address at which its ports are published.
+    // The host in the browser's address bar, if the node has reported another one. It is offered as an alternative, because
+    // a node in a container doesn't know the address at which its ports are published.
     otherHost({ setup, isOtherNode }) {
       if (isOtherNode) return "";
       const host = location.hostname.replace(/[[\]]/g, "");
       return [setup.host, "localhost", "127.0.0.1", "::1"].includes(host) ? "" : host;
     },
     readsFiles: ({ program }) => program === "sonarr" || program === "other",
+    filesIntro({ program, readsFiles }) {
+      if (program === "sonarr") return t("connect.files.mapping");
+      return t(readsFiles ? "connect.files.folder" : "connect.files.text");
+    },
     paths() {
       const { host, folders, path_aliases: aliases } = this.setup;
       const places = [
@@ -139,7 +146,7 @@ export default {
         <ValueList :rows="connection" @token="$emit('token', program === 'other' ? '' : program)"/>
         <small v-if="otherHost" class="ac-muted">{{ t('connect.other_host', {host: otherHost}) }}</small>
         <small v-if="program === 'ariang' && ['none', 'unknown'].includes(setup.secret)" class="ac-muted">{{ t('connect.ariang_origin') }}</small></div></section>
-    <section v-if="program !== 'hub'" class="ac-card ac-section" :aria-label="t('connect.files')"><div class="ac-section-head"><Icon name="folder"/><h2>{{ t('connect.files') }}</h2><p>{{ t(program === 'sonarr' ? 'connect.files.mapping' : readsFiles ? 'connect.files.folder' : 'connect.files.text') }}</p></div>
+    <section v-if="program !== 'hub'" class="ac-card ac-section" :aria-label="t('connect.files')"><div class="ac-section-head"><Icon name="folder"/><h2>{{ t('connect.files') }}</h2><p>{{ filesIntro }}</p></div>
       <div class="ac-connect-body">
         <p v-if="setup.scattered" class="ac-warning"><b>{{ t('connect.scattered') }}</b> {{ t('connect.scattered_text', {setting: t('set.deliver_to')}) }} <button type="button" class="ac-text-button" @click="setQuery({focus: 'deliver_to'})">{{ t('problem.setting') }}</button></p>
         <ValueList :rows="paths"/>

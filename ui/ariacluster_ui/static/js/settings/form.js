@@ -19,7 +19,7 @@ import { SaveTo } from "ariacluster/controls/save_to.js";
 import { DownloadFolders } from "ariacluster/settings/download_folders.js";
 import { WeeklyHours, slowModeText } from "ariacluster/settings/weekly_hours.js";
 
-// `fields` are text fields. The template adds the other controls of a section.
+// The sections of the form. `fields` lists only a section's text fields; the template adds its other controls.
 const COMMON = [
   { name: "downloads", icon: "download", fields: ["max_downloads"] },
   { name: "speed", icon: "gauge", fields: ["speed_limit", "upload_limit", "slow_speed_limit"] },
@@ -45,7 +45,8 @@ function difference(form, values) {
   return Object.fromEntries(Object.entries(form).filter(changed));
 }
 
-// Edits are kept while the user visits other pages. They may contain passwords, so they are not stored: a reload asks first.
+// Make the browser ask before a reload loses unsaved edits. They may contain passwords, so they are kept only in memory,
+// where they survive a visit to our other pages.
 addEventListener("beforeunload", (event) => state.unsavedSettings && event.preventDefault());
 
 export default {
@@ -64,7 +65,7 @@ export default {
     state,
     form: null,
     busy: false,
-    groups: { div: COMMON, details: ADVANCED }, // by the element that contains them
+    groups: { div: COMMON, details: ADVANCED }, // the sections, by the tag of the HTML element around them
     themes: THEMES,
     languages,
     chosenLanguage,
@@ -92,7 +93,7 @@ export default {
     },
   },
   watch: {
-    // With any new prop, such as an error, NiceGUI sends all of them again: keep what the user has typed.
+    // NiceGUI sends all props again when any of them changes, such as the error. So keep what the user has typed.
     values: {
       immediate: true,
       handler(values, before) {
@@ -138,7 +139,7 @@ export default {
     load() {
       this.$emit("load", null);
     },
-    // Show the field of a setting. The name may continue, as in origin_limits.HOST.
+    // Scroll to the field of a setting and focus it. Only the name's first word counts: origin_limits.HOST is origin_limits.
     reveal(name) {
       const field = name && this.$el.querySelector(`[name="${name.match(/\w*/)[0]}"]`);
       field?.closest("details")?.setAttribute("open", "");
@@ -149,7 +150,8 @@ export default {
       this.form = copy(this.values);
       this.load();
     },
-    // The user means the time of this browser; nodes in containers often have UTC.
+    // Set the hours of slow mode. If no time zone is set, use the browser's: the user means that one, but nodes in
+    // containers often have UTC.
     setHours(text) {
       this.form.slow_hours = text;
       this.form.time_zone ||= Intl.DateTimeFormat().resolvedOptions().timeZone;
@@ -167,11 +169,11 @@ export default {
     <section v-for="section in sections" :key="section.name" class="ac-card ac-section"><div class="ac-section-head"><Icon :name="section.icon"/><h2>{{ t('settings.section.' + section.name) }}</h2><p>{{ t('settings.section.' + section.name + '.text') }}</p></div>
       <div class="ac-section-fields">
         <label v-if="section.name === 'downloads'" class="ac-field"><span>{{ t('set.deliver_to') }}</span><SaveTo v-model="form.deliver_to"/><small>{{ t('set.deliver_to.help') }}</small></label>
-        <label v-for="f in section.fields" :key="f" :class="['ac-field', f === 'notify' && 'ac-wide-field']"><span>{{ t('set.' + f) }}</span>
-          <input type="text" :name="f" v-model="form[f]" :placeholder="t('set.' + f + '.none')" autocomplete="off" spellcheck="false" :aria-invalid="errorField === f ? 'true' : null"><small>{{ t('set.' + f + '.help') }}</small></label>
+        <label v-for="setting in section.fields" :key="setting" :class="['ac-field', setting === 'notify' && 'ac-wide-field']"><span>{{ t('set.' + setting) }}</span>
+          <input type="text" :name="setting" v-model="form[setting]" :placeholder="t('set.' + setting + '.none')" autocomplete="off" spellcheck="false" :aria-invalid="errorField === setting ? 'true' : null"><small>{{ t('set.' + setting + '.help') }}</small></label>
         <DownloadFolders v-if="section.name === 'downloads'"/>
         <div v-if="section.name === 'strategy'" class="ac-choices ac-wide-field" role="radiogroup" :aria-label="t('set.strategy')">
-          <label v-for="o in strategies" :key="o" :class="['ac-choice', form.strategy === o && 'ac-selected']"><input type="radio" name="strategy" :value="o" v-model="form.strategy"><span><b>{{ t('strategy.' + o) }}</b><small>{{ t('strategy.' + o + '.text') }}</small></span></label></div>
+          <label v-for="strategy in strategies" :key="strategy" :class="['ac-choice', form.strategy === strategy && 'ac-selected']"><input type="radio" name="strategy" :value="strategy" v-model="form.strategy"><span><b>{{ t('strategy.' + strategy) }}</b><small>{{ t('strategy.' + strategy + '.text') }}</small></span></label></div>
         <label v-if="section.name === 'data'" class="ac-check ac-wide-field"><input type="checkbox" name="relay" v-model="form.relay"><span>{{ t('set.relay') }}<small class="ac-muted">{{ t('set.relay.help') }}</small></span></label>
         <WeeklyHours v-if="section.name === 'speed'" :model-value="form.slow_hours" @update:model-value="setHours"/>
         <p v-if="section.name === 'speed' && values.slow_mode !== 'auto'" class="ac-warning ac-wide-field">{{ slowModeText({mode: values.slow_mode, until: slowModeUntil}) }}</p>

@@ -7,9 +7,11 @@ const DAYS = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 const SPAN = /(?:([a-z]{3})(?:-([a-z]{3}))?\s+)?(\d\d:\d\d)-(\d\d:\d\d)/g;
 const WORKING_HOURS = { first: "mon", last: "fri", begin: "08:00", end: "17:00" };
 
-const dayName = (index) => new Date(2024, 0, 1 + index).toLocaleDateString(locale, { weekday: "short" }); // from a Monday
+// Return the short name of a weekday, where 0 is Monday. January 1, 2024 was a Monday.
+const dayName = (index) => new Date(2024, 0, 1 + index).toLocaleDateString(locale, { weekday: "short" });
 
-// `mode`: "on" or "off". `until`: when the schedule applies again, in ms; 0 for never.
+// Return a sentence that says that the user has switched slow mode "on" or "off". `until` is when the schedule applies
+// again, in milliseconds since the epoch, or 0 for never.
 export const slowModeText = ({ mode, until }) =>
   t(`slow.switched.${mode}`) + (until ? ` ${t("slow.until", { time: weekTime(until / 1000) })}` : "");
 
@@ -19,7 +21,7 @@ export const WeeklyHours = {
   emits: ["update:modelValue"],
   setup: () => ({ t, dayName, days: DAYS, workingHours: WORKING_HOURS }),
   computed: {
-    // Time fields can't show 24:00.
+    // The text as rows for the fields. A time field can't show 24:00, so it gets 00:00 instead.
     spans() {
       return [...this.modelValue.toLowerCase().matchAll(SPAN)].map(([, first, last, begin, end]) => ({
         first: first || "mon",

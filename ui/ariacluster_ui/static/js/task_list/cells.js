@@ -1,12 +1,14 @@
-// One row of the list, a card on a phone. A component of its own, so that a change redraws only this row.
+// One row of the list of downloads, or a card on a phone. Each row is its own component, so that a change redraws only it.
 import { Icon, NodeChip, format, nodeColor, nodeName, state, t, translate, url } from "ariacluster";
 import { targetName } from "ariacluster/controls/save_to.js";
 import { CopyPills, awayText, downloadUrl, isAway, isLost, isOnline } from "ariacluster/files/copies.js";
 import { saveFiles } from "ariacluster/files/save.js";
+import { ASSIGNED, FINAL } from "ariacluster/task_states.js";
 
 const KIND_ICONS = { magnet: "magnet", torrent: "magnet", metalink: "link", group: "folder" };
 
-// "12 of 40 files". Failures are named at once, because the group itself fails only when nothing else is left to do.
+// Return a group's progress, such as "12 of 40 files". It counts failed files at once, because the group itself fails
+// only when nothing else is left to do.
 export function groupProgress({ status, group: { count, states } }) {
   if (states.completed === count) return t("picker.files", { n: count });
   const done = t("folder.progress", { done: states.completed || 0, n: count });
@@ -19,17 +21,17 @@ export const timeLeft = (task) => format.timeLeft(task.done, task.group?.unsized
 
 const isRunning = (task) => task.status === "downloading" || (task.status === "delivering" && task.speed > 0);
 
-// A download keeps its state when its node fails, until the cluster gives it to another one.
-const isStranded = (task) => ["queued", "downloading"].includes(task.status) && !isOnline(task);
+// Whether a download is assigned to an offline node. It keeps its status until the cluster gives it to another node.
+const isStranded = (task) => ASSIGNED.includes(task.status) && !isOnline(task);
 
-// "Downloaded. Waiting for nas."
+// Return a sentence about the transfer of finished files to their target, such as "Downloaded. Waiting for nas."
 export function deliveryText({ delivery }) {
   if (!delivery) return "";
   const nodes = delivery.targets.map(targetName).join(", ");
   return t(delivery.waits ? "task.delivery.waits" : "task.delivery.runs", { nodes });
 }
 
-// The label of an action. It may name the node that has the files, which need not be the one that serves this page.
+// Return the label of an action. A label may name the node that has the files, which need not be the one that serves this page.
 export const actionText = (action, task) => t(`task.do.${action}`, { node: nodeName(task?.copies[0]?.node) });
 
 export function statusPill(task, icon, tone) {
@@ -40,13 +42,14 @@ export function statusPill(task, icon, tone) {
   return { icon, tone, text: t(`state.${task.status}`) };
 }
 
-// The time left, or with `showsAge` the time since the last change.
+// Return the time that a download still needs or, with `showsAge`, the time since its last change.
 function timeText(task, minute, showsAge) {
   if (showsAge) return format.ago(minute - task.updated);
   return isRunning(task) ? timeLeft(task) : "";
 }
 
-// These cells change all the time. As a component of their own, they don't make Vue render the rest of the row again.
+// The cells with progress, speed and time left. They change all the time, so they are their own component, which Vue
+// can redraw without the rest of the row.
 const ProgressCells = {
   props: { task: Object, tone: String, minute: Number, showsAge: Boolean },
   computed: {
@@ -62,15 +65,14 @@ const ProgressCells = {
 
 export const TaskRow = {
   components: { CopyPills, Icon, NodeChip, ProgressCells },
-  // `icon` is [name, tone]; `minute` is the current time, rounded; `action` is the most common one.
   props: {
     task: Object,
-    icon: Array,
+    icon: Array, // the [name, tone] for the task's status
     selected: Boolean,
-    current: Boolean,
-    minute: Number,
+    current: Boolean, // whether the keyboard's cursor is on this row
+    minute: Number, // the current time in seconds, rounded so that the row is not redrawn every second
     showsAge: Boolean,
-    action: String,
+    action: String, // the task's most useful action, which gets its own button
     actionIcon: String,
   },
   emits: ["select", "action", "tag", "menu"],
@@ -79,28 +81,28 @@ export const TaskRow = {
     kindIcon() {
       return KIND_ICONS[this.task.kind] || "globe";
     },
-    // The banner of the page says which node is offline, so the row is only dimmed.
+    // Whether the download or its files are on an offline node. Dimming is enough, because the page's banner names that node.
     isDimmed: ({ task }) => isAway(task) || isStranded(task),
     reason({ task, isDimmed }) {
       if (isDimmed && !task.attention) return "";
       return [task.delivery?.waits && deliveryText(task), translate(task.reason)].filter(Boolean).join(" ");
     },
-    // The column of the node is enough for a single copy that is simply there.
+    // Whether to show a pill for each copy. For a single stored copy, the column "Node" is enough.
     showCopies({ task }) {
-      if (task.delivery?.waits || isLost(task)) return false; // The reason names the node.
-      return task.copies.some((copy, i) => i || copy.state !== "stored");
+      if (task.delivery?.waits || isLost(task)) return false; // The row's reason already names the node.
+      return task.copies.some((copy, index) => index > 0 || copy.state !== "stored");
     },
     hasTwoLines: ({ task, showCopies, hasError, reason }) => showCopies || hasError || (task.delivery && reason),
     hasError: ({ task }) => task.attention || isLost(task),
     fileLink() {
       return downloadUrl(this.task);
     },
-    // Replaces the columns on a phone.
+    // The node, size, speed and time as one line, which replaces those columns on a phone.
     phoneText() {
       if (!state.phone) return "";
       const size = this.task.total ? totalSize(this.task) : "";
       const speed = isRunning(this.task) ? format.speed(this.task.speed) : "";
-      const hasEnded = ["completed", "failed", "canceled"].includes(this.task.status);
+      const hasEnded = FINAL.includes(this.task.status);
       return [nodeName(this.task.node), size, speed, timeText(this.task, this.minute, hasEnded)]
         .filter((text) => text && text !== "—")
         .join(" · ");
@@ -117,7 +119,7 @@ export const TaskRow = {
     totalSize,
     saveFiles,
     size: format.size,
-    // The browser has already toggled the checkbox, but Shift may select a range instead.
+    // Handle a click on the checkbox. The browser has already toggled it, but with Shift, the list may decide otherwise.
     async toggle(event) {
       this.$emit("select", event);
       await this.$nextTick();

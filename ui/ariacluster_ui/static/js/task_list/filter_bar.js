@@ -20,8 +20,14 @@ const SEARCH_DELAY_MS = 250;
 
 export const TaskToolbar = {
   components: { Icon, ViewMenu },
-  // `tabs`: statuses by tab; `show`: the current tab; `sort`, `node`, `tag`: the other parts of the view.
-  props: { tabs: Object, show: String, sort: String, node: String, tag: String, knownTags: Array },
+  props: {
+    tabs: Object, // the statuses that each tab shows
+    show: String, // the name of the current tab
+    sort: String,
+    node: String,
+    tag: String,
+    knownTags: Array, // the tags that the list has seen so far
+  },
   emits: ["change", "sort"],
   data: () => ({ sorts: SORTS, searchText: queryParams().get("q") || "" }),
   computed: {
@@ -46,7 +52,7 @@ export const TaskToolbar = {
     },
   },
   watch: {
-    // Now there are more tabs, which may have pushed the current one off the screen of a phone.
+    // The counts have arrived, so more tabs appear. They may push the current tab off the screen of a phone.
     async ready() {
       await this.$nextTick();
       this.scrollToTab();
@@ -84,9 +90,9 @@ export const TaskToolbar = {
     <template v-for="(_, tab) in tabs" :key="tab"><button v-if="tab === 'all' || tab === 'downloading' || counts[tab] || tab === show" type="button" class="ac-filter" :aria-pressed="show === tab ? 'true' : 'false'" @click="$emit('change', {show: tab === 'all' ? null : tab, sort: null})">{{ t('tasks.show.' + tab) }}<small>{{ count(counts[tab]) }}</small></button></template>
   </div>
   <div class="ac-toolbar-end">
-    <label v-if="nodes.length > 1 || node" class="ac-select"><span class="ac-visually-hidden">{{ t('tasks.node') }}</span><select class="ac-input" :value="node" @change="$emit('change', {node: $event.target.value})"><option value="">{{ t('tasks.any_node') }}</option><option v-for="n in nodes" :key="n" :value="n">{{ n }}</option></select></label>
-    <label v-if="tags.length" class="ac-icon-select" :title="t('tasks.tag')"><span class="ac-visually-hidden">{{ t('tasks.tag') }}</span><Icon name="tag"/><select :value="tag" @change="$emit('change', {tag: $event.target.value})"><option value="">{{ t('tasks.any_tag') }}</option><option v-for="one in tags" :key="one" :value="one">{{ one }}</option></select></label>
-    <label class="ac-icon-select" :title="t('tasks.sort')"><span class="ac-visually-hidden">{{ t('tasks.sort') }}</span><Icon name="arrow-up-down"/><select :value="sort" @change="$emit('sort', $event.target.value)"><option v-for="one in sorts" :key="one" :value="one">{{ t('tasks.sort.' + one) }}</option><option v-if="!sorts.includes(sort)" :value="sort">{{ t('tasks.sort.column') }}</option></select></label>
+    <label v-if="nodes.length > 1 || node" class="ac-select"><span class="ac-visually-hidden">{{ t('tasks.node') }}</span><select class="ac-input" :value="node" @change="$emit('change', {node: $event.target.value})"><option value="">{{ t('tasks.any_node') }}</option><option v-for="name in nodes" :key="name" :value="name">{{ name }}</option></select></label>
+    <label v-if="tags.length" class="ac-icon-select" :title="t('tasks.tag')"><span class="ac-visually-hidden">{{ t('tasks.tag') }}</span><Icon name="tag"/><select :value="tag" @change="$emit('change', {tag: $event.target.value})"><option value="">{{ t('tasks.any_tag') }}</option><option v-for="name in tags" :key="name" :value="name">{{ name }}</option></select></label>
+    <label class="ac-icon-select" :title="t('tasks.sort')"><span class="ac-visually-hidden">{{ t('tasks.sort') }}</span><Icon name="arrow-up-down"/><select :value="sort" @change="$emit('sort', $event.target.value)"><option v-for="order in sorts" :key="order" :value="order">{{ t('tasks.sort.' + order) }}</option><option v-if="!sorts.includes(sort)" :value="sort">{{ t('tasks.sort.column') }}</option></select></label>
     <ViewMenu :sort="sort" @sort="$emit('sort', $event)"/>
     <label class="ac-search"><Icon name="search"/><input ref="search" data-ac-search class="ac-input" type="search" v-model="searchText" :placeholder="t('tasks.search')" :aria-label="t('tasks.search')" @input="onSearch"><kbd class="ac-desktop-only">/</kbd></label>
   </div>

@@ -7,7 +7,8 @@ const MIN_WIDTH = 48;
 const MAX_WIDTH = 400;
 const KEY_STEP = 16;
 
-// The handle is at the start of its column, so moving it to the left makes the column wider.
+// Set a column's width after its handle has `moved` by some pixels. The handle is at the start of its column, so moving
+// it to the left makes the column wider.
 function resize(column, width, moved) {
   const wanted = width + (document.dir === "rtl" ? moved : -moved);
   widths.value[column] = Math.round(Math.min(MAX_WIDTH, Math.max(MIN_WIDTH, wanted)));
@@ -15,7 +16,7 @@ function resize(column, width, moved) {
 
 export const ColumnHeaders = {
   components: { Icon },
-  // `finished`: show the time of the last change instead of the time left.
+  // With `finished`, the column for the time left shows the time of the last change instead.
   props: { sort: String, finished: Boolean },
   emits: ["sort"],
   computed: {
@@ -39,10 +40,10 @@ export const ColumnHeaders = {
     step: (column, { target }, steps) => resize(column, target.parentElement.offsetWidth, steps * KEY_STEP),
   },
   template: `
-<span v-for="c in columns" :key="c.id" role="columnheader" :class="['ac-td-' + c.id, c.numeric && 'ac-right']" :aria-sort="c.order">
-  <i v-if="c.id !== 'name'" class="ac-resize" role="separator" tabindex="0" aria-orientation="vertical" :aria-label="t('tasks.column_width', {name: c.label})" :aria-valuenow="c.width || 0" aria-valuemax="${MAX_WIDTH}"
-    @pointerdown.prevent="startDrag" @pointermove="drag(c.id, $event)" @keydown.left="step(c.id, $event, -1)" @keydown.right="step(c.id, $event, 1)"></i>
-  <template v-if="c.key === 'eta'">{{ c.label }}</template>
-  <button v-else type="button" @click="$emit('sort', c.key)">{{ c.label }}<Icon v-if="c.order" :name="c.order === 'ascending' ? 'arrow-up' : 'arrow-down'"/></button>
+<span v-for="column in columns" :key="column.id" role="columnheader" :class="['ac-td-' + column.id, column.numeric && 'ac-right']" :aria-sort="column.order">
+  <i v-if="column.id !== 'name'" class="ac-resize" role="separator" tabindex="0" aria-orientation="vertical" :aria-label="t('tasks.column_width', {name: column.label})" :aria-valuenow="column.width || 0" aria-valuemax="${MAX_WIDTH}"
+    @pointerdown.prevent="startDrag" @pointermove="drag(column.id, $event)" @keydown.left="step(column.id, $event, -1)" @keydown.right="step(column.id, $event, 1)"></i>
+  <template v-if="column.key === 'eta'">{{ column.label }}</template>
+  <button v-else type="button" @click="$emit('sort', column.key)">{{ column.label }}<Icon v-if="column.order" :name="column.order === 'ascending' ? 'arrow-up' : 'arrow-down'"/></button>
 </span>`,
 };

@@ -24,7 +24,7 @@ export const keyboardControl = {
       const control = event.ctrlKey || event.metaKey;
       if (inField || event.altKey || (control && key !== "a")) return;
       if (key === "Enter" && target.closest?.("a, button, summary")) return;
-      const ids = this.selectedCount ? null : this.tasks[this.current] ? [this.current] : [];
+      const ids = this.shortcutTargets();
       const shortcuts = {
         "/": () => this.$el.querySelector("[data-ac-search]").focus(),
         j: () => this.moveCurrent(1, event),
@@ -41,10 +41,17 @@ export const keyboardControl = {
       event.preventDefault();
       run();
     },
-    // To the next row, at the end of the page to the next page. With Shift, select on the way.
+    // Return the ids that a shortcut acts on: null for the selected rows, or else the row with the keyboard's cursor.
+    shortcutTargets() {
+      if (this.selectedCount) return null;
+      return this.tasks[this.current] ? [this.current] : [];
+    },
+    // Move the keyboard's cursor one row down (`step` 1) or up (-1), and past the last row to the next page.
+    // With Shift, select the rows on the way.
     moveCurrent(step, event) {
       const index = this.rows.findIndex((task) => task.id === this.current);
-      const next = this.rows[index >= 0 ? index + step : step > 0 ? 0 : this.rows.length - 1];
+      const startIndex = step > 0 ? 0 : this.rows.length - 1;
+      const next = this.rows[index >= 0 ? index + step : startIndex];
       if (next) {
         if (event.shiftKey) {
           if (index >= 0 && !this.selected.has(this.current)) this.select(this.current);
@@ -53,14 +60,14 @@ export const keyboardControl = {
         this.focusRow(next.id);
       } else if (!this.selectedCount && this.rows.length) this.openPage(this.page + step, step > 0 ? "first" : "last");
     },
-    // When the current row is removed, the next one that stays becomes the current one.
+    // Move the keyboard's cursor to the nearest other row if its row is among the `ids`, which are about to be removed.
     leaveRows(ids) {
       const index = this.rows.findIndex((task) => task.id === this.current);
       if (index < 0 || !ids.has(this.current)) return;
       const candidates = [...this.rows.slice(index), ...this.rows.slice(0, index).reverse()];
       this.focusRow(candidates.find((task) => !ids.has(task.id))?.id ?? null);
     },
-    // The focus follows, so that screen readers read the row, and Enter opens it.
+    // Put the keyboard's cursor on a row. The row also gets the focus, so that screen readers read it, and Enter opens it.
     async focusRow(id) {
       this.current = id;
       await this.$nextTick();

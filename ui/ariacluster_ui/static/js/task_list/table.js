@@ -1,5 +1,5 @@
-// The list of downloads. The URL says which page of which view it shows; the node returns one page at a time.
-// Selection and context menu; an action shows its expected result at once, until the node has answered.
+// The list of downloads, with its selection and context menu. The URL has the filters, the sort order and the page
+// number, and the node returns one page at a time. After an action, the list shows the expected result until the node answers.
 import {
   Icon,
   format,
@@ -21,21 +21,25 @@ import { keyboardControl } from "ariacluster/task_list/keyboard_shortcuts.js";
 import { TaskRow, actionText } from "ariacluster/task_list/cells.js";
 import { TaskToolbar } from "ariacluster/task_list/filter_bar.js";
 import { listAppearance } from "ariacluster/task_list/view_menu.js";
+import { FINAL } from "ariacluster/task_states.js";
 
 const VIEW_PARAMS = ["show", "q", "node", "tag", "sort", "page"];
-const DESCENDING_FIRST = ["progress", "speed", "updated", "size"]; // columns where the first click puts the largest on top
-const FINISHED_TABS = ["attention", "paused", "completed", "failed", "canceled"];
+// The columns for which the first click on the header puts the largest value on top.
+const DESCENDING_FIRST = ["progress", "speed", "updated", "size"];
+// The tabs in which nothing runs. They hide the speed, and show the time of the last change instead of the time left.
+const FINISHED_TABS = ["attention", "paused", ...FINAL];
+// The sort orders that put headings between the rows, each with a function that returns the heading for a task.
 const GROUP_NAMES = new Map([
   ["node", (task) => nodeName(task.node) || t("tasks.no_node")],
   ["tag", (task) => task.tags.join(", ") || t("tasks.no_tag")],
 ]);
-// The browser runs these by itself, for the downloads whose files it can get.
+// The actions that the browser runs without the server. They apply only to downloads whose files can be read.
 const FILE_ACTIONS = {
   download: { icon: "download", run: (tasks) => saveFiles(...tasks.map(downloadUrl)) },
   open: { icon: "eye", run: ([task]) => window.open(viewUrl(task), "_blank", "noopener") },
 };
 const MAX_MENU_ITEMS = 7;
-// A menu that is too long loses these, in this order. The page of a download has them all.
+// The actions that are dropped, in this order, from a menu with more than `MAX_MENU_ITEMS`. A download's page has them all.
 const RARE_ACTIONS = [
   "verify",
   "edit_schedule",
@@ -49,13 +53,15 @@ const RARE_ACTIONS = [
   "open",
   "redownload",
 ];
-const PHONE_ACTIONS = 2; // in the bar, besides the one that removes; the menu has the others
+// How many actions, besides the removal, a phone shows in the bar for selected rows. The others are in its menu.
+const PHONE_ACTIONS = 2;
 const MAX_TAGS = 200;
-const KEEP_ORDER_MS = 4000; // rows keep their places this long after the pointer was over the list
+const KEEP_ORDER_MS = 4000; // Rows keep their places for this long after the pointer was over the list.
 const LONG_PRESS_MS = 500;
-const LONG_PRESS_PIXELS = 8; // a finger that moves further scrolls
+const LONG_PRESS_PIXELS = 8; // A finger that moves further than this is scrolling, and not pressing.
 
-const removePreview = () => document.querySelector(".ac-preview")?.remove(); // see pages/task_list.py
+// Remove the static rows that `add_preview` (pages/task_list.py) has put into the page's HTML.
+const removePreview = () => document.querySelector(".ac-preview")?.remove();
 
 function shortened(items) {
   const rare = RARE_ACTIONS.filter((id) => items.some((item) => item.id === id));
@@ -70,20 +76,20 @@ export default {
   emits: ["view", "action"],
   data: () => ({
     state,
-    ids: [],
+    ids: [], // the ids of the page's tasks, in the order shown
     tasks: {},
-    expected: {},
+    expected: {}, // the expected results of the actions that the node has not answered yet, by task id
     knownTags: [],
     total: 0,
-    first: 0,
+    first: 0, // the number of rows on the pages before this one
     loaded: false,
     loading: false,
     error: "",
-    viewNumber: 0,
+    viewNumber: 0, // counts the requests for a view, so that an outdated answer is recognized
     selected: new Set(),
-    allMatching: false,
-    current: null,
-    rangeStart: null,
+    allMatching: false, // whether the selection is everything that matches the filter, on all pages
+    current: null, // the id of the row with the keyboard's cursor
+    rangeStart: null, // the id of the row from which a click with Shift selects
     menu: null,
   }),
   created() {
@@ -134,7 +140,7 @@ export default {
     finished() {
       return FINISHED_TABS.includes(this.show);
     },
-    // For each row, the name of the group that begins with it.
+    // For each row, the heading above it if the list is grouped by node or tag and a new group begins there.
     headings() {
       const groups = this.rows.map((task) => GROUP_NAMES.get(this.sort.replace("-", ""))?.(task));
       return groups.map((name, i) => name !== groups[i - 1] && name);
@@ -155,8 +161,9 @@ export default {
     // Actions that at least one of the selected downloads allows.
     bulkActions() {
       const tab = this.tabs[this.show];
+      const statuses = tab.length ? tab : Object.keys(this.allowed);
       const allowed = this.allMatching
-        ? (tab.length ? tab : Object.keys(this.allowed)).flatMap((status) => this.allowed[status])
+        ? statuses.flatMap((status) => this.allowed[status])
         : this.rows.filter((task) => this.selected.has(task.id)).flatMap((task) => task.actions);
       return Object.keys(this.actions).filter((action) => this.actions[action].bulk && allowed.includes(action));
     },
@@ -176,11 +183,11 @@ export default {
       const fileActions = [downloadUrl(task) && "download", viewUrl(task) && "open"].filter(Boolean);
       return shortened(this.itemsOf(task.actions, fileActions, task));
     },
-    // A retry doesn't help these.
+    // The ids of the downloads whose target node is missing. A retry doesn't help them, so the list offers "Save to".
     withoutTarget: ({ rows }) => rows.filter((task) => task.attention === "no_target").map((task) => task.id),
   },
   watch: {
-    // A class, because `body:has()` would make the browser search the page after every change.
+    // Set a class on the body. A CSS rule with `body:has()` would make the browser search the page after every change.
     selectedCount(count) {
       document.body.classList.toggle("ac-has-selection", count > 0);
     },
@@ -266,15 +273,16 @@ export default {
     updateRows({ rows }) {
       for (const row of rows) if (this.tasks[row.id]) Object.assign(this.tasks[row.id], row);
     },
-    // While somebody points at a row or has selected some, rows must not change places.
+    // Whether the user points at the list, has a menu open or has selected rows. Rows must not change places meanwhile.
     inUse() {
       return this.selectedCount > 0 || !!this.menu || performance.now() - this.lastPointer < KEEP_ORDER_MS;
     },
+    // Show the rows in the order of `ids`. With `keepPlaces`, the shown rows stay in place, and new ones go to the end.
     showOrder(ids, keepPlaces) {
       clearTimeout(this.orderTimer);
       const kept = keepPlaces ? this.ids.filter((id) => ids.includes(id)) : [];
       this.ids = [...kept, ...ids.filter((id) => !kept.includes(id))];
-      // Python sends each order only once, so try again later.
+      // The server sends each order only once, so apply it later, when the user no longer works with the list.
       if (this.ids.some((id, i) => id !== ids[i]))
         this.orderTimer = setTimeout(() => this.showOrder(ids, this.inUse()), KEEP_ORDER_MS / 2);
     },
@@ -324,7 +332,7 @@ export default {
       this.selected = this.pageSelected ? new Set() : new Set(this.rows.map((task) => task.id));
       this.allMatching = false;
     },
-    // Ctrl+A: the page, and the second time everything that matches.
+    // Handle Ctrl+A: select the rows of this page, and the second time everything that matches the filter.
     selectMore() {
       if (this.pageSelected && this.total > this.rows.length) this.allMatching = true;
       else this.selected = new Set(this.rows.map((task) => task.id));
@@ -334,7 +342,8 @@ export default {
       this.allMatching = false;
       this.rangeStart = null;
     },
-    // -- actions, on these ids or else on the selection
+    // -- actions
+    // Run an action on the tasks with these `ids`, or on the selected ones if `ids` is null.
     run(action, ids = null) {
       const all = ids === null && this.allMatching;
       const targets = ids || [...this.selected];
@@ -357,6 +366,7 @@ export default {
       this.allMatching = true;
       this.run("retry");
     },
+    // Show the likely result of an action on these rows at once, until the server sends `action_done`.
     expectResult(action, ids) {
       const { next_status: status, delayed } = this.actions[action];
       if (!delayed && !status) return;
@@ -364,7 +374,7 @@ export default {
       const result = delayed
         ? { removed: true }
         : { fields: { status, speed: 0, reason: "", attention: null, actions: this.allowed[status] } };
-      // A download that has its files may keep its status: a retry can be about one of its copies.
+      // Predict no new status for a download that has its files, because its retry may concern only one of its copies.
       const changes = (task) => task.actions.includes(action) && (delayed || !task.file_count);
       const rows = this.rows.filter((task) => ids.has(task.id) && changes(task));
       this.expected = {
@@ -388,7 +398,8 @@ export default {
     // -- pointer
     onClick(task, event) {
       const link = event.target.closest("a");
-      if (event.target.closest("button, input, label") || (link && !(state.phone && this.selectedCount))) return;
+      const isSelectingOnPhone = state.phone && this.selectedCount;
+      if (event.target.closest("button, input, label") || (link && !isSelectingOnPhone)) return;
       if (event.ctrlKey || event.metaKey || event.shiftKey || this.selectedCount) {
         event.preventDefault();
         this.select(task.id, event);
@@ -400,7 +411,7 @@ export default {
       this.menu = { task, bulk, x, y, key: `${task.id}:${x}:${y}` };
     },
     onContextMenu(task, event) {
-      if (event.shiftKey || event.ctrlKey) return; // the browser's own menu
+      if (event.shiftKey || event.ctrlKey) return; // With these keys, the browser shows its own menu.
       event.preventDefault();
       if (this.menu?.task?.id === task.id && this.longPressed) return;
       const box = event.currentTarget.getBoundingClientRect();
@@ -414,7 +425,7 @@ export default {
       const { right: x, top: y } = event.currentTarget.getBoundingClientRect();
       this.menu = { bulk: true, besideBar: true, x, y, key: "bulk" };
     },
-    // Not all phone browsers send a contextmenu event after a long press.
+    // Open the menu after a long press, because not all phone browsers send a contextmenu event for that.
     onPointerDown(task, event) {
       this.longPressed = false;
       if (event.pointerType !== "touch") return;

@@ -1,18 +1,19 @@
 // The menu that groups the list, and chooses its columns and the height of its rows. This browser remembers the choices.
 import { Icon, preference, t } from "ariacluster";
 
-export const COLUMNS = ["status", "progress", "speed", "eta", "node", "size"]; // the name gets the remaining width
+// The columns that the user can hide and resize. The column with the name is always shown, and gets the remaining width.
+export const COLUMNS = ["status", "progress", "speed", "eta", "node", "size"];
 const GROUPS = ["node", "tag"]; // sort orders with a heading above each group
 
 const detailed = preference("detailed-rows", false);
 const shown = preference("columns", COLUMNS);
 export const widths = preference("column-widths", {});
 
-// Class and style of the element around the list; task_list.css does the rest.
+// Return the classes and the style that apply these choices to the element around the list; see task_list.css.
 export const listAppearance = () => ({
   class: [
     detailed.value && "ac-detailed",
-    COLUMNS.filter((one) => !shown.value.includes(one)).map((one) => "ac-hide-" + one),
+    COLUMNS.filter((column) => !shown.value.includes(column)).map((column) => "ac-hide-" + column),
   ],
   style: Object.fromEntries(Object.entries(widths.value).map(([column, width]) => [`--${column}`, `${width}px`])),
 });
@@ -37,10 +38,10 @@ export const ViewMenu = {
 <button type="button" class="ac-icon-select" popovertarget="ac-view-menu" :aria-label="t('tasks.view')" :title="t('tasks.view')" @click="place"><Icon name="sliders-horizontal"/></button>
 <div id="ac-view-menu" popover class="ac-menu-list ac-view-menu" :style="position">
   <label class="ac-field"><span>{{ t('tasks.group') }}</span><select :value="groups.includes(sort) ? sort : ''" @change="$emit('sort', $event.target.value)">
-    <option value="">{{ t('tasks.group.none') }}</option><option v-for="one in groups" :key="one" :value="one">{{ t('tasks.sort.' + one) }}</option></select></label>
+    <option value="">{{ t('tasks.group.none') }}</option><option v-for="group in groups" :key="group" :value="group">{{ t('tasks.sort.' + group) }}</option></select></label>
   <label class="ac-check"><input type="checkbox" v-model="detailed">{{ t('tasks.density') }}</label>
   <fieldset class="ac-choices"><legend>{{ t('tasks.columns') }}</legend>
-    <label v-for="one in columns" :key="one" class="ac-check"><input type="checkbox" :value="one" v-model="shown">{{ t('tasks.col.' + one) }}</label></fieldset>
+    <label v-for="column in columns" :key="column" class="ac-check"><input type="checkbox" :value="column" v-model="shown">{{ t('tasks.col.' + column) }}</label></fieldset>
   <button type="button" class="ac-button" @click="reset">{{ t('tasks.columns_reset') }}</button>
 </div>`,
 };

@@ -5,7 +5,7 @@ import { saveFiles } from "ariacluster/files/save.js";
 
 export const FileRow = {
   components: { Icon },
-  // `link`: empty if the file can't be read. It can be played before it is `finished`, but not saved.
+  // `link` is the file's URL, or empty if it can't be read. A file that is not `finished` can be played, but not saved.
   props: { path: String, link: String, finished: Boolean, error: String, icon: { default: "file-down" } },
   computed: {
     name: ({ path }) => path.split("/").at(-1),

@@ -1,9 +1,10 @@
-// The steps before a torrent behind a link starts: wait for its file list, choose files, start.
+// The card for a torrent that starts only after the user has chosen its files. It waits for the list of files, and shows it.
 import { Icon, preference, t } from "ariacluster";
 import { FileChoice } from "ariacluster/controls/file_picker.js";
 
-const MAX_DRAFTS = 10; // nobody deletes those of downloads that are removed
-const drafts = preference("file-choices", []); // [task id, selected numbers], the newest first
+const MAX_DRAFTS = 10; // Without a limit, the drafts of removed downloads would stay forever.
+// The choices that the user has not confirmed yet, each as [task id, numbers of the checked files], the newest first.
+const drafts = preference("file-choices", []);
 
 export const FirstFileChoice = {
   components: { FileChoice, Icon },

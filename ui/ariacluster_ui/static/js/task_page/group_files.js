@@ -3,7 +3,8 @@ import { Icon, fileUrl, format, onMessage, queryParams, setQuery, t, translate }
 import { FileRow } from "ariacluster/task_page/file_row.js";
 
 const SEARCH_DELAY_MS = 250;
-const MIN_SEARCHED_FILES = 13; // fewer are seen at a glance
+const MIN_SEARCHED_FILES = 13; // A group with fewer files gets no search field, because they are seen at a glance.
+// The icon and color of each state of a file, in the order of the tabs.
 const STATES = {
   failed: { icon: "x", tone: "error" },
   missing: { icon: "triangle-alert", tone: "error" },
@@ -11,7 +12,7 @@ const STATES = {
   downloading: { icon: "arrow-down", tone: "accent" },
   pending: { icon: "clock", tone: "plain" },
   completed: { icon: "check", tone: "ok" },
-}; // in the order of the tabs
+};
 
 let lastView = 0;
 
@@ -27,7 +28,8 @@ export const GroupFiles = {
       this.error = page.error || "";
       if (page.error) return;
       this.page = Object.freeze(page);
-      if (!page.rows.length && this.pageEnds.length) this.openPage([]); // its files have left the state
+      // A later page is empty if its files have changed their state, so go back to the first page.
+      if (!page.rows.length && this.pageEnds.length) this.openPage([]);
     });
     this.load();
   },
@@ -41,7 +43,7 @@ export const GroupFiles = {
     // The number of the last file on each page before this one.
     pageEnds: () => (queryParams().get("after") || "").split("-").map(Number).filter(Boolean),
     view: ({ show, search, pageEnds }) => JSON.stringify({ show, q: search, after: pageEnds.at(-1) }),
-    // The node doesn't count the files that are downloading, missing or kept.
+    // The number of files for each tab. The node has no counts for the states "downloading", "missing" and "kept".
     counts: ({ task }) => ({ all: task.group.count, ...task.group.states }),
     tabs() {
       const uncounted = {
@@ -86,7 +88,7 @@ export const GroupFiles = {
       return status === "completed" || (status === "kept" && done) ? fileUrl(this.task.id, number) : "";
     },
     sizeText({ status, done, length }) {
-      if (!length && status !== "completed") return ""; // the server hasn't told it yet
+      if (!length && status !== "completed") return ""; // The server has not told the file's size yet.
       if (status !== "downloading") return format.size(length);
       return t("task.file_part", { percent: format.percent((100 * done) / length), size: format.size(length) });
     },
@@ -98,9 +100,9 @@ export const GroupFiles = {
   <p v-if="error" class="ac-task-note" role="alert">{{ error }}</p>
   <div v-else-if="!page" class="ac-skeleton"></div>
   <p v-else-if="!page.rows.length" class="ac-task-note">{{ t('picker.matches', {n: 0}) }}</p>
-  <template v-else><ul class="ac-list"><FileRow v-for="f in page.rows" :key="f.number" :path="f.path" :link="link(f)" finished :error="translate(f.error)" :icon="states[f.status].icon" :class="'ac-tone-' + states[f.status].tone">
-      <button v-if="link(f)" type="button" class="ac-icon-button" :aria-label="t('task.do.share') + ': ' + f.path" :title="t('task.do.share')" @click="$emit('share', f.number)"><Icon name="external-link"/></button>
-      <span :class="f.status === 'completed' ? 'ac-visually-hidden' : 'ac-pill'">{{ t('folder.state.' + f.status) }}</span><span class="ac-num ac-muted">{{ sizeText(f) }}</span></FileRow></ul>
+  <template v-else><ul class="ac-list"><FileRow v-for="file in page.rows" :key="file.number" :path="file.path" :link="link(file)" finished :error="translate(file.error)" :icon="states[file.status].icon" :class="'ac-tone-' + states[file.status].tone">
+      <button v-if="link(file)" type="button" class="ac-icon-button" :aria-label="t('task.do.share') + ': ' + file.path" :title="t('task.do.share')" @click="$emit('share', file.number)"><Icon name="external-link"/></button>
+      <span :class="file.status === 'completed' ? 'ac-visually-hidden' : 'ac-pill'">{{ t('folder.state.' + file.status) }}</span><span class="ac-num ac-muted">{{ sizeText(file) }}</span></FileRow></ul>
     <nav v-if="pageEnds.length || page.has_more" class="ac-pager" :aria-label="t('tasks.pages')"><span class="ac-muted ac-num">{{ range }}</span>
       <button type="button" class="ac-button" :disabled="!pageEnds.length" :aria-label="t('tasks.previous_page')" @click="openPage(pageEnds.slice(0, -1))"><Icon name="chevron-left"/></button>
       <button type="button" class="ac-button" :disabled="!page.has_more" :aria-label="t('tasks.next_page')" @click="loading || openPage([...pageEnds, page.rows.at(-1).number])"><Icon name="chevron-right"/></button></nav></template></section>`,

@@ -1,4 +1,4 @@
-// How much of a download each node has fetched, if relays help.
+// Shows how much of a download each node has fetched, if other nodes help it as relays with their internet connections.
 import { NodeChip, format, nodeColor, t } from "ariacluster";
 
 export const NodeShares = {

@@ -32,11 +32,12 @@ import { GroupChanges } from "ariacluster/controls/group_changes.js";
 import { GroupFiles } from "ariacluster/task_page/group_files.js";
 import { NodeShares } from "ariacluster/task_page/node_shares.js";
 import { TorrentCard } from "ariacluster/task_page/peers_and_trackers.js";
+import { DOWNLOADED } from "ariacluster/task_states.js";
 
-const VISIBLE_ACTIONS = 2; // the others are in the menu
-// The main action of a finished download is to get its files. Only these get a button beside that.
+const VISIBLE_ACTIONS = 2; // At most this many actions get a button. The others are in the menu.
+// The only actions that get a button once a download is finished. Its main button then downloads its files.
 const BESIDE_DOWNLOAD = ["keep_here", "retry", "cancel_copies", "sync", "resume_seeding", "stop_seeding"];
-const VISIBLE_ROWS = 12; // of files and links, until the user wants to see all
+const VISIBLE_ROWS = 12; // how many files or links are listed until the user clicks "Show all"
 const SEARCH_DELAY_MS = 250;
 const SPEED_POINTS = 120;
 const SAFE_LINK = /^(https?|ftp|sftp):/i;
@@ -73,7 +74,7 @@ export default {
     state,
     task: null,
     details: null, // pieces, files and servers
-    torrent: null, // like `live`, but also while it seeds
+    torrent: null, // the `details` of a torrent while it downloads or seeds; otherwise null
     history: null,
     speeds: [],
     removed: false,
@@ -91,11 +92,11 @@ export default {
       }),
       onMessage("task_live", ({ row }) => {
         const isTorrent = this.task?.info_hash || row.trackers.length || row.peers.length;
-        this.details = Object.freeze(row); // Vue need not watch thousands of files
+        this.details = Object.freeze(row); // Freezing keeps Vue from watching thousands of files.
         this.torrent = row.running && isTorrent ? row : null;
       }),
       onMessage("task_history", ({ rows }) => {
-        // Without `task`, only repeats are folded, and the steps before the result stay.
+        // Clear `task`, so that `foldEvents` merges only repeats, and keeps the steps before the download's result.
         this.history = foldEvents(rows.map((row) => ({ ...row, task: null })));
       }),
       onMessage("task_removed", () => {
@@ -111,12 +112,13 @@ export default {
     this.unsubscribe();
   },
   watch: {
-    // The browser has only the first files of a large torrent.
+    // The server does the search, because the browser has only the first files of a large torrent.
     search(text) {
       clearTimeout(this.searchTimer);
       this.searchTimer = setTimeout(() => this.$emit("find", { text }), SEARCH_DELAY_MS);
     },
-    // One point per second, even if the speed stays the same.
+    // Add a point to the speed chart for each push, even if the speed stays the same. While the task has not arrived,
+    // ask for it again with every third push.
     "state.sequence"(now, before) {
       if (!this.task) {
         this.pushesWithoutTask += 1;
@@ -128,20 +130,21 @@ export default {
     },
   },
   computed: {
+    // The details of the download while it has no finished files yet; otherwise null.
     live() {
       return this.task.file_count ? null : this.details;
     },
     chart() {
       return sparkline(this.speeds.length ? this.speeds : [this.task.speed], 600, 72);
     },
-    // Leave out the actions that the error message or the choice of files already offers.
+    // The actions for the buttons and the menu, without those that the error message or the choice of files already offers.
     otherActions() {
       const offered = this.task.file_choice === "ready" ? ["resume"] : this.task.advice?.actions;
       return this.task.actions.filter((action) => !offered?.includes(action));
     },
     visibleActions() {
       const first = this.otherActions.slice(0, VISIBLE_ACTIONS);
-      const isFinished = ["completed", "delivering"].includes(this.task.status);
+      const isFinished = DOWNLOADED.includes(this.task.status);
       return isFinished ? first.filter((id) => BESIDE_DOWNLOAD.includes(id)) : first;
     },
     menu() {
@@ -155,7 +158,7 @@ export default {
       }));
     },
     pill: ({ task }) => statusPill(task, task.icon, task.tone),
-    // Leave out the name of the node, because it is shown above the reason.
+    // The reason without a leading node name, because the page shows the node above it.
     reason() {
       const text = translate(this.task.reason);
       const start = `${nodeName(this.task.node)}: `;
@@ -202,7 +205,7 @@ export default {
       for (const option of task.options) facts.push({ name: t("task.option"), text: option.join("="), mono: true });
       return [...facts, { name: t("task.id"), text: task.id, mono: true }];
     },
-    // A single file can be played while it downloads.
+    // The URL that opens the file in the browser, or "". A single file can be played even while it downloads.
     viewLink({ task, live }) {
       if (!live?.running || live.file_count !== 1) return viewUrl(task);
       const [path, length] = live.files[0] || [];
@@ -233,6 +236,8 @@ export default {
         selected,
       }));
     },
+    shownFiles: ({ files, allFiles }) => (allFiles ? files : files.slice(0, VISIBLE_ROWS)),
+    shownLinks: ({ links, allLinks }) => (allLinks ? links : links.slice(0, VISIBLE_ROWS)),
     fileCount() {
       if (this.isFiltered) return this.details.match_count;
       return this.live?.files.length ? this.live.file_count : this.task.file_count;
@@ -243,7 +248,7 @@ export default {
       const own = new Set(this.task.links);
       const others = [...speeds.keys()].filter((link) => !own.has(link));
       const all = [...own, ...others].map((link) => ({ link, speed: speeds.get(link) }));
-      // In a long list, those that send data come first.
+      // In a long list, the servers that send data come first.
       return all.length > VISIBLE_ROWS ? [...all.filter((row) => row.speed), ...all.filter((row) => !row.speed)] : all;
     },
   },
@@ -264,6 +269,13 @@ export default {
     isLost,
     saveFiles,
     nodeName,
+    fileSizeText(file) {
+      if (!file.selected) return t("task.unselected");
+      if (!file.length) return "";
+      const size = format.size(file.length);
+      const isRunning = this.live?.running && file.percent < 100;
+      return isRunning ? t("task.file_part", { percent: format.percent(file.percent), size }) : size;
+    },
     isSafe: (link) => SAFE_LINK.test(link),
     run(action) {
       this.$emit("action", { action });
@@ -303,7 +315,7 @@ export default {
     <template v-if="task.status === 'downloading' && task.speed >= 1"><h2>{{ t('task.speed') }} <small>{{ t('task.speed_span', {time: duration(speeds.length || 1)}) }}</small></h2>
       <svg class="ac-task-chart" viewBox="0 0 600 72" preserveAspectRatio="none" aria-hidden="true"><path :d="chart.area"/><path :d="chart.line"/></svg></template>
     <template v-if="live && live.cells"><h2>{{ t('task.pieces') }} <small>{{ t('task.pieces_of', {n: live.pieces, size: size(live.piece_length)}) }}</small></h2>
-      <div class="ac-pieces" role="img" :aria-label="t('task.pieces_label', {percent: Math.floor(task.percent)})"><i v-for="(c, i) in live.cells" :key="i" :class="'ac-piece-' + c"></i></div></template>
+      <div class="ac-pieces" role="img" :aria-label="t('task.pieces_label', {percent: Math.floor(task.percent)})"><i v-for="(level, i) in live.cells" :key="i" :class="'ac-piece-' + level"></i></div></template>
   </section>
   <section v-if="task.skipped.length" class="ac-card ac-task-skipped"><div class="ac-card-head"><h2>{{ t('folder.skipped') }}</h2></div><GroupChanges :rows="task.skipped"/></section>
   <GroupFiles v-if="task.group" :task="task" @view="$emit('files', $event)" @share="$emit('action', {action: 'share', file: $event})"/>
@@ -311,24 +323,24 @@ export default {
   <section v-if="listsFiles || links.length" class="ac-card ac-task-files"><template v-if="listsFiles"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
     <button v-if="live?.selectable && task.actions.includes('edit')" type="button" class="ac-button" @click="$emit('choose')">{{ t('task.choose_files') }}</button></div>
     <input v-if="search || isFiltered || files.length > visibleRows" v-model.trim="search" type="search" class="ac-input" :placeholder="t('picker.search')" :aria-label="t('picker.search')">
-    <ul v-if="files.length" class="ac-list"><FileRow v-for="f in (allFiles ? files : files.slice(0, visibleRows))" :key="f.path" :path="f.path" :link="f.link || ''" :finished="f.percent === 100" :class="!f.selected && 'ac-unselected'">
-      <span class="ac-num ac-muted">{{ !f.selected ? t('task.unselected') : live?.running && f.percent < 100 && f.length ? t('task.file_part', {percent: percent(f.percent), size: size(f.length)}) : f.length ? size(f.length) : '' }}</span></FileRow></ul>
+    <ul v-if="files.length" class="ac-list"><FileRow v-for="file in shownFiles" :key="file.path" :path="file.path" :link="file.link || ''" :finished="file.percent === 100" :class="!file.selected && 'ac-unselected'">
+      <span class="ac-num ac-muted">{{ fileSizeText(file) }}</span></FileRow></ul>
     <button v-if="files.length > visibleRows" type="button" class="ac-show-more" :aria-expanded="allFiles ? 'true' : 'false'" @click="allFiles = !allFiles">{{ allFiles ? t('task.show_fewer') : t('task.show_all', {n: files.length}) }}</button>
     <p v-if="isFiltered && !files.length" class="ac-task-note">{{ t('picker.matches', {n: 0}) }}</p></template>
     <template v-if="links.length"><div class="ac-card-head"><h2>{{ t('task.links') }}</h2><small v-if="links.length > 1">{{ count(links.length) }}</small>
       <button v-if="task.links.length" type="button" class="ac-icon-button" :aria-label="t('task.do.copy_link')" :title="t('task.do.copy_link')" @click="copy(task.links.join('\\n'))"><Icon name="copy"/></button></div>
-    <ul class="ac-list"><li v-for="l in (allLinks ? links : links.slice(0, visibleRows))" :key="l.link" class="ac-file"><Icon :name="l.link.startsWith('magnet:') ? 'magnet' : 'globe'"/><a v-if="isSafe(l.link)" class="ac-truncate ac-mono" :href="l.link" target="_blank" rel="noopener noreferrer" :title="l.link"><bdi>{{ l.link }}</bdi></a><bdi v-else class="ac-truncate ac-mono" :title="l.link">{{ l.link }}</bdi><span class="ac-num ac-muted">{{ l.speed ? speed(l.speed) : '' }}</span></li></ul>
+    <ul class="ac-list"><li v-for="source in shownLinks" :key="source.link" class="ac-file"><Icon :name="source.link.startsWith('magnet:') ? 'magnet' : 'globe'"/><a v-if="isSafe(source.link)" class="ac-truncate ac-mono" :href="source.link" target="_blank" rel="noopener noreferrer" :title="source.link"><bdi>{{ source.link }}</bdi></a><bdi v-else class="ac-truncate ac-mono" :title="source.link">{{ source.link }}</bdi><span class="ac-num ac-muted">{{ source.speed ? speed(source.speed) : '' }}</span></li></ul>
     <button v-if="links.length > visibleRows" type="button" class="ac-show-more" :aria-expanded="allLinks ? 'true' : 'false'" @click="allLinks = !allLinks">{{ allLinks ? t('task.show_fewer') : t('task.show_all', {n: links.length}) }}</button></template></section>
   <TorrentCard v-if="torrent" :task="task" :live="torrent"/>
   <section v-if="task.failures.length" class="ac-card ac-task-failures"><div class="ac-card-head"><h2>{{ t('task.failures') }}</h2></div>
-    <ul class="ac-list"><li v-for="f in task.failures" :key="f.attempt + ':' + f.at" class="ac-failure"><span class="ac-icon-tile ac-tone-error"><Icon name="x"/></span><p><b>{{ f.attempt === null ? t('task.no_connection', {node: f.node}) : t('task.failed_attempt', {attempt: f.attempt, node: f.node}) }}</b><span>{{ translate(f.text) }}</span><small v-if="f.detail" class="ac-faint">{{ f.detail }}</small></p><time>{{ age(f.at) }}</time></li></ul></section>
+    <ul class="ac-list"><li v-for="failure in task.failures" :key="failure.attempt + ':' + failure.at" class="ac-failure"><span class="ac-icon-tile ac-tone-error"><Icon name="x"/></span><p><b>{{ failure.attempt === null ? t('task.no_connection', {node: failure.node}) : t('task.failed_attempt', {attempt: failure.attempt, node: failure.node}) }}</b><span>{{ translate(failure.text) }}</span><small v-if="failure.detail" class="ac-faint">{{ failure.detail }}</small></p><time>{{ age(failure.at) }}</time></li></ul></section>
   </div><div class="ac-task-side">
   <section class="ac-card ac-task-facts"><div class="ac-card-head"><h2>{{ t('task.facts') }}</h2></div>
-    <dl class="ac-facts"><div v-for="(f, i) in facts" :key="i"><dt>{{ f.name }}</dt><dd :class="['ac-clamp', f.mono && 'ac-mono']" :title="f.title || f.text">{{ f.text }}</dd></div></dl></section>
+    <dl class="ac-facts"><div v-for="(fact, i) in facts" :key="i"><dt>{{ fact.name }}</dt><dd :class="['ac-clamp', fact.mono && 'ac-mono']" :title="fact.title || fact.text">{{ fact.text }}</dd></div></dl></section>
   <section class="ac-card ac-task-history" tabindex="0" :aria-label="t('task.history')"><div class="ac-card-head"><h2>{{ t('task.history') }}</h2></div>
-    <ul v-if="history && history.length" class="ac-list"><li v-for="e in history" :key="e.seq"><div class="ac-feed-row"><span :class="'ac-icon-tile ac-tone-' + e.tone"><Icon :name="e.icon"/></span>
-      <EventText :line="e"/>
-      <time :datetime="new Date(e.at * 1000).toISOString()" :title="dateTime(e.at)">{{ age(e.at) }}</time></div></li></ul>
+    <ul v-if="history && history.length" class="ac-list"><li v-for="entry in history" :key="entry.seq"><div class="ac-feed-row"><span :class="'ac-icon-tile ac-tone-' + entry.tone"><Icon :name="entry.icon"/></span>
+      <EventText :line="entry"/>
+      <time :datetime="new Date(entry.at * 1000).toISOString()" :title="dateTime(entry.at)">{{ age(entry.at) }}</time></div></li></ul>
     <div v-else-if="history" class="ac-empty"><p>{{ t('task.no_history') }}</p></div><div v-else class="ac-skeleton"></div></section>
   </div>
 </div>`,
