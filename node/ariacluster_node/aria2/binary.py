@@ -86,7 +86,8 @@ async def _find_best(search_path: str) -> Program:
             rejected.append(str(unusable))
             log.info("aria2 binary skipped", reason=str(unusable))
             continue
-        if RECOMMENDED <= _parse_version(program.version) < (2,):  # 2.x is aria2-next, another program
+        # Versions from 2.0 on belong to the fork aria2-next, which is only a fallback.
+        if RECOMMENDED <= _parse_version(program.version) < (2,):
             return program
         older.append(program)
     packaged = await asyncio.to_thread(_packaged)
@@ -115,7 +116,8 @@ def _is_script(path: Path) -> bool:
     try:
         with path.open("rb") as file:
             return file.read(2) == b"#!"
-    except OSError:  # executable, but not readable
+    except OSError:
+        # A file that is executable but not readable can't be a working script.
         return False
 
 

@@ -314,7 +314,8 @@ class Aria2Downloader(Downloader):
             remaining = {gid for gid in remaining if gid in found}
             if not remaining or (waited := time.monotonic() - began) > _REMOVE_TIMEOUT_S:
                 return remaining
-            # A rejected call means that the download has changed. The next round handles it.
+            # aria2 rejects a call if the download's status has changed meanwhile. The loop's next pass then makes the right
+            # call.
             await self._supervisor.rpc.multicall(
                 [_removal_call(entry, may_announce=waited < _ANNOUNCE_S) for gid in remaining for entry in found[gid]]
             )
@@ -342,7 +343,8 @@ class Aria2Downloader(Downloader):
         elif time.monotonic() - self._needed_at > self._timings.idle_timeout:
             self._supervisor.stand_by()
         if self._supervisor.is_on_standby:
-            self._totals = Aria2Totals(relayed_speed=self._balancer.relayed_speed)  # small files need no aria2c
+            # Relays may bring the small files of groups even while aria2c is stopped.
+            self._totals = Aria2Totals(relayed_speed=self._balancer.relayed_speed)
             return {}
         lists = await self._supervisor.rpc.multicall(_LIST_CALLS)
         found = families(entries(map(_unless_refused, lists)), self._metalink_gids())
@@ -454,7 +456,8 @@ class Aria2Downloader(Downloader):
             return None
         detail = replace(detail, files=running_files(running.job, detail.files, members, running.plain_file))
         if any(file.is_in_doubt for file in running.gateway.files):
-            # Readers wait until the checksum has shown that the pieces belong together.
+            # The file may have changed at its server, so report no piece as finished: clients that read the running download
+            # must wait until the checksum has passed.
             detail = replace(detail, pieces="0" * len(detail.pieces))
         servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
         shares = running.gateway.uplinks.shares.items()
@@ -491,7 +494,8 @@ class Aria2Downloader(Downloader):
             return Download(gid=gid, status="paused", fetched=running.fetched)
         if running.is_dry:
             return Download(gid=gid, status="complete", total=download.total, is_dry=True)
-        if running.job.is_magnet or running.job.is_set("dry-run"):  # no content is on its way
+        # A magnet link fetches only metadata, and a dry run nothing, so neither has progress to show.
+        if running.job.is_magnet or running.job.is_set("dry-run"):
             download = replace(download, total=0, completed=0, seeding=False)
         job, gateway, priority = running.job, running.gateway, running.gateway.reader_priority
         # With `lowest-speed-limit`, no connection may be slowed down in favor of a reader, because aria2 would abort it.
@@ -591,12 +595,14 @@ class Aria2Downloader(Downloader):
         return self._folded(running.job.gid, family)
 
     async def _launch(self) -> Aria2Process:
-        assert self._program is not None  # `start` found it
+        # `start` has located the program.
+        assert self._program is not None
         aria2 = await Aria2Process.start(self._program, self._data, self._flags, lambda method, gid: self._notify())
         try:
             while (limits := self._limits) is not None:
                 await _apply_limits(aria2.rpc, limits)
-                if limits is self._limits:  # otherwise the limits have changed in the meantime
+                # If the limits have changed during the call, the new ones must be applied, too.
+                if limits is self._limits:
                     break
         except BaseException as error:
             await aria2.end(gently=False)

@@ -68,7 +68,8 @@ def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | 
         return tuple(document.files[number - 1] for number in numbers if number not in document.padding)
     if plain and os.path.isfile(folder + plain.path):
         paths = [plain.path]
-    else:  # aria2 has chosen the name, as for FTP
+    else:
+        # The gateway doesn't know the file's name if aria2 has chosen it, as it does for FTP.
         paths = [file.path for file in finished_files(job.folder)]
     names = [plain.name] if plain and plain.name and len(paths) == 1 else paths
     return tuple(map(StagedFile, paths, logical_paths(names)))

@@ -93,7 +93,8 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
     if download.ftp_links and all(map(download.session.trusts, download.ftp_links)):
         options |= {name: job.options[name] for name in ("ftp-user", "ftp-passwd") if name in job.options}
         download.has_ftp_login = "ftp-user" in options or "ftp-passwd" in options
-    # The gateway may wait for several responses before it answers aria2. Only aria2 notices a stalled FTP transfer.
+    # aria2's timeout must cover several responses, because the gateway may need them for a version check before it answers.
+    # With FTP it stays short, because only aria2 notices a stalled FTP transfer.
     responses = 1 if download.ftp_links else 1 + CLOCK_CHECKS
     options["timeout"] = str(min(responses * download.session.timeout + TIMEOUT_MARGIN_S, MAX_TIMEOUT_S))
     return prepared
@@ -166,7 +167,8 @@ def addresses_to_split(job: Aria2Job, status: Download, download: GatewayDownloa
         return set()
     mirrors = download.files[0].mirrors
     if not (is_slow or all(mirror.allows_more_requests or mirror.error for mirror in mirrors)):
-        return set()  # the first mirror to respond would get all connections, however slow it is
+        # Wait for all mirrors to respond. Otherwise the first would get all connections, however slow it is.
+        return set()
     return {mirror.gateway_address for mirror in mirrors if mirror.allows_more_requests}
 
 

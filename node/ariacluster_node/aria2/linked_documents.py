@@ -142,7 +142,8 @@ def _follow_magnet(job: Aria2Job) -> Verdict:
     """
     info_hash, query = info_hash_of(job.urls[0]), split(job.urls[0]).query
     path = job.folder / f"{info_hash}.torrent"
-    saved = path.read_bytes()  # aria2 accepts at most 8 MiB
+    # The file is small enough to read at once, because aria2 accepts at most 8 MiB of metadata.
+    saved = path.read_bytes()
     path.unlink()
     sources = (fields(query.replace("+", "%2B"), name) for name in ("tr", "ws", "x.pe"))
     try:
@@ -178,7 +179,8 @@ def _remove_partial_files(folder: Path, found: Mapping[str, bool], keep: Contain
     """Remove the files that an earlier attempt has begun for another selection or Metalink, and empty folders."""
     if all(is_file and not name.endswith(SUFFIX) for name, is_file in found.items()):
         return  # Usually there is neither a subfolder nor a control file, so nothing needs to be listed.
-    for path in reversed([Path(entry) for entry in list_tree(folder)]):  # children before their folders
+    # The order is reversed, so that files are removed before their folders.
+    for path in reversed([Path(entry) for entry in list_tree(folder)]):
         if path.is_dir():
             with suppress(OSError):
                 path.rmdir()

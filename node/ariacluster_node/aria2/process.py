@@ -432,7 +432,8 @@ class Aria2Supervisor:
                 await asyncio.wait(
                     {exited, closed}, timeout=self._timings.check_interval, return_when=asyncio.FIRST_COMPLETED
                 )
-                if closed.done():  # the exit status comes a moment later
+                # If aria2c has closed the connection by exiting, its exit status follows a moment later.
+                if closed.done():
                     await asyncio.wait({exited}, timeout=self._timings.check_interval)
                 if exited.done():
                     return "it ended"

@@ -196,7 +196,8 @@ class Rpc:
                 self._on_event(message.method, event.get("gid", ""))
             return
         answer = self._pending.get(message.id)
-        if answer is None or answer.done():  # the caller has timed out
+        # Nobody waits for this answer if its caller has timed out.
+        if answer is None or answer.done():
             return
         if message.error is not None:
             answer.set_exception(Refused(message.error.code, message.error.message))

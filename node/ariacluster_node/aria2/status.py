@@ -162,7 +162,8 @@ async def detail_of(rpc: Rpc, gid: str, job: Job) -> Detail | None:
         files=tuple(
             _file(file, job, offset, number)
             for number, (file, offset) in enumerate(zip(status.files, offsets, strict=False), 1)
-            if number not in padding and not file.path.startswith("[METADATA]")  # real files have absolute paths
+            # aria2 lists a magnet link's metadata as a pseudo-file. Real files have absolute paths.
+            if number not in padding and not file.path.startswith("[METADATA]")
         ),
         servers=tuple(
             sorted(

@@ -179,7 +179,8 @@ class OriginNetwork:
         Large blocks save time, but would take 1.6 MB for each connection.
         """
         self.block_bytes = max(MIN_BLOCK_BYTES, min(MAX_BLOCK_BYTES, ALL_BLOCKS_BYTES // connections))
-        # asyncio has no parameter for the buffer of a TLS connection. A version without this attribute only needs more memory.
+        # asyncio has no parameter for the buffer size of a TLS connection, so its class attribute is set. If a later Python
+        # ignores that attribute, connections only need more memory.
         setattr(sslproto.SSLProtocol, "max_size", self.block_bytes)  # noqa: B010
 
     def proxy_for(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Proxy | None:
@@ -213,7 +214,8 @@ class OriginNetwork:
         if proxy is None:
             return Route(None, await self.addresses(target.host, reach))
         destination = target.host
-        if proxy.scheme in ("socks4", "socks5"):  # IPv4 first, because many proxies have nothing else
+        # These proxies need an IP address. IPv4 is preferred, because many of them have no IPv6.
+        if proxy.scheme in ("socks4", "socks5"):
             destination = min(await self.addresses(target.host, self.usual_reach), key=lambda address: ":" in address)
         try:
             return Route(proxy, await self.addresses(proxy.host, reach), destination)

@@ -133,7 +133,8 @@ def tunnel_error(error: BaseException, host: str, proxy: Proxy) -> GatewayError:
         reason = "proxy.no_server" if error.reply in _SERVER_IS_DOWN else "proxy.refused"
         return proxy_error(proxy, code, message(reason, host=host, reply=str(error.reply)))
     failure = translate(error, host, proxy)
-    if not isinstance(error, TimeoutError):  # a silent proxy may be waiting for the server
+    # After a timeout, the proxy is not blamed, because it may only be waiting for the server.
+    if not isinstance(error, TimeoutError):
         failure.message = proxy_error(proxy, failure.code, _detail(error)).message
     return failure
 

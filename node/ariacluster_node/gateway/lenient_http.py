@@ -149,7 +149,8 @@ class _ResponseFilter(asyncio.Protocol):
             elif name == b"content-length":
                 lengths.update(map(_parse_length, value.split(b",")))
             elif name == b"www-authenticate" and (digest := _DIGEST.search(value)):
-                kept.insert(1, name + b": " + digest[1])  # aiohttp reads only the first challenge
+                # The Digest challenge goes first, because aiohttp reads only the first WWW-Authenticate header.
+                kept.insert(1, name + b": " + digest[1])
             else:
                 kept.append(name + b": " + value)
         if _COMPRESSION.search(codings):

@@ -498,7 +498,8 @@ class OriginSession:
         yield "Referer", referer.strip()
         yield "Accept-Encoding", "identity"
         if self.options.get("no-want-digest-header") != "true":
-            yield "Want-Digest", "SHA-512;q=1, SHA-256;q=1, SHA;q=0.1"  # aria2 verifies the answer (RFC 3230)
+            # This asks the server for a checksum, with which aria2 verifies the file (RFC 3230).
+            yield "Want-Digest", "SHA-512;q=1, SHA-256;q=1, SHA;q=0.1"
         if self.options.get("http-no-cache") == "true":
             yield from (("Cache-Control", "no-cache"), ("Pragma", "no-cache"))
         if has_origin:
@@ -513,10 +514,12 @@ def name_of_server(url: str) -> str:
 
 def _resolve(base: str, reference: str) -> str:
     start = _parse(base)
-    if _RELATIVE_PATH.match(reference):  # yarl would decode the folders of `base`
+    # A relative path is joined by hand, because yarl would decode the percent-encoding in the folders of `base`.
+    if _RELATIVE_PATH.match(reference):
         reference = f"//{start.raw_authority}{start.raw_path.rpartition('/')[0]}/{reference}"
     target = start.join(_parse(reference))
-    return str(target.join(target.relative()))  # yarl removes dot segments only from a relative reference
+    # The second join removes `.` and `..` from the path, which yarl does only for a relative reference.
+    return str(target.join(target.relative()))
 
 
 def _parse(link: str) -> URL:

@@ -39,7 +39,7 @@ class PeerTracker:
         found = [address for addresses in by_peer for address in addresses]
         ipv4 = b"".join(address for address in found if len(address) == 6)
         ipv6 = b"".join(address for address in found if len(address) == 18)
-        # The interval grows, because it also applies to the other trackers as long as they fail.
+        # The announce interval grows, because aria2 also uses it for the real trackers as long as they fail.
         interval = min(1 + self._announces**2, MAX_INTERVAL_S)
         return reply_with(b"d8:intervali%de5:peers%d:%b6:peers6%d:%be" % (interval, len(ipv4), ipv4, len(ipv6), ipv6))
 

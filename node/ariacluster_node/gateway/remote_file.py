@@ -218,7 +218,8 @@ class RemoteFile:
         self._versions: Versions = {}
         """The versions of the bytes that aria2 has. They are looked up when the first response has settled the file's name."""
         self._is_named = self._has_sent = False
-        # If a Metalink lists another size than before, aria2 gives up without a request.
+        # If a Metalink now lists another size than the partial file has, aria2 gives up without a request. So that change must
+        # be noticed here.
         sizes = {version.size for version in record.versions.get(spec.name, {}).values()}
         if spec.metalink_size and spec.name in record.partial_files and sizes - {0, spec.size}:
             self.change = self._change_error(Mirror(links[0] if links else ""))
@@ -314,7 +315,7 @@ class RemoteFile:
         is_verified = self._spec.has_checksum or self._spec.in_metalink or "Digest" in response.headers
         if not is_new or is_verified or self._has_several_links or self._session.options.get("dry-run") == "true":
             return
-        # The block size bounds the memory of all connections together.
+        # At most one block is read ahead, because the block size is chosen to bound the memory of all connections together.
         size, limit = response.extent.size or 0, min(MIN_RECORDED_BYTES, self._session.network.block_bytes)
         if 0 < size < limit and await response.read_ahead(size):
             self.is_chunked, self.omitted_length = True, size
@@ -481,7 +482,9 @@ class RemoteFile:
                 await asyncio.sleep(RATE_LIMIT_S)
                 try:
                     whole = await self._fetch_version(mirror, response)
-                except GatewayError:  # the open response may be the cause, so a new attempt would fail here again
+                except GatewayError:
+                    # The server may refuse because the first response is still open. A resumed attempt would fail here again,
+                    # so the download must start over.
                     raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume") from None
         return replace(whole, size=seen.size or whole.size)
 
@@ -735,7 +738,8 @@ def _replaces_listed(link: str, response: Response, seen: Version, *, is_page: b
     if seen.media_type not in error_pages.HTML or not (is_page or error_pages.begins_with_tag(response.head)):
         return False
     name, final = (decoded(split(url).path.rpartition("/")[2]) for url in (link, response.url))
-    if final not in (name, name.removesuffix(".html")):  # some servers hide this extension
+    # A redirect to another name leads to a page. Only dropping `.html` is harmless, as some servers hide that extension.
+    if final not in (name, name.removesuffix(".html")):
         return True
     # Only a modification date shows that the response is a real file: web frameworks give an ETag to every page.
     return not error_pages.names_page(name) and (is_binary(name) or not seen.last_modified)

@@ -25,15 +25,18 @@ class Resolver:
 
         def deliver(addresses: list[str]) -> None:
             self._pending -= 1
-            if not found.done():  # otherwise the caller was cancelled
+            # The future is done already if the caller was cancelled.
+            if not found.done():
                 found.set_result(addresses)
 
         def look_up() -> None:
             addresses = []
-            with contextlib.suppress(OSError, UnicodeError):  # UnicodeError: an invalid name
+            # An invalid host name raises `UnicodeError`.
+            with contextlib.suppress(OSError, UnicodeError):
                 infos = socket.getaddrinfo(host, 0, socket.AF_UNSPEC, socket.SOCK_STREAM, flags=socket.AI_ADDRCONFIG)
                 addresses = [str(address[0]) for *_, address in infos]
-            with contextlib.suppress(RuntimeError):  # the loop has ended
+            # This raises `RuntimeError` if the event loop has been closed meanwhile.
+            with contextlib.suppress(RuntimeError):
                 loop.call_soon_threadsafe(deliver, addresses)
 
         if self._pending >= MAX_LOOKUPS:

@@ -35,7 +35,8 @@ def extent_of(status: int, headers: Mapping[str, str]) -> Extent | None:
     if (found := _CONTENT_RANGE.fullmatch(headers.get("Content-Range", "").strip())) is None:
         return None if status == 206 else Extent(0, length, length)
     start, stop, size = int(found[1]), int(found[2]) + 1, int(found[3]) if found[3] else None
-    if size and length == size - start == stop - start - 1:  # a script has given the size as the last position
+    # Some scripts give the file's size as the last position, which is one too high: `bytes 0-100/100`.
+    if size and length == size - start == stop - start - 1:
         stop = size
     is_partial = status == 206 or start > 0
     is_within_file = start < stop and (size is None or stop <= size)

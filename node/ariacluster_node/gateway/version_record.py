@@ -41,7 +41,8 @@ class VersionRecord:
         """Read the record, and find the folder's partial files. Blocking. Raises `OSError` or `Unavailable`."""
         with contextlib.suppress(FileNotFoundError):
             entries = {os.path.relpath(entry.path, self.folder): entry for entry in list_tree(self.folder)}
-            # aria2 writes the control files of a Metalink before it has any byte.
+            # An empty file doesn't count as partial, because aria2 writes the control files of a Metalink before it has any
+            # byte.
             self.partial_files = {
                 name for name, entry in entries.items() if name + SUFFIX in entries and entry.stat().st_size
             }

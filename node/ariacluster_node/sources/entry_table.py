@@ -27,7 +27,7 @@ class TemporaryDatabase:
     """An SQLite database that is deleted when it is closed or garbage-collected."""
 
     def __init__(self) -> None:
-        # Without a name, SQLite uses a file that nobody else can open, and only once its cache of 2 MB is full.
+        # For an empty name, SQLite uses a private temporary file, which it creates only once its cache of 2 MB is full.
         self._connection = sqlite3.connect("", check_same_thread=False)
         self.close = weakref.finalize(self, self._connection.close)
         self.run("PRAGMA journal_mode = OFF")
@@ -115,7 +115,8 @@ class EntryTable:
 
     def forget_skipped_below(self, path: str) -> None:
         """Forget the skipped entries inside the folder `path`."""
-        self._run("DELETE FROM skipped WHERE path >= ? AND path < ?", f"{path}/", f"{path}0")  # "0" follows "/"
+        # "0" is the character after "/", so this range holds exactly the paths inside the folder.
+        self._run("DELETE FROM skipped WHERE path >= ? AND path < ?", f"{path}/", f"{path}0")
 
     def skipped(self) -> Iterator[SkippedEntry]:
         """Yield the skipped entries, sorted by path. An entry that may hide files has `is_blocking` set."""

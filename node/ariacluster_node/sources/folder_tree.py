@@ -170,7 +170,7 @@ class _Tree:
     async def run(self, url: str, workers: int) -> None:
         self._enqueue(url, "", [])
         await race(self._tickets.join(), *(self._work() for _ in range(workers)))
-        # A loop is noticed only after many of its files were found, so no file is final before this.
+        # Files enter the listing only now, because a loop of symbolic links is noticed only after many of its files were found.
         async for _, child in in_turns(self.rows("NOT is_folder")):
             path = child.saved_as or child.name
             if self._is_view_of_file(path):
@@ -286,7 +286,8 @@ class _Tree:
             self._loops.add(loop)
             # What looks like a loop of folders with a single subfolder may be a long chain with files at its end.
             self.walk.skip(loop, "listing.loop", may_hide_files=start.child_count == 1)
-        below = _key(f"{loop}/"), _key(f"{loop}0")  # "0" follows "/"
+        # "0" is the character after "/", so this range holds exactly the paths inside the folder.
+        below = _key(f"{loop}/"), _key(f"{loop}0")
         self._run("DELETE FROM found WHERE path >= ? AND path < ?", *below)
         self._run("DELETE FROM unread WHERE path >= ? AND path < ?", *below)
         self.walk.forget_skipped_below(loop)
@@ -298,7 +299,8 @@ def _start_of_loop(levels: list[_Level]) -> _Level | None:
     repeats = 0
     for level in levels:
         if counts[level.fingerprint]:
-            # A large folder is less likely to repeat by chance, and costs more to read again.
+            # A large folder counts as several repeats, because it is less likely to repeat by chance, and costs more to read
+            # again.
             repeats += min(1 + level.child_count // 10, MAX_REPEATS // 2)
         counts[level.fingerprint] += 1
     if repeats <= MAX_REPEATS:

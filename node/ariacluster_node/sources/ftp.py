@@ -243,7 +243,8 @@ class _Client:
         child = child_of(folder, entry.name, entry.kind == "folder", entry.size, entry.modified)
         if entry.name in (b".", b"..") or _OWN_FOLDER.search(line):
             return
-        if _LINE_BREAK.search(entry.name):  # aria2 would send the rest of the name as a command
+        # A name with a line break is skipped, because aria2 would send the rest of it as an FTP command.
+        if _LINE_BREAK.search(entry.name):
             folder.skip_rest(_unreadable(line).message)
         elif entry.kind == "other":
             self._walk.skip(folder.path_of(child.name), "listing.no_file", may_hide_files=False)

@@ -49,7 +49,8 @@ def names_in(path: str) -> list[str]:
 def decode(text: str) -> str:
     """Decode the percent-encoding of a name. Bytes that are not UTF-8 are kept as surrogates."""
     try:
-        return unquote(text, errors="surrogatepass")  # Python's server sends bytes that are not UTF-8 in this way
+        # Python's `http.server` sends bytes that are not UTF-8 as encoded surrogates.
+        return unquote(text, errors="surrogatepass")
     except UnicodeDecodeError:
         return unquote(text, errors="surrogateescape")
 

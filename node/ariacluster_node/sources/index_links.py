@@ -300,7 +300,8 @@ class PageLinks:
             return self._unknown(link, names[:-1], fields, from_top, is_listing=False)
         url = link_to(self._origin, link.path, link.query)
         child = Child("/".join(names), url, size=size, variant="&".join(selecting))
-        if is_named_by_path and selecting and not extension_of(names[-1]):  # `download?id=5`, or `LICENSE?key=5`
+        # Only the server can tell whether the path is a script (`download?id=5`) or the file's name (`LICENSE?key=5`).
+        if is_named_by_path and selecting and not extension_of(names[-1]):
             child = child._replace(is_unsure=True, is_nameless=True)
         # Prefer the link that downloads a file to one that shows it, and otherwise the plainest one.
         downloads_file = any(_DOWNLOAD.fullmatch(field) for field in _split(link.query))

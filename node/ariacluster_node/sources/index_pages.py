@@ -352,7 +352,8 @@ class _Site:
             elif child.is_unsure:
                 self._walk.skip(child.name, error.message)
             else:
-                return child  # Its download will show the error.
+                # The file stays in the listing, so that its download will show the error.
+                return child
             return None
         if child.is_folder:
             return child
@@ -377,7 +378,8 @@ class _Site:
             reading.has_entries = True
             reading.side_pages_left += 1
         elif is_web_page(head) and not error_pages.names_page(child.name):
-            is_beside_file = child.is_aside and folder.has_file(child.name.rpartition(".")[0])  # `a.iso.details`
+            # A page such as `a.iso.details` only describes the file `a.iso` beside it.
+            is_beside_file = child.is_aside and folder.has_file(child.name.rpartition(".")[0])
             if is_beside_file or folder.has_rival(child):
                 has_other_link = is_beside_file or folder.has_link(child.name, "")
                 self._walk.skip(child.name, "listing.viewer", may_hide_files=not has_other_link)
@@ -557,7 +559,7 @@ class _OutsideLinks:
         if shows_name and (is_file or is_subfolder):
             self._walk.skip(self._folder.path_of(name), "listing.elsewhere")
         elif is_binary(name) or (extension_of(anchor.text) and is_binary(anchor.text)):
-            # The link has no place in the folder, and every page of the site may repeat it.
+            # The link is reported for the whole group and doesn't block it, because every page of the site may repeat it.
             reason = message("listing.link_elsewhere", link=_shown_link(anchor.href))
             self._walk.skip("", reason, may_hide_files=False)
 
@@ -627,7 +629,7 @@ def _path_of_nameless(child: Child, head: Page) -> str:
     header = head.headers.get("Content-Disposition", "").encode(errors="surrogateescape")
     in_query = (value.rpartition("/")[2] for value in values_in(child) if extension_of(value))
     name = name_from_header(header) or next(in_query, "")
-    # In `?path=a.txt&raw=1`, the place is the file itself.
+    # In `?path=a.txt&raw=1`, what was taken for the parent folder is the file itself.
     place = parent.rpartition("/")[2]
     is_place_in_query = bool(place) and place in decode(split(child.url).query.replace("+", " "))
     if is_place_in_query and (name == place or (not name and extension_of(place))):

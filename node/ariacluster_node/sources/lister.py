@@ -184,7 +184,8 @@ async def _as_share(walk: Walk) -> Source | None:
 
 async def _announces_webdav(walk: Walk) -> bool:
     with suppress(GatewayError), closing(await walk.session.get(walk.link, {}, method="OPTIONS")) as response:
-        return "DAV" in response.headers  # RFC 4918, section 10.1
+        # A WebDAV server announces itself with this header (RFC 4918, section 10.1).
+        return "DAV" in response.headers
     return False
 
 

@@ -85,7 +85,7 @@ async def _add_objects(walk: Walk, url: str, prefix: str, first: Page) -> str:
     name = (prefix[:-1] or result.get("Name", "")).rpartition("/")[2]
     while result.get("IsTruncated") == "true":
         token = result.get("NextContinuationToken")
-        # Some servers only know the first version of the request, which continues after a key.
+        # Some servers only know version 1 of ListObjects, which has no token and continues after the last key.
         position = {"list-type": "2", "continuation-token": token} if token else {"marker": last_key}
         walk.turn_page(token or last_key)
         try:

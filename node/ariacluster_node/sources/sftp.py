@@ -184,7 +184,8 @@ async def _check_access(client: asyncssh.SFTPClient, folder: bytes) -> None:
     try:
         await client.stat(folder + b".")
     except asyncssh.SFTPError as error:
-        if isinstance(error, asyncssh.SFTPPermissionDenied):  # other servers may not know the name "."
+        # Other errors are ignored, because some servers don't know the name ".".
+        if isinstance(error, asyncssh.SFTPPermissionDenied):
             raise
 
 

@@ -99,7 +99,8 @@ class Walk:
         """
         while taken := self.entries.add(entry):
             if (found := self.entries.find(taken)) is None:
-                if entry.size != 0:  # Some tools mark a folder on S3 with an empty object.
+                # An empty file with a folder's name is dropped, because some tools mark a folder on S3 with an empty object.
+                if entry.size != 0:
                     self._displace(entry)
                 return
             other = found.entry
