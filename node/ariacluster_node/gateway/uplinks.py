@@ -23,7 +23,7 @@ from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest
 from ariacluster_node.gateway.remote_file import ByteRange, Mirror, RemoteFile
-from ariacluster_node.system.speed_meter import BusySpeed, SpeedMeter
+from ariacluster_node.system.speed_meter import SpeedMeter
 
 log = structlog.get_logger()
 
@@ -36,6 +36,12 @@ PIECE_BYTES = 1024 * 1024
 """aria2's piece size. Only a larger file is split over several connections, and so can use relays."""
 
 BALANCE_INTERVAL_S = 0.05
+
+BALANCE_WINDOW_S = 2.0
+"""The time over which an uplink's speed is averaged. It is short, so that parts soon leave an uplink that slows down."""
+
+MIN_MEASURED_S = 1.2
+"""The time for which an uplink must be used before its speed is trusted. An earlier speed mostly shows TCP's slow start."""
 
 MIN_REMAINING_S = 0.5
 """A part that will end within this time is not moved, because it would gain nothing from a new connection."""
@@ -81,35 +87,49 @@ class Relays(Protocol):
         """
 
 
-@dataclass(slots=True)
 class UplinkShare:
     """The contribution of one uplink to a download: its bytes, its connections and its speed."""
 
-    downloaded: int = 0
-    """The bytes that the uplink has brought so far."""
-    parts: int = 0
-    """The number of the download's connections that use the uplink now."""
-    average: BusySpeed = field(default_factory=BusySpeed)
-    _measured_bytes: int = 0
-    """The value of `downloaded` when the speed was last measured."""
+    def __init__(self) -> None:
+        self.downloaded = 0
+        """The bytes that the uplink has brought so far."""
+        self.parts = 0
+        """The number of the download's connections that use the uplink now."""
+        self.measured_bytes = 0
+        """The value of `downloaded` when the speed was last measured."""
+        self.speed = 0.0
+        """The uplink's speed in bytes per second, during the last `BALANCE_WINDOW_S` in which it was used."""
+        self._used_s = 0.0
+        # The meter's clock stands still while the uplink is idle, so that a fast uplink doesn't look slow after a pause.
+        self._meter = SpeedMeter(BALANCE_WINDOW_S, clock=lambda: self._used_s)
+
+    @property
+    def is_measured(self) -> bool:
+        """Whether the uplink was used long enough for `speed` to be trusted."""
+        return self._used_s >= MIN_MEASURED_S
 
     @property
     def current_speed(self) -> int:
         """The uplink's speed in bytes per second; 0 while the download has no connection on it."""
-        return round(self.average.speed) if self.parts else 0
+        return round(self.speed) if self.parts else 0
 
     @property
     def part_speed(self) -> float:
         """The average speed of one connection on the uplink, in bytes per second."""
-        return self.average.speed / max(1, self.parts)
+        return self.speed / max(1, self.parts)
 
     def measure(self, passed_s: float) -> None:
-        """Add the last `passed_s` seconds to the average speed, unless the uplink was idle or awaits its first byte."""
-        new_bytes = self.downloaded - self._measured_bytes
+        """Update `speed` with the last `passed_s` seconds, unless the uplink was idle or awaits its first byte."""
+        new_bytes = self.downloaded - self.measured_bytes
         is_in_use = self.parts > 0 and self.downloaded > 0
-        if is_in_use or new_bytes > 0:
-            self.average.add_sample(new_bytes, passed_s)
-            self._measured_bytes = self.downloaded
+        if not (is_in_use or new_bytes > 0):
+            return
+        self._meter.count(new_bytes)
+        self.measured_bytes = self.downloaded
+        self._used_s += passed_s
+        # Parts are placed from the first moment, so a window that is not full yet must not make the uplink look slow.
+        filled_s = min(max(self._used_s, BALANCE_INTERVAL_S), BALANCE_WINDOW_S)
+        self.speed = self._meter.speed * BALANCE_WINDOW_S / filled_s
 
 
 @dataclass(slots=True)
@@ -385,7 +405,7 @@ class UplinkBalancer:
         if not self.load[node]:
             return self._is_idle_uplink_better(part, node)
         shares = part.uplinks.shares
-        if shares[part.node].average.is_measured and shares[node].average.is_measured:
+        if shares[part.node].is_measured and shares[node].is_measured:
             # Many servers limit each connection, so a connection that waits on a slow uplink is missing on a fast one.
             return self._shares_its_uplink(part) and _would_be_much_faster(part, node)
         # Until both speeds are known, only the numbers of connections can be compared.
@@ -396,7 +416,7 @@ class UplinkBalancer:
         if self._shares_its_uplink(part):
             return True
         # A relay that has brought nothing yet may have lost its uplink, so the part may return to this node's own.
-        has_measured_bytes = part.uplinks.shares[part.node].average.speed > 0
+        has_measured_bytes = part.uplinks.shares[part.node].measured_bytes > 0
         return _would_be_much_faster(part, node) and (has_measured_bytes or node == DIRECT)
 
     def _shares_its_uplink(self, part: Part) -> bool:
@@ -406,4 +426,4 @@ class UplinkBalancer:
 def _would_be_much_faster(part: Part, node: str) -> bool:
     """Return whether a part would be more than twice as fast if it joined the connections on the uplink of `node`."""
     old, new = part.uplinks.shares[part.node], part.uplinks.shares[node]
-    return new.average.speed / (new.parts + 1) > 2 * old.part_speed
+    return new.speed / (new.parts + 1) > 2 * old.part_speed

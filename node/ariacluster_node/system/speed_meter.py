@@ -1,62 +1,35 @@
-"""Average the speed of a transfer from the bytes that it brings.
+"""Average the speed of a transfer over a sliding window of time."""
 
-`SpeedMeter` tells how fast a transfer is now, and is what the node reports. `BusySpeed` tells how fast a route is while it is
-used, and is what the node compares to choose a route. A pause brings the first to 0, and leaves the second as it is.
-"""
-
-import math
 from collections import deque
+from collections.abc import Callable
 
 from ariacluster.timing import loop_time
 
 SPEED_WINDOW_S = 3.0
-"""The time over which a `SpeedMeter` averages."""
-
-DECAY_S = 1.0
-"""The time constant of a `BusySpeed`: a sample loses 63 % of its weight in this time."""
-
-MIN_MEASURED_S = 0.7 * DECAY_S
-"""The weighted time that a `BusySpeed` has after about one second. An earlier speed mostly shows TCP's slow start."""
+"""The time over which the speeds are averaged that a node reports."""
 
 
 class SpeedMeter:
-    """Measure a speed over the last `SPEED_WINDOW_S`. Read it regularly, because that frees the older counts."""
+    """Measure a speed over the last `window_s` seconds of `clock`. Read it regularly, because that frees the older counts."""
 
-    def __init__(self) -> None:
+    def __init__(self, window_s: float = SPEED_WINDOW_S, clock: Callable[[], float] = loop_time) -> None:
+        self._window_s = window_s
+        self._clock = clock
         self.counts: deque[tuple[float, int]] = deque()
-        """The loop time and the number of bytes of each call of `count`, the oldest first."""
+        """The time and the number of bytes of each call of `count`, the oldest first."""
+        self._counted_bytes = 0
+        """The sum of the bytes in `counts`."""
 
     def count(self, length: int) -> None:
         """Record that `length` bytes have been transferred just now."""
-        self.counts.append((loop_time(), length))
+        self.counts.append((self._clock(), length))
+        self._counted_bytes += length
 
     @property
     def speed(self) -> int:
-        """The average speed during the last `SPEED_WINDOW_S`, in bytes per second."""
-        while self.counts and self.counts[0][0] < loop_time() - SPEED_WINDOW_S:
-            self.counts.popleft()
-        return int(sum(length for _, length in self.counts) / SPEED_WINDOW_S)
-
-
-class BusySpeed:
-    """An exponentially weighted average of a speed, over only the times in which a route was in use."""
-
-    def __init__(self) -> None:
-        self._weighted_bytes = 0.0
-        self._weighted_s = 0.0
-
-    def add_sample(self, length: int, duration_s: float) -> None:
-        """Record that `length` bytes have been transferred during another `duration_s` of use."""
-        old_weight = math.exp(-duration_s / DECAY_S)
-        self._weighted_bytes = self._weighted_bytes * old_weight + length
-        self._weighted_s = self._weighted_s * old_weight + duration_s
-
-    @property
-    def speed(self) -> float:
-        """The average speed in bytes per second; 0 before the first sample."""
-        return self._weighted_bytes / self._weighted_s if self._weighted_s else 0.0
-
-    @property
-    def is_measured(self) -> bool:
-        """Whether the samples cover enough time for `speed` to be trusted."""
-        return self._weighted_s >= MIN_MEASURED_S
+        """The bytes in the window divided by its whole length, in bytes per second."""
+        window_start = self._clock() - self._window_s
+        while self.counts and self.counts[0][0] < window_start:
+            _, length = self.counts.popleft()
+            self._counted_bytes -= length
+        return int(self._counted_bytes / self._window_s)
