@@ -107,8 +107,10 @@ def _always_on() -> None:
 
 @pytest.fixture(scope="module", autouse=True)
 def _short_garbage_collections() -> None:
-    """A collection that visits the objects of all earlier tests can take over a second. Raft nodes in this process would hold
-    an election."""
+    """Keep the objects of earlier tests out of garbage collections.
+
+    A collection that visits all of them can take over a second, and Raft nodes in this process would hold an election.
+    """
     gc.collect()
     gc.freeze()
 

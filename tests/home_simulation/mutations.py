@@ -23,7 +23,7 @@ MUTATIONS = {
     ),
     "one-voter-of-two": Mutation(voter_selection.voter_count, "return 1", "return nodes", "2 voters instead", "sl add"),
     "vote-on-server": Mutation(
-        voter_selection._single_voter, "_ABSENCE[s.machine], ", "", "not on the server", "ls add"
+        voter_selection._single_voter, "_ABSENCE[peer.machine], ", "", "not on the server", "ls add"
     ),
     "crashed-voters-count": Mutation(
         voter_selection._wanted_count, "min(crashed, present - 1)", "0", "a crash has shrunk", "sss crash wait"

@@ -1,6 +1,6 @@
 """Find code that is hard to read in ways that ruff has no rule for.
 
-`python -m tests.support.plain_code [PATH ...]` prints the findings; `tests/unit/test_plain_code.py` allows none.
+`python -m tests.support.plain_code [PATH ...]` prints the findings, and exits with 1 if there is any. `scripts/check` runs it.
 """
 
 import ast
@@ -19,6 +19,8 @@ _NO_SUBJECT = re.compile(r"(?:It|Its|They|Their|This|These|Those|That|What|Who|W
 
 
 class Finding(NamedTuple):
+    """One place in a file that is hard to read, with what to do about it."""
+
     line: int
     advice: str
 

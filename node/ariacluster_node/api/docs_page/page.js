@@ -75,7 +75,12 @@ const operationEntry = (path, method, operation) => {
   }
   addPart("Answers", make("table", "", ...Object.entries(operation.responses).map(responseRow)));
   const summary = make("span.summary", operation.summary);
-  const entry = make("details", "", make("summary", "", make("span.method", method), make("code", path), summary), body);
+  const entry = make(
+    "details",
+    "",
+    make("summary", "", make("span.method", method), make("code", path), summary),
+    body,
+  );
   entry.dataset.words = `${method} ${path} ${operation.summary}`.toLowerCase();
   return entry;
 };
@@ -93,7 +98,8 @@ const schemaEntry = ([name, schema]) => {
 const applyFilter = (main, text) => {
   const wanted = text.trim().toLowerCase();
   for (const entry of main.querySelectorAll("details")) entry.hidden = !entry.dataset.words.includes(wanted);
-  for (const section of main.querySelectorAll("section")) section.hidden = !section.querySelector("details:not([hidden])");
+  for (const section of main.querySelectorAll("section"))
+    section.hidden = !section.querySelector("details:not([hidden])");
 };
 
 const show = (api) => {

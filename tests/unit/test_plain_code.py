@@ -1,0 +1,39 @@
+"""The check that keeps the product's code plain."""
+
+import pytest
+
+from tests.support.plain_code import check_source
+
+
+@pytest.mark.parametrize(
+    ("source", "advice"),
+    [
+        ("x = 1 if a else 2 if b else 3", "one decision"),
+        ("x = f(1 if a else 2) if b else 3", "one decision"),
+        ("for x in items if wanted else (): pass", "before the loop"),
+        ("y = [x for x in (items if wanted else ())]", "before the loop"),
+        ("y = [one for one in items]", "`one`"),
+        ("key = lambda one: 1", "`one`"),
+        ("def run(): pass", "Say what `run`"),
+        ('class A:\n  """A thing."""\n  def run(self): pass', "Say what `A.run`"),
+        ('def _run():\n  """It has if a mirror has."""', "Begin with"),
+        ('class A:\n  """A copy. `job`: stays set."""\n  job: str', "`job` at the field"),
+    ],
+)
+def test_packed_code_is_found(source: str, advice: str) -> None:
+    [finding] = check_source(source)
+    assert advice in finding.advice
+
+
+def test_plain_code_passes() -> None:
+    source = '''
+class Copy:
+    """The files of a task in one folder."""
+
+    job: str
+    """The id of the transfer."""
+
+    def _names(self):
+        return [file.name if file else "" for file in self.files if file.is_done]
+'''
+    assert check_source(source) == []
