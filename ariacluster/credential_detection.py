@@ -89,7 +89,7 @@ ROUTE_HEADERS = frozenset({"host", "forwarded", "x-forwarded-host", "x-original-
 def _map_named_secrets(spec: TaskSpec, change: NamedChange) -> TaskSpec:
     """Return the spec with each secret replaced by the result of `change`; the same object if nothing changes."""
     if not (spec.headers or spec.options) and not any(map(_may_have_secrets, spec.urls)):
-        return spec  # the common case
+        return spec  # Most tasks have only plain links, and so no secrets to search for.
     urls = tuple(_url(url, change) for url in spec.urls)
     headers = tuple(_header(header, change) for header in spec.headers)
     options = {key: _option(key, value, change) for key, value in spec.options.items()}
@@ -325,7 +325,8 @@ def with_trusted_hosts(spec: TaskSpec, hosts: Sequence[str], login: TaskSpec) ->
         headers=public_headers(spec.headers) + login.headers,
         options=public_options(spec.options) | login.options | trusted,
     )
-    # The logins inside a torrent or Metalink can't be replaced. For those, new hosts must count as a change of the route.
+    # Adding the hosts to the old spec lets `check_inherited` accept them. That is skipped for a torrent or Metalink with
+    # logins, which can't be replaced and must not reach new hosts.
     if not (spec.document and spec.document.has_secrets):
         spec = msgspec.structs.replace(spec, options=spec.options | trusted)
     # The tokens in the links are kept, and a new header such as `Host` could send them elsewhere.

@@ -512,7 +512,7 @@ def update_file(file: Path, values: Mapping[str, Any]) -> None:
 
     Afterwards only the file's owner can read it, because settings may be secret.
     """
-    import tomlkit  # It is imported here, because a running node never writes its settings.
+    import tomlkit  # This import is late, because a running node never writes its settings.
 
     file = file.resolve()  # The file may be a symbolic link into a repository of dotfiles, and must stay one.
     document = tomlkit.parse(file.read_text() if file.exists() else "# `ariacluster up --help` lists all settings.\n")

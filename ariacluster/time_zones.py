@@ -17,7 +17,8 @@ def find_zone(name: str) -> ZoneInfo | None:
     """Return the time zone with a name such as `Europe/Berlin`, or None if the name is empty or unknown."""
     try:
         return ZoneInfo(name) if name else None
-    except (KeyError, ValueError, OSError, RecursionError):  # `ZoneInfo` recurses for each dot in the name.
+    # `ZoneInfo` recurses for each dot in the name, so a name with many dots raises `RecursionError`.
+    except (KeyError, ValueError, OSError, RecursionError):
         return None
 
 

@@ -15,7 +15,7 @@ _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 _SECONDS = {"s": 1, "m": MINUTE, "h": HOUR, "d": DAY}
 
 _SIZE = re.compile(
-    # A decimal comma only before one or two digits: `1,000` may be a thousand.
+    # A comma counts as a decimal mark only before one or two digits, because `1,000` may mean a thousand.
     r"(\d{1,15}(?:\.\d{1,9}|,\d{1,2})?)\s*([kmgtp]?)(i?)b?(?:/s)?",
     re.IGNORECASE | re.ASCII,
 )

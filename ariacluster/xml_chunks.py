@@ -20,7 +20,7 @@ def parse_in_chunks(parser: expat.XMLParserType, data: bytes) -> bool:
             if not data.startswith(b"<!--", unfinished):
                 return False
             comment_end = data.find(b"-->", unfinished + 4) + 3
-            if comment_end <= start:  # The comment is never closed.
+            if comment_end <= start:  # The XML comment is never closed, so the document is refused.
                 return False
             # Pass the rest of a long comment at once. The parser would read it from its start again for each chunk.
             stop = comment_end

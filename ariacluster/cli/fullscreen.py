@@ -69,13 +69,13 @@ def _reading_keys(quit_pressed: asyncio.Event, changed: asyncio.Event) -> Iterat
     def read_keys() -> None:
         keys = os.read(stdin, 64)
         if not keys:
-            loop.remove_reader(stdin)  # end of input
+            loop.remove_reader(stdin)  # Stdin has ended, so no more keys can come.
         elif keys == ESCAPE or set(keys) & QUIT_KEYS:
             quit_pressed.set()
             changed.set()
 
     before = termios.tcgetattr(stdin)
-    tty.setcbreak(stdin)  # Ctrl-C still sends SIGINT
+    tty.setcbreak(stdin)  # In cbreak mode, unlike raw mode, Ctrl-C still sends SIGINT.
     loop.add_reader(stdin, read_keys)
     try:
         yield

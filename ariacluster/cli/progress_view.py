@@ -132,7 +132,7 @@ class LinesView(RecordsView):
 
     def draw(self, watch: Watch, problem: str) -> None:
         has_connection_changed = bool(problem) != bool(self._problem)
-        # During an outage, only the one reason that the user can do something about is worth another line.
+        # A changed error during an outage is printed only if the other nodes refuse this client, which the user can fix.
         is_newly_refused = problem != self._problem and problem == to_text(NO_FAILOVER)
         if has_connection_changed or is_newly_refused:
             self._output.note(f"reconnecting… {problem}" if problem else "connected again")

@@ -67,7 +67,7 @@ def _read_answer(question: str) -> str:
         except KeyboardInterrupt:
             sys.stderr.write("\n")
             raise
-    if not text:  # Ctrl-D
+    if not text:  # The user has pressed Ctrl-D, which leaves the cursor on the line of the question.
         sys.stderr.write("\n")
     return text.strip()
 

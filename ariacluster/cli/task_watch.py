@@ -173,7 +173,8 @@ class Watch:
         seen.extend(found.values())
         if self._client.is_stale and not await self._runs_alone([*seen, *self.unfinished]):
             wanted.clear()  # This node is behind its cluster, so tasks that it doesn't know may still exist.
-            # It may also have missed the sync of a group and show it as completed, so older values are ignored.
+            # A lagging node may show a group as completed although it was synced since, so values older than the known ones are
+            # ignored.
             seen = [task for task in seen if task.updated_at >= self.tasks.get(task.id, task).updated_at]
             self.use_next_node()
         removed = []
@@ -269,7 +270,8 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
             except AriaClusterError as error:
                 if not watch.may_pass(error) or not watch.tasks or time.monotonic() - last_response > MAX_OUTAGE_S:
                     raise
-                # The nodes are tried in turn, so the latest error would hide the one that the user can do something about.
+                # A refusal stays on the screen while further nodes are tried, because it is the only error that the user can
+                # fix.
                 is_refused = isinstance(error, Unauthorized) or problem == to_text(NO_FAILOVER)
                 problem = to_text(NO_FAILOVER) if is_refused else error.detail
                 watch.use_next_node()

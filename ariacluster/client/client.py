@@ -563,7 +563,7 @@ class NodeClient:
             part = wanted[start : start + MAX_IDS]
             page = await self.page(next_page=f"{routes.TASKS}?{urlencode({'ids': ','.join(part), 'limit': MAX_IDS})}")
             found |= {task.id: task for task in page.tasks}
-            while page.next_page is not None:  # large tasks take several pages
+            while page.next_page is not None:  # The node limits a page's bytes, so large tasks need several pages.
                 page = await self.page(next_page=page.next_page)
                 found |= {task.id: task for task in page.tasks}
         return found

@@ -54,12 +54,15 @@ def registered(node: RunningNode, owner_token: str = "") -> Iterator[None]:
     file = runtime_folder() / f"{node.pid}.json"
     with contextlib.suppress(OSError):
         file.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-        file.with_suffix(".token").unlink(missing_ok=True)  # an existing file might be readable by others
+        # An old token file is deleted rather than reused, because other users might be able to read it.
+        file.with_suffix(".token").unlink(missing_ok=True)
         with open(os.open(file.with_suffix(".token"), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as private:
             private.write(owner_token)
         temporary = file.with_suffix(".tmp")
         temporary.write_bytes(msgspec.json.encode(node))
-        temporary.chmod(0o644)  # other users must find the system service, whatever its umask
+        temporary.chmod(
+            0o644
+        )  # The file is made readable despite the umask, so that other users can find the system service.
         temporary.rename(file)
     try:
         yield
@@ -174,11 +177,12 @@ def _running() -> dict[Path, RunningNode]:
 def runtime_folder() -> Path:
     """Return the folder in which this process registers a node, and looks for registered ones."""
     environ = os.environ
-    if folder := environ.get("RUNTIME_DIRECTORY"):  # set by systemd
+    if folder := environ.get("RUNTIME_DIRECTORY"):  # systemd sets this variable for a service.
         return Path(folder.partition(":")[0])
     if folder := environ.get("XDG_RUNTIME_DIR"):
         return Path(folder, "ariacluster")
-    return Path(environ.get("TMPDIR", "/tmp"), f"ariacluster-{os.getuid()}")  # `_running` checks who owns it
+    # Anybody could create this folder in /tmp, so `_running` checks who owns it.
+    return Path(environ.get("TMPDIR", "/tmp"), f"ariacluster-{os.getuid()}")
 
 
 def _read(file: Path) -> RunningNode | None:

@@ -224,7 +224,8 @@ class Transport:
                 response = await self._request(method, path, query, body, headers, budget.left)
             except ConnectFailed as problem:
                 error = self._not_reached(str(problem))
-                # A node that is starting refuses connections. After a timeout, probably no machine has this address.
+                # A refused connection is retried a few times, because the node may be starting. A timeout is not, because
+                # probably no machine has this address.
                 is_starting = budget.attempts < FIRST_ATTEMPTS - 1 and str(problem) != TIMED_OUT
                 should_retry = self._connected_once or is_starting
             except (h11.RemoteProtocolError, TimeoutError, OSError) as problem:
@@ -331,7 +332,10 @@ class Transport:
             while not isinstance(head := await _next_event(http, reader), h11.Response):
                 pass  # Skip informational responses (1xx).
             response_headers: dict[str, str] = {}
-            for name, value in head.headers:  # a repeated header is a list (RFC 9110, section 5.3)
+            for (
+                name,
+                value,
+            ) in head.headers:  # The values of a repeated header are joined with commas (RFC 9110, section 5.3).
                 key, text = name.decode("latin-1"), value.decode("latin-1")
                 response_headers[key] = f"{response_headers[key]}, {text}" if key in response_headers else text
             yield Stream(head.status_code, response_headers, _read_body(http, reader))

@@ -61,7 +61,8 @@ def size(minimum: int = 0, maximum: int = MAX_NUMBER) -> OptionValue:
 def choice(*choices: str) -> OptionValue:
     """Return the rule for a value that must be one of these words."""
     expected = message("expected.choice", others=", ".join(choices[:-1]), last=choices[-1])
-    return OptionValue(expected, lambda text: choices[choices.index(text)])  # `index` raises `ValueError`
+    # `index` raises the `ValueError` that marks any other text as invalid.
+    return OptionValue(expected, lambda text: choices[choices.index(text)])
 
 
 def pattern(expression: str, expected: str) -> OptionValue:
@@ -147,7 +148,7 @@ class Option(NamedTuple):
     """A message that says why the `options` of a task can't have this option; empty if they can."""
 
     def refuses(self, value: str) -> bool:
-        """Return whether a download with this value must fail instead of running without it."""
+        """Return whether a download that sets the option to this value must be refused, rather than run without the option."""
         return self.handling is REFUSED and value not in ("", self.default)
 
 
@@ -266,10 +267,11 @@ OPTIONS: dict[str, Option] = {
     "enable-http-pipelining": Option(IGNORED, FLAG, "false"),
     "http-auth-challenge": Option(IGNORED, FLAG, "false"),
     "use-head": Option(IGNORED, FLAG, "false"),
-    # An FTP server can't connect back through a tunnel, and aria2 would use an open connection for another task's login.
+    # FTP is always passive, because a server can't connect back through the node's tunnel. Connections are never reused,
+    # because aria2 would use one task's login for another task.
     "ftp-pasv": Option(IGNORED, FLAG, "true"),
     "ftp-reuse-connection": Option(IGNORED, FLAG, "false"),
-    # Unsafe or impossible
+    # Options that are refused, because they are unsafe or can't work in a cluster
     "conditional-get": Option(REFUSED, FLAG, "false", reason="option_refused.conditional"),
     "hash-check-only": Option(REFUSED, FLAG, "false", reason="option_refused.no_file"),
     "load-cookies": Option(REFUSED, TEXT, scope=PROCESS, reason="option_refused.cookies"),
@@ -389,10 +391,10 @@ _LIVE = ("bt-max-peers", "bt-request-peer-speed-limit", "max-download-limit", "m
 _NO_RESTART = frozenset(
     {
         *_LIVE,
-        # These matter when the download has ended or failed, and the node reads them from the task then.
+        # The node reads the following options from the task only when the download has ended or failed.
         "allow-overwrite", "auto-file-renaming", "max-file-not-found", "max-tries", "pause-metadata", "retry-wait",
         "seed-ratio", "seed-time",
-        "bt-remove-unselected-file",  # Unselected files are never published anyway.
+        "bt-remove-unselected-file",  # This option changes nothing, because unselected files are never published.
         *(name for name, option in OPTIONS.items() if option.handling is IGNORED),
     }
 )  # fmt: skip

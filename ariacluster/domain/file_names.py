@@ -166,7 +166,7 @@ def name_after_redirect(link: str, target: str) -> str:
         return name
     other = _name_in(target)
     if is_binary(other) and not is_binary(name) and not has_token(other):
-        return other  # The link ends in a version number or the name of a page.
+        return other  # The target's name is better: the link ends in something like a version number or a page's name.
     only_target_has_type = _has_type(other) and not _has_type(name)
     return other if not name or only_target_has_type else name
 
@@ -249,7 +249,7 @@ def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Ca
     taken; that name then gets a number.
     """
     folders: dict[tuple[str, str], str] = {}
-    numbers = count(1)  # All names share one series, so that no number is tried twice.
+    numbers = count(1)  # One counter numbers all colliding names, so that no number is tried twice.
 
     def free(folder: str, name: str, is_folder: bool) -> str:
         name = wanted = rename(name)
@@ -257,7 +257,7 @@ def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Ca
             name = numbered(wanted, next(numbers))
         return folder + name
 
-    @cache  # Thousands of files may share a folder that is thousands of levels deep.
+    @cache  # The cache saves time if thousands of files share a folder that is thousands of levels deep.
     def folder_for(prefix: str) -> str:
         folder = ""
         for parent in prefix.split("/")[:-1]:

@@ -124,7 +124,7 @@ def file_choice(task: Task) -> str | None:
     if task.torrent:
         has_started = task.checkpoint is not None and task.checkpoint.completed > 0
         return "ready" if task.state is TaskState.PAUSED and not has_started else None
-    # Any link may have the option, but one that doesn't look like a torrent mostly leads to a plain file.
+    # `pause-metadata` may be set on any link, so `fetching` is reported only for a link that looks like a torrent.
     is_torrent = task.info_hash or name_of(task).lower().endswith(".torrent")
     is_active = task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)
     # Only the first torrent that the link leads to pauses the task, and `metadata` records that one.

@@ -18,7 +18,7 @@ SHARE = re.compile(r"\A(.{0,500}?)(?:/index\.php)?/s/([\w-]+)/?")
 
 
 def resolve(link: str, hub: str) -> tuple[str, str]:
-    """Return a folder's link as an address on its server, and the kind of source; the kind is empty if the link hides it.
+    """Return a folder's address on its server, and the kind of server, such as `s3`; empty if the link doesn't tell it.
 
     `hub` is the address of Hugging Face or a mirror. Raises `InvalidInput`.
     """
@@ -34,7 +34,8 @@ def _s3_address(link: str) -> str:
     if not (found := _S3.fullmatch(link)):
         raise InvalidInput("input.expected", expected="s3://BUCKET/PREFIX", field="url")
     bucket, prefix = found.groups("")
-    # Amazon's certificate doesn't cover a name with dots, and host names have no upper case.
+    # A bucket with dots or upper case goes into the path: Amazon's certificate doesn't cover a host name with further dots, and
+    # host names have no upper case.
     is_host = "." not in bucket and bucket == bucket.lower()
     server = f"{bucket}.s3.amazonaws.com" if is_host else f"s3.amazonaws.com/{bucket}"
     return f"https://{server}/{quote(prefix, errors='replace')}".rstrip("/") + "/"
@@ -50,6 +51,6 @@ def may_be_folder(link: str) -> bool:
     url = split(with_scheme(link))
     if url.scheme in ("http", "https") and SHARE.fullmatch(url.path):
         return True  # The node asks the share's WebDAV address, so it can't use up a link that works only once.
-    # A link with a token may work only once, and some servers count any request.
+    # Links with a token are not probed: they may work only once, and some servers count any request as that use.
     is_harmless = url.scheme in ("ftp", "sftp") or (_SORTING.fullmatch(url.query) and not has_token(url.path))
     return is_folder(link) or bool(url.host and url.path[-1:] in ("", "/") and is_harmless)

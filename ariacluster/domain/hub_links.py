@@ -107,7 +107,7 @@ def normalize_hub(address: str) -> str:
 def validate_hub(address: str, field: str) -> str:
     """Return the normalized address of a hub; empty stays empty. Raises `InvalidInput`."""
     address = normalize_hub(address)
-    # A login is refused, because settings are shown.
+    # An address with `USER:PASSWORD@` is refused, because the setting is shown to users unredacted.
     if address and not (re.fullmatch(r"https?://[^\s@?#]+", address) and split(address).host):
         raise InvalidInput("input.expected", expected="https://HOST[/PATH]", field=field)
     return address
@@ -197,7 +197,7 @@ def _match_page(link: str, hub: str) -> re.Match[str] | None:
         return None
     url = split(f"{DEFAULT_HUB}/{link.removeprefix(root)}")
     page = None if _OTHER_PAGES.match(url.path) else _PAGE.fullmatch(url.path)
-    # The hub shows the details of a file on top of the repository's page.
+    # A repository's page with `?show_file_info=PATH` shows that one file, so the link is read as a link to the file.
     if page and (shown := next(iter(fields(url.query, "show_file_info")), "")):
         repository = f"/{page['kind'] or 'models'}/{page['id']}"
         return _PAGE.fullmatch(f"{repository}/blob/{page['revision'] or 'main'}/{quote(shown, errors='replace')}")

@@ -32,7 +32,10 @@ class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     is_renamed: bool = False
     """Whether the server has the file under another path than `path`."""
     changed_at: int = 0
-    """The `listed_at` of the sync that has asked for this version of the file. A download of another version is replaced."""
+    """When a sync asked for this version of the file, as that sync's `listed_at` (ms since the epoch).
+
+    A copy that was downloaded for another version is replaced.
+    """
     is_dropped: bool = False
     """Whether the file is no longer part of the group. It is then neither downloaded nor deleted."""
     mirrors: tuple[str, ...] = ()
@@ -58,7 +61,7 @@ class SkippedEntry(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     @property
     def rest(self) -> str:
-        """The path that an `exclude` pattern must match to accept the entry."""
+        """The path `PATH/...` that stands for the unread files. The user accepts their absence by excluding this path."""
         return f"{self.path}/{REST}" if self.path else REST
 
 
@@ -94,7 +97,7 @@ class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_de
     has_secrets: bool = False
     """Whether the entries contain logins, tokens or secret headers, which a new proxy could read."""
     replace_asked_at: int = 0
-    """The `listed_at` of the latest request with `replace`; see `Naming.replace_asked_at`."""
+    """When a user last asked to replace changed files, as that sync's `listed_at`; see `Naming.replace_asked_at`."""
     skipped: Skipped = Skipped()
     """The files and folders of the source that the listing has left out."""
 

@@ -92,7 +92,7 @@ def read_metalink(data: bytes) -> Metalink:
         parser.Parse(data, True)
     except expat.ExpatError as error:
         raise _invalid(message("metalink.xml", error=expat.ErrorString(error.code), line=error.lineno)) from None
-    except (LookupError, ValueError):  # unknown encoding
+    except (LookupError, ValueError):  # The parser raises these errors if the document declares an unknown encoding.
         raise _invalid("metalink.encoding") from None
     if not reader.recognized:
         raise _invalid(message("metalink.root", root=repr(reader.root[:200]), v4=V4, v3=V3))
@@ -116,10 +116,12 @@ def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile
         links = links_for(file._replace(name=name))
         for link in (*element.iterfind(".//{*}url"), *element.iterfind(".//{*}metaurl")):
             link.text = links.get((link.text or "").strip(), link.text)
-            if link.tag == f"{{{V3}}}url" and "type" not in link.attrib:  # aria2 skips a link without this attribute.
+            # In version 3, aria2 skips a link without the attribute `type`.
+            if link.tag == f"{{{V3}}}url" and "type" not in link.attrib:
                 link.set("type", (link.text or "").strip().partition(":")[0].lower())
         if file.checksum:
-            # aria2 silently ignores a hash in another spelling or place, so it gets the checksum as it expects it.
+            # The checksum is added again in the standard form, because aria2 silently ignores a hash in another spelling or
+            # place.
             space, (kind, _, digest) = element.tag.removesuffix("file"), file.checksum.partition("=")
             parent = ElementTree.SubElement(element, f"{space}verification") if V3 in space else element
             ElementTree.SubElement(parent, f"{space}hash", type=kind).text = digest

@@ -62,7 +62,7 @@ def naming_of(task: Task, *, is_destination: bool, is_temporary: bool = False) -
     renames = spec.options.get("auto-file-renaming") != "false"
     if task.listing:
         return replace(naming, overwrites=overwrites, renames=False, replace_asked_at=task.listing.replace_asked_at)
-    # `addMetalink` makes a task of each file, and these share their folders.
+    # aria2's RPC method `addMetalink` makes one task per file, so these tasks must be able to share their folders.
     is_part = spec.from_rpc and spec.document is not None and spec.document.kind == "metalink"
     return replace(
         naming,

@@ -14,7 +14,7 @@ from ariacluster.domain.file_types import BINARY
 from ariacluster.domain.url_parser import MAX_FIELDS, decoded, lower, split
 
 MAX_DECODINGS = 3
-"""How often a link may have been escaped."""
+"""The most layers of escaping that are removed from a link; `%253A` has two."""
 
 _CLEAN = re.compile(r"(?:https?|s?ftp)://[a-z0-9.-]+(?::[0-9]+)?(?:/[\w~/.%+-]*(?:\?[\w~/.=&%+-]*)?)?(?<!\.)", re.ASCII)
 """Matches a link that needs no cleaning. Most links do, so they skip the slow path."""
@@ -271,7 +271,8 @@ def _clean(link: str, *, is_packed: bool = False) -> str:
     address, question, query = rest.partition("?")
     address = address.replace("\\", "/")
     if scheme == "ftp":
-        address = re.sub(";type=[aidAID]$", "", address)  # RFC 1738; aria2 takes it for a part of the name
+        # An FTP link may end in `;type=i` (RFC 1738), which aria2 would take for a part of the file's name.
+        address = re.sub(";type=[aidAID]$", "", address)
     # More than two slashes mean that the host is missing.
     link = f"{scheme}:{'//' if len(slashes) < 3 else '///'}{_ascii_host(address)}{question}{query}"
     return _escape(link)
@@ -293,7 +294,7 @@ def _ascii_host(address: str) -> str:
             host = idna.encode(name, uts46=True).decode() + colon + port
         except idna.IDNAError:
             return address
-    login = login.replace("@", "%40")  # aria2 would end the login at an @ in the password
+    login = login.replace("@", "%40")  # An `@` in the password is escaped, because aria2 would end the login there.
     return f"{login}{at}{lower(host)}{address[len(authority) :]}"
 
 
@@ -308,8 +309,11 @@ def _packed_link(link: str) -> str:
 
 
 def _clean_magnet(link: str) -> str:
-    """Return the magnet link with its parts in the usual order and escaped once; only escaped if it has no info hash."""
-    link = re.sub(r"&tr\.[0-9]+=", "&tr=", link)  # aria2 ignores numbered trackers
+    """Return the magnet link with its parts in the usual order, and percent-encoded exactly once.
+
+    A link without an info hash only gets its unsafe characters escaped.
+    """
+    link = re.sub(r"&tr\.[0-9]+=", "&tr=", link)  # aria2 ignores numbered trackers, so `tr.1=` becomes `tr=`.
     if _WELL_FORMED.fullmatch(link):
         return link
     query = re.sub(r"^magnet[:：](?:[/?\s]|%(?:25)*3F)*", "", link, flags=re.IGNORECASE)

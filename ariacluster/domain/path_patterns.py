@@ -94,7 +94,8 @@ def _index_sets(sets: dict[str, int]) -> tuple[list[int], list[int]]:
     for token, bits in sets.items():
         end = 0
         for first, last in sorted(_RANGE.findall(token[1:-1].removeprefix("!"))):
-            if (start := max(end, ord(first))) <= ord(last or first):  # ranges may overlap
+            # The ranges of a set may overlap, so the part that an earlier range has covered is skipped.
+            if (start := max(end, ord(first))) <= ord(last or first):
                 end = ord(last or first) + 1
                 flips[start] ^= bits
                 flips[end] ^= bits
@@ -136,7 +137,8 @@ def folder_selector(group: GroupSpec) -> Callable[[str], bool]:
 
 def acceptor(group: GroupSpec) -> Callable[[SkippedEntry], bool]:
     """Return a function that tells whether the group's `exclude` accepts that the files behind a skipped entry are missing."""
-    # A pattern for hidden files, such as `*/.*`, would match the three dots, too.
+    # Only patterns that end in `...` or `/*` count. Otherwise, a pattern for hidden files, such as `*/.*`, would match the
+    # entry's `PATH/...` by accident.
     matches = matcher(pattern for pattern in group.exclude if pattern.endswith((REST, "/*")))
     return lambda entry: matches(entry.rest)
 

@@ -241,7 +241,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         if self.slots is not None:
             return self.slots
         if member.slots == DEFAULT_SLOTS and self.max_downloads > DEFAULT_SLOTS:
-            # The default grows to `max_downloads`, so that this number is reached whichever nodes are online.
+            # A node with the default number of slots gets `max_downloads` slots instead, so that the cluster can run that many
+            # downloads even if only this node is online.
             return min(self.max_downloads, MAX_SLOTS)
         return member.slots
 

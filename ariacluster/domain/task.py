@@ -272,13 +272,19 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     kept: KeptFiles | None = None
     """For a group: the user's files in this folder that differ from the download. They don't make the copy damaged."""
     is_requested: bool = False
-    """For a group: whether a user has asked for the pending sync on or for this folder in particular."""
+    """For a group: whether a user has asked for the pending sync for this folder in particular, or on its node.
+
+    That node may then download the group by itself while it is cut off from the cluster.
+    """
     awaits_successor: bool = False
     """For a group: whether the folder's node was removed, and the user has chosen to wait for a new node of that name."""
 
     @property
     def is_download_only(self) -> bool:
-        """Whether the files were downloaded here for another folder. The copy becomes `surplus` when the delivery ends."""
+        """Whether the files were downloaded into this folder only to be delivered elsewhere.
+
+        Such a copy is marked `surplus` when the delivery ends.
+        """
         return self.original and not self.delivered
 
     @property

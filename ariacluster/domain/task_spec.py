@@ -81,11 +81,11 @@ class ClientPaths(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_
     root: str
     """The path by which the client knows the download folder."""
     dir: str = ""
-    """The client's option `dir`; empty if it is not set or outdated."""
+    """The option `dir` as the client has sent it; empty if it is not set, or the task's folder was changed since."""
     folder: str = ""
     """The folder that `dir` means, relative to the download folder."""
     out: str = ""
-    """The client's option `out`; empty if it is not set or outdated."""
+    """The option `out` as the client has sent it; empty if it is not set, or the task's path was changed since."""
 
 
 class Selection(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

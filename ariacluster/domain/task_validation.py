@@ -203,7 +203,7 @@ def _urls(urls: Sequence[str]) -> tuple[str, ...]:
 
 def _cleaned(urls: Sequence[str]) -> list[str]:
     if len(urls) > MAX_URLS or sum(map(len, urls)) > MAX_RAW_CHARS:
-        _urls(urls)  # This raises a more helpful error, if there is one.
+        _urls(urls)  # Checking the links first raises a more specific error than `too_large`, if one applies.
         raise InvalidInput("input.too_large", size=MAX_SPEC_BYTES // 1024, field="urls")
     return [_fit_magnet(to_content_link(clean_link(url))) for url in urls]
 

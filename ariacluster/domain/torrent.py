@@ -166,9 +166,9 @@ def _keep_apart(files: tuple[TorrentFile, ...]) -> tuple[TorrentFile, ...]:
         parents[folder] = parent
         if len(folders) > MAX_FOLDERS:
             raise _invalid(message("torrent.many_folders", most=MAX_FOLDERS))
-    # This has every name that is taken, and tells whether a padding file has taken it.
+    # The keys of `is_padding` are all names that are taken. Each value says whether a padding file has taken the name.
     is_padding = dict.fromkeys(folders, False)
-    numbers = count(1)  # All names share one series, so that no number is tried twice.
+    numbers = count(1)  # One counter numbers all colliding names, so that no number is tried twice.
 
     def claim(file: TorrentFile) -> TorrentFile:
         folder, slash, wanted = file.path.rpartition("/")
@@ -297,7 +297,8 @@ def _path(values: list[Value], field: str) -> tuple[str, bool]:
         raise _invalid(message("torrent.long_path", field=field, most=MAX_PATH_CHARS))
     in_aria2 = "/".join(quote(part, safe="") if _BINARY.search(part) else part for part in parts)
     names = in_aria2.split("/")
-    is_absolute = field == "torrent.field_name" and not names[0]  # Other paths are appended to the name.
+    # Only the torrent's name can be absolute, because the paths of its files are appended to that name.
+    is_absolute = field == "torrent.field_name" and not names[0]
     if len(parts) < len(values) or is_absolute or not names[-1] or "." in names or ".." in names:
         raise _invalid(message("torrent.outside", field=field, path=repr(path[:200])))
     if _CONTROL.search(in_aria2):
@@ -341,7 +342,7 @@ class Bencode:
             raise self._damaged("torrent.nested")
         match self._data[self._at : self._at + 1]:
             case b"i" if depth == 1 and (found := _FLOAT.match(self._data, self._at)):
-                self._at = found.end()  # some programs write the creation date as a float; aria2 ignores it, too
+                self._at = found.end()  # Some programs write the creation date as a float. It is skipped, as in aria2.
                 return 0
             case b"i":
                 return self._number(self._at + 1, b"e")

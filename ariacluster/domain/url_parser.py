@@ -44,7 +44,7 @@ class Url(NamedTuple):
     query: str
 
 
-@lru_cache(maxsize=512)  # a link is parsed a dozen times between its assignment and its completion
+@lru_cache(maxsize=512)  # The result is cached, because a task's link is parsed a dozen times while it is downloaded.
 def split(text: str) -> Url:
     """Split any text into the parts of a URL. This never fails: missing parts are empty."""
     found = _PARTS.fullmatch(text)

@@ -106,6 +106,6 @@ class ConcurrencyLimit:
         """Wait for a slot, and hold it while the block runs."""
         own = self._by_address.setdefault(address, asyncio.Semaphore(self._limit))
         shared = self._by_client.setdefault(client_of(address), asyncio.Semaphore(int(NETWORK_SHARES * self._limit)))
-        # In the other order, the waiting requests of one address would hold the slots of its whole IPv6 network.
+        # The address's own slot is taken first. Otherwise, its waiting requests would hold all slots of its IPv6 network.
         async with own, shared:
             yield

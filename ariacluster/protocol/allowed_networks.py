@@ -111,7 +111,7 @@ def on_link() -> list[Network]:
             if interface.family in (socket.AF_INET, socket.AF_INET6) and interface.netmask:
                 address, mask = interface.address.partition("%")[0], interface.netmask.partition("%")[0]
                 bits = int(ipaddress.ip_address(mask)).bit_count()
-                if bits:  # /0 would allow the whole internet
+                if bits:  # A netmask of /0 is skipped, because it would allow the whole internet.
                     found.append(ipaddress.ip_network(f"{address}/{bits}", strict=False))
     return found
 

@@ -71,7 +71,8 @@ def file_headers(name: str, *, inline: bool) -> dict[str, str]:
     media_type = _TYPES.get(extension, "application/octet-stream")
     inline = inline and extension in PLAYABLE_TYPES
     plain = re.sub(r"[^ -~]|[%;]", "_", name)
-    extended = "" if plain == name else f"; filename*=UTF-8''{quote(name, safe='')}"  # RFC 6266
+    # A name that is not plain ASCII is also sent percent-encoded as `filename*` (RFC 6266).
+    extended = "" if plain == name else f"; filename*=UTF-8''{quote(name, safe='')}"
     return {
         "Content-Type": f"{media_type}; charset=utf-8" if media_type == "text/plain" else media_type,
         "Content-Disposition": f'{"inline" if inline else "attachment"}; filename="{plain}"{extended}',
@@ -101,7 +102,10 @@ def forwarded_file_headers(status: int, headers: Mapping[str, str], name: str = 
 
 
 def full_task_id(text: str) -> str:
-    """Return the id in the URL of a file. Raises `NotFound` for a part of an id: a website could try all short ones."""
+    """Return the task id from a file's URL in lower case. Raises `NotFound` unless the id is complete.
+
+    Prefixes of ids are refused here, because a foreign website could find files by trying all short ones.
+    """
     if not re.fullmatch("[0-9a-fA-F]{16}", text):
         raise NotFound("request.full_id", field="id")
     return text.lower()

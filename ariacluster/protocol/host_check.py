@@ -56,7 +56,7 @@ class KnownHosts:
         if not isinstance(host, str) or not (name := strip_port(host)):
             return False
         if self._loopback:
-            # With a dot at its end, a resolver may ask the network for `localhost`.
+            # `localhost.` with a trailing dot doesn't count, because a resolver may ask the network for that name.
             is_localhost = host.lower().partition(":")[0] == "localhost"
             return is_localhost or name in self._names or allowed_networks.contains(allowed_networks.LOCALHOST, name)
         if _is_address(name) or name in CONTAINER_HOSTS:

@@ -179,9 +179,11 @@ def _with_option(entry: InputEntry, key: str, value: str) -> InputEntry:
         case "pause":
             return entry._replace(paused=value == "true")
         case "max-connection-per-server" if value.isdecimal() and int(value[:3]) > 16:
-            _append(entry.skipped, key)  # The aria2 in Motrix allows more than 16.
+            # Lists from Motrix may have more than aria2's maximum of 16 connections. Such a value is skipped, not refused.
+            _append(entry.skipped, key)
         case "min-split-size" if re.fullmatch("[0-9]{1,3}[Kk]", value):
-            _append(entry.skipped, key)  # patched builds of aria2 allow less than 1M
+            # Lists from patched builds of aria2 may have a size below aria2's minimum of 1M. Such a value is skipped, too.
+            _append(entry.skipped, key)
         case "dry-run" | "header" | "load-cookies" | "select-file" if value in ("", "false"):
             pass
         case "header":

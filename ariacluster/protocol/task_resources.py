@@ -322,7 +322,7 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     transfers: list[TransferResource] = []
     """The nodes that are to get the files."""
     stored_bytes: int = 0
-    """The most space that all copies take together."""
+    """The bytes that all copies of the files take on the nodes' disks together, at most."""
     file_type: str | None = None
     delivering: bool = False
     """Whether files are on their way to a reachable node, for a delivery, a copy or a repair."""

@@ -359,7 +359,7 @@ async def add(
             common = msgspec.structs.replace(common, deliver_to=here)
             requests = [item._replace(task=msgspec.structs.replace(item.task, deliver_to=here)) for item in requests]
         if group is not None and requests:
-            # The list comes first, so that errors have its line numbers.
+            # The entries of `--input-file` come first in the text, so that the line numbers in errors match that file.
             await groups.add_list(client, group, "\n".join(filter(None, [text, *(urls or [])])), common)
             requests = []
         is_discovered = client.url != locate(invocation.url_option, os.environ)

@@ -92,12 +92,13 @@ class GroupAdder:
     async def take_folder(self, client: NodeClient, task: TaskCreate, source: str) -> bool:
         """Add the link of `task` as a group if it is a folder or model. Return False if it is an ordinary download.
 
-        If the link only turns out to be a folder, the user is asked first. Errors are printed with `source` as their subject;
-        the result is then True, too.
+        If only the server's answer shows that the link is a folder, the user is asked first. An error is printed under the
+        label `source`, and also returns True, because the link has been dealt with.
         """
         link = _link_of(task)
         is_folder = self.recursive or self.dry_run or folder_links.is_folder(link) or self.hub.is_on_hub(link)
-        # A name or checksum shows that the page itself is wanted. Lists (`urls`) are too long to ask about each link.
+        # With `--out` or `--checksum`, the user wants a single file. Entries of an input file (they use `urls`) are too many to
+        # ask the server about each.
         if not is_folder and (task.urls or task.out or task.checksum or not folder_links.may_be_folder(link)):
             return False
         request = replace(self.common, url=link, name=task.out, defaults=replace(task, url=None, urls=None, out=None))
@@ -156,7 +157,7 @@ class GroupAdder:
             with listing_spinner(self.output):
                 return await client.preview_group(replace(request, detect=True))
         except AriaClusterError as error:
-            # If the node can't tell now, the download itself will say that it has got the index of a folder.
+            # After a server error, the link is added as a single file. If it is a folder, that download reports so later.
             if isinstance(error, NotAFolder) or error.status >= 500:
                 return None
             raise

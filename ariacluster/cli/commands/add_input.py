@@ -104,9 +104,10 @@ def read_list(path: str) -> str:
     """Return the text of the file given by `--input-file`, or of stdin for `-`. Raises a usage error if it can't be read."""
     try:
         data = sys.stdin.buffer.read() if path == "-" else Path(path).expanduser().read_bytes()
-        if path.endswith(".gz"):  # aria2 compresses its session file if the name ends like this.
+        if path.endswith(".gz"):  # aria2 compresses its session file if the name ends in `.gz`.
             data = gzip.decompress(data)
-        return data.decode("utf-16" if data.startswith(codecs.BOM_UTF16_LE) else "utf-8")  # PowerShell writes UTF-16
+        # PowerShell writes text files as UTF-16.
+        return data.decode("utf-16" if data.startswith(codecs.BOM_UTF16_LE) else "utf-8")
     except (gzip.BadGzipFile, EOFError, zlib.error):
         raise typer.BadParameter(f"{path} is not a complete gzip file.", param_hint="--input-file") from None
     except OSError as error:

@@ -39,7 +39,8 @@ class HubLinks:
         if any(map(_may_be_on_hub, links)):
             self._hub = await client.hub(self.mirror)
             if self._hub != self.mirror.strip().rstrip("/"):
-                # The node ignores the mirror, because that is this very cluster: the user has set it for other programs.
+                # The node has ignored the user's mirror, because that address is this cluster itself. The user has set
+                # `$HF_ENDPOINT` for other programs.
                 self.mirror = ""
 
     def is_on_hub(self, link: str) -> bool:

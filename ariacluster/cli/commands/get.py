@@ -230,7 +230,7 @@ async def _save(client: NodeClient, task_id: str, index: int, target: Path, show
     `Conflict` if something else is at `target`.
     """
     info = await client.file_info(task_id, index)
-    # The name contains the number and the ETag, so that a part of another file or version is never continued.
+    # The partial file's name has the file's index and ETag, so that another file or version is never resumed from it.
     part = target.with_name(f"{target.name[:50]}.{index}.{re.sub('[^0-9a-zA-Z-]', '', info.etag)[:40]}.part")
     try:
         if _may_be_saved(target, info):
@@ -269,7 +269,7 @@ def _rename_without_replacing(part: Path, target: Path) -> None:
     """Give the finished file its final name. Raises `Conflict` if something has appeared there during the download."""
     try:
         os.link(part, target)
-    except OSError:  # the name is taken, or the disk has no hard links
+    except OSError:  # Linking fails if the name is taken, or if the disk has no hard links.
         if os.path.lexists(target):
             raise _name_taken(target) from None
         part.rename(target)

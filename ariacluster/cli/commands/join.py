@@ -65,7 +65,7 @@ async def join(
 
     # The node's own output would get mixed up with the question. So a quiet temporary node joins first, and `up` follows.
     arguments = [*as_arguments(options), *(["--config", str(config)] if config else [])]
-    # With an address, a new node doesn't join another cluster or create one meanwhile.
+    # `--join ADDRESS` keeps the temporary node from joining another cluster, or creating one, before the user has answered.
     quiet_arguments = [*arguments, "--no-ui", *(["--join", address] if address else [])]
     invocation.output.note("No node runs on this machine. Starting one …")
     _cancel_on_hangup()
@@ -98,7 +98,8 @@ async def _url_of_running_node(options: dict[str, Any], config: Path | None) -> 
     wanted = node_settings.load(given, os.environ, config).for_other_programs()
     nodes = local_nodes.running()
     with_same_data = [node for node in nodes if node.settings.get("data") == wanted.data]
-    # The system service has another data folder than its user would choose. Only `--data` asks for a second node.
+    # If no node uses this user's data folder, any running node will do, such as the system service. Only an explicit `--data`
+    # means that the user wants a second node.
     candidates = with_same_data if with_same_data or "data" in given else nodes
     if not candidates:
         # A node of another user, or in a container, is not registered, but may answer at the default port. If this user may

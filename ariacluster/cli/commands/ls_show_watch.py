@@ -86,7 +86,7 @@ async def ls(
             return
         max_count = sys.maxsize if everything else limit
         tasks, total = await first_tasks(client, matching, sort or "created", sys.maxsize if folders else max_count)
-        if folders:  # The API has no such filter.
+        if folders:  # The API can't filter for folders, so all tasks were fetched and are filtered here.
             groups = [task for task in tasks if task.group]
             tasks, total = groups[:max_count], len(groups)
         elif total > len(tasks) and not (sort or everything):
@@ -172,7 +172,9 @@ async def _print_details(output: Output, client: NodeClient, task_id: str, expla
         task = await client.task(task.id)
     if output.for_people:
         shown = task
-        if task.is_out_of_reach:  # The reason is printed only once, because each location also says that it is offline.
+        # Tasks on the same offline node share a reason, which is printed only for the first. The others still show `offline` at
+        # their locations.
+        if task.is_out_of_reach:
             shown = replace(task, reason="") if task.reason in explained else task
             explained.add(task.reason)
         details = task_details(shown, output.width, datetime.now(UTC), live=await _live_details(client, task))

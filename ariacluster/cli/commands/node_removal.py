@@ -57,12 +57,13 @@ async def rm(
             prompt.confirm_or_exit(output, [], f"Recover the cluster and remove {plan.node.name}?", yes)
         elif plan.is_member and plan.effects:
             prompt.confirm_or_exit(output, [], f"Remove {plan.node.name}?", yes)
-        # A removed node takes no more commands, so the next one has to go to another node.
+        # If the responding node removes itself, the advice below must name another node on which to run the next command.
         removes_itself = plan.online and (await client.status()).node.id == plan.node.id
         if plan.recovery:
             await client.recover(plan.recovery.confirm)
             output.note("The cluster is recovered.")
-        # The last report of a node that has just died may still count, but the user has confirmed that it is gone.
+        # After a recovery, the removal is forced: a node that has just died may still count as online, but the user has
+        # confirmed that it is gone.
         is_forced = force or plan.recovery is not None
         result = {"id": node, "message": await client.remove_node(plan.node.id, force=is_forced, deliver_to=deliver_to)}
     if not output.for_people:

@@ -161,7 +161,7 @@ def _parse_patch(pairs: list[str]) -> SettingsPatch:
 
 
 def _unknown_setting(key: str, hint: str) -> typer.BadParameter:
-    from ariacluster import node_settings  # slow to import
+    from ariacluster import node_settings  # This module is slow to import, and only this error needs it.
 
     if (name := key.replace("-", "_")) in node_settings.FIELDS.keys() - SETTINGS.keys():
         return typer.BadParameter(

@@ -82,7 +82,7 @@ def _bind_address(node_url: str) -> str:
 def reachable_url(url: str, bind: str, environ: Mapping[str, str], *, opens_here: bool) -> str:
     """Return the link with the host that suits the user's browser best. `url` has the node's address on the LAN."""
     parts = urlsplit(url)
-    # A certificate holds for its own names only, and a node with `--bind` has no other address.
+    # The host must stay with HTTPS, whose certificate covers only its own names, and if the node listens on one address only.
     if parts.scheme == "https" or bind not in ("0.0.0.0", "::"):
         return url
     host = "localhost" if opens_here else _ssh_server_address(environ, with_ipv6=bind == "::")

@@ -152,7 +152,8 @@ class Verification(Watch):
         copies = []
         for copy in _copies(task):
             names = [self._name(task, number) for number in self._lost_files(task, copy)] if task.group else []
-            if copy.status == CopyState.DAMAGED:  # For any other copy, `reason` already names the kept files.
+            # The user's edited files are listed only for a damaged copy. Other copies name them in their `reason`.
+            if copy.status == CopyState.DAMAGED:
                 names += copy.kept_files
             copies.append(CheckedCopy(copy.node.name, copy.path, *self._result(task, copy), files=names))
         results = {copy.result for copy in copies} - {"unchecked"}

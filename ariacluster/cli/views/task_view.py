@@ -303,7 +303,8 @@ def reason_text(task: TaskResource) -> str:
         return f"needs a new link: {error}" if task.needs_link and not (task.login_host or task.needs_login) else error
     if task.attention == Trouble.CHOICE:
         return f"choose its files: ariacluster show {task.id}"
-    if task.reason_code.startswith("placement."):  # This only says why the task's node was chosen, which is no problem.
+    # A `placement.*` reason only says why the task's node was chosen, so it is not shown as a problem.
+    if task.reason_code.startswith("placement."):
         return ""
     return "" if task.is_settled and not task.reason_code.startswith(("copy.", "seeding.", "sync.")) else task.reason
 
@@ -332,7 +333,7 @@ def next_steps(task: TaskResource) -> list[str]:
         return [f"if you trust this host: ariacluster login {_login_arguments(task)} --user NAME"]
     steps = [f"add a new link: ariacluster relink {task.id} URL"] if task.needs_link else []
     if task.needs_login:
-        # A site with a login page doesn't take a password from the request.
+        # If the server has sent a login page, it ignores HTTP passwords, so a cookie is suggested instead.
         login = "--header 'Cookie: NAME=VALUE'" if task.can_keep else "--user NAME"
         steps.insert(0, f"log in: ariacluster login {_login_arguments(task)} {login}")
     if task.is_folder_link:
