@@ -47,7 +47,7 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
     stored = stored_folders(task, folders)
 
     def is_needed(copy: Copy) -> bool:
-        """Return whether the job of this copy should go on."""
+        """Return whether this copy's folder should go on fetching the files. If not, its job is canceled."""
         if task.state in INACTIVE or copy.folder not in folders:
             return False
         if task.result is None and copy.folder in stored:
@@ -102,9 +102,10 @@ def _needs_more(task: Task, stored: set[str]) -> bool:
 def _is_stranded(task: Task, folders: Folders) -> bool:
     """Return whether a group should be downloaded again, because a folder waits for files that only lost nodes have.
 
-    That also needs an available node that may run the group.
+    The result is False if no available node may run the group.
     """
-    # A user's copy or move keeps waiting for the lost node, because the server's files may have changed since.
+    # A copy or move that a user has asked for causes no new download, because the server's files may have changed.
+    # It keeps waiting for the lost node.
     is_wanted = any(
         copy.job in (CopyJob.DELIVERY, CopyJob.RULE) and is_awaited_in(copy, folders) for copy in task.copies
     )
@@ -180,7 +181,10 @@ def _has_own_error(copy: Copy) -> bool:
 
 
 def _coming(task: Task, folders: Folders) -> set[str]:
-    """Return the folders that are expected to get the files: they have a job, take files, and have no error of their own."""
+    """Return the ids of the folders that are expected to get the task's files.
+
+    These have the job of fetching a copy, accept files now, and have not failed because of their own node or disk.
+    """
     healthy = (copy.folder for copy in task.copies if copy.job and not _has_own_error(copy))
     return {folder for folder in healthy if folder in folders and folders[folder].takes_files}
 

@@ -192,7 +192,8 @@ class CopyFetcher:
             kept=kept_files([findings.files[number] for number in findings.kept]) if is_keeper_of_group else None,
         )
         if copy and not findings.files and self._may_have_been_dropped(task, copy):
-            # This node has deleted the copy, but its report was refused, or went to a cluster that has merged since.
+            # The folder has no manifest of the copy, so this node has probably deleted it. The report of that deletion
+            # may have been refused, or have gone to a cluster that has merged since.
             found = replace(found, state=CopyState.WANTED, damage="")
         report = replace(found, **fields)
         if copy is None or replace(report, lost_files=()) != replace(unchanged_report(task, copy), error=copy.error):
@@ -247,7 +248,8 @@ class CopyFetcher:
             fetched = await self._fetch(task.id, incoming, numbers, reservation)
         if manifest is None:
             await self._clear_other_attempts(self._current(task.id))
-        # This node may have been cut off, and the task removed or its job given to another node of this folder.
+        # Catch up with the cluster before publishing. While this node was cut off, the task may have been removed,
+        # or its job given to another node of this folder.
         await self._replica.confirm(task.id)
         task = await self._still_wanted(task, fetched, is_new=manifest is None)
         assert task.result is not None
@@ -272,7 +274,8 @@ class CopyFetcher:
         for head in await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id)):
             if task.result and head.id not in (task.result.manifest, *task.kept_manifests):
                 if await self._files.is_staged(task.id):
-                    raise NotReady("file_error.outdated")  # The worker is about to give up these files.
+                    # Try again later: the worker is about to discard the superseded attempt's staging folder.
+                    raise NotReady("file_error.outdated")
                 # If the old file can't be deleted, save the copy as `name.1.ext` instead of failing.
                 with suppress(AriaClusterError):
                     await self.deletion.drop_other_attempt(task, head.id)
@@ -350,7 +353,7 @@ class CopyFetcher:
             pair = head.id, result.manifest
             if head.files_hash != files_hash(task.spec) or pair in self.deletion.differing:
                 continue
-            # The worker may still use the manifest, or the other copies may be out of reach.
+            # Try again later if the worker may still use the manifest, or no other copy can be reached for the comparison.
             if await self._files.is_staged(task.id) or not (stored := reachable_copies(task, self._folders())):
                 raise NotReady("file_error.outdated")
             listing = await self.deletion.proven_listing(task, stored[0])
@@ -420,7 +423,7 @@ class CopyFetcher:
         return bool(senders)
 
     def _locate(self, task_id: str) -> tuple[FilesRef, list[Member]]:
-        """Return how other nodes name the task's files, and the nodes with other folders that can send them now."""
+        """Return the reference for requesting the task's files, and the nodes with other folders that can send them now."""
         task = self._current(task_id)
         senders = [member for member in senders_of(task, self._folders()) if member.folder != self._files.folder]
         if task.result is None:
@@ -428,10 +431,10 @@ class CopyFetcher:
         return FilesRef(task.id, FilesKind.STORED, task.result.manifest), senders
 
     def _upstream(self, task_id: str) -> list[Member]:
-        """Return the receivers from which this node can get the task's files in a chain, the nearest first.
+        """Return the nodes that receive the task's files ahead of this node and can pass them on, the nearest first.
 
-        In the chain, deliveries come before other copies. Nodes with speed limits are left out, so that they hold nobody
-        up. Small files need no chain.
+        The receivers form a chain, in which deliveries come before other copies. Nodes with speed limits are left out, so
+        that they hold nobody up. Small files need no chain.
         """
         task, folders = self._current(task_id), self._folders()
         if size_of(task) < MIN_FOLLOWED_BYTES:

@@ -39,13 +39,13 @@ from ariacluster_node.system.concurrency import WakeEvent, run_all, until_next
 log = structlog.get_logger()
 
 INTERVAL_S = 2.0
-"""Seconds between two checks that the folder is mounted, and at least between two routine checks of a copy."""
+"""Seconds between two checks that the folder is mounted. Also the minimum between two routine checks of one copy."""
 
 AUDITED_TASKS_PER_S, AUDITED_FILES_PER_S = 20, 500
 """The rate limits of the routine check that copies are still intact. At these rates, it takes about 2 % of a core."""
 
 REFRESH_S = 2.0
-"""Seconds for which an API request waits until a copy has been checked and the result reported to the cluster."""
+"""Maximum seconds for which an API request waits until a copy has been checked and the result reported to the cluster."""
 
 PASS_ON_S = 0.5
 """Seconds for which `pass_on` waits for one transfer, before it looks again at where the requested bytes are."""
@@ -66,7 +66,7 @@ class _Lane(Enum):
 
 
 _FETCHING = {_Lane.JOB: 16, _Lane.RULE: 8, _Lane.SMALL: 8, _Lane.FOLLOW: 64}
-"""The lanes that fetch files, with their limits as in `_WIDTH`."""
+"""The kinds of work that fetch files, each with the number of tasks that it works on at a time."""
 
 _WIDTH = {**_FETCHING, _Lane.VERIFY: 1, _Lane.CHECK: 8}
 """How many tasks each lane works on at a time.
@@ -81,7 +81,7 @@ class _Running(NamedTuple):
 
     lane: _Lane
     goal: object
-    """The result of `_goal_of` when the work began. If that changes, the work is useless and is cancelled."""
+    """What the work was started for (`_goal_of`). If the task's goal changes, the work is useless and is cancelled."""
     work: asyncio.Task[None]
 
 
@@ -113,9 +113,12 @@ class FolderReconciler:
         """Whether changes of the state may have been missed, so that all manifests must be compared with it."""
         self._members_changed = False
         self._enqueued: dict[str, None] = {}
-        """The ids of the tasks that are not in a lane yet, as an ordered set."""
+        """The ids of the enqueued tasks that are not sorted into a lane (a work queue) yet, as an ordered set."""
         self._restarted: set[str] = set()
-        """Tasks that are downloaded again within one attempt, so that files from before an edit may be left."""
+        """The ids of the tasks whose download has started over on this node within one attempt, as after an edit.
+
+        Files that were published before the restart may be left in the folder, and must be cleaned up afterwards.
+        """
         self._lanes: dict[_Lane, dict[str, None]] = {lane: {} for lane in _Lane}
         """The ids of the tasks that wait in each lane, as ordered sets."""
         self._running: dict[str, _Running] = {}
@@ -160,9 +163,10 @@ class FolderReconciler:
             self._wake()
 
     def on_staging_deleted(self, task_ids: Iterable[str]) -> None:
-        """Enqueue the tasks that may have left unlisted files or open work, after the worker has deleted their staging folders.
+        """React to the worker having deleted these tasks' staging folders: enqueue the tasks that may need a clean-up.
 
-        That is rare, because the cluster's state usually lists all files of a task.
+        A task needs it if it has pending work on its copy, or may have left files that the cluster's state doesn't list.
+        That is rare.
         """
         for task_id in task_ids:
             task = self._replica.state.tasks.get(task_id)
@@ -286,7 +290,8 @@ class FolderReconciler:
         has_new_files = after.result is not None and (is_new or after.result is not before.result)
         if has_new_files and new and after.result and after.result.total_bytes > BLOCK_BYTES:
             self._hasher.on_new_files(after.id, after.result.manifest)
-        if has_new_files and after.attempt > 1:  # A former member may have left a partial file of an earlier attempt.
+        # Look for leftovers, because a former member may have left a partial file of an earlier attempt.
+        if has_new_files and after.attempt > 1:
             self.removals.wake()
         # Reporting an error changes the task, too, but must not end the delay after that error. A user's retry ends it.
         is_error_cleared = old and old.error and not (new and new.error)
@@ -332,7 +337,8 @@ class FolderReconciler:
         if self._needs_scan:
             with suppress(AriaClusterError):
                 await self._scan()
-        if self._members_changed:  # A folder may be back, or another of its nodes may be responsible now.
+        # Retry all open work: a folder may be back, or another of its nodes may be responsible now.
+        if self._members_changed:
             self._members_changed = False
             self.removals.wake()
             self._enqueued |= dict.fromkeys(self._delays.reset_all())
@@ -448,7 +454,7 @@ class FolderReconciler:
         if copy and lane in _FETCHING:
             await self.fetcher.fetch(task, copy)
             return
-        # The keepers of a canceled group keep their jobs for its next run.
+        # A canceled group's folders keep their fetch jobs for its next run, so such a job doesn't count here.
         has_job = copy and copy.job and is_responsible and task.state is not TaskState.CANCELED
         # A group that runs here uses the same folder for incoming files, so that folder must stay.
         if not has_job and not (task.listing and self._runs_here(task)):
@@ -473,7 +479,11 @@ class FolderReconciler:
 
 
 def _is_audited(task: Task, copy: Copy) -> bool:
-    """Return whether a copy is checked routinely: `copies`, a delivery or a deletion depends on it, or its disk is away."""
+    """Return whether the copy is checked routinely, to notice if its files have changed or come back.
+
+    That is done if the task's `copies`, a delivery or a deletion depends on the copy, or its disk is unmounted. A copy that
+    is still to be fetched is never checked that way.
+    """
     is_needed = bool(task.spec.copies) or task.state is TaskState.DELIVERING or copy.surplus
     return not copy.job and (is_needed or copy.state is CopyState.AWAY)
 

@@ -22,9 +22,9 @@ from ariacluster_node.storage.transfer import FOLLOW_S
 class NeedsRun(Conflict):
     """The error that a copy of a group can only be completed if the group runs again, because of one file.
 
-    With the code `OTHER_CONTENT`, this keeper has the first download of a file that was downloaded again while the keeper
-    was away, and that has failed or brought other bytes. With `NO_ORIGINAL`, it lacks a file that the user has edited on
-    the other nodes.
+    The code `OTHER_CONTENT` means that this keeper has the first download of the file. While the keeper was away, another
+    node has downloaded the file again, and has failed or got other bytes.
+    The code `NO_ORIGINAL` means that this keeper lacks the file, and the other nodes have only the user's edited version.
     """
 
     def __init__(self, code: str, file: ManifestFile) -> None:
@@ -210,7 +210,10 @@ class GroupCopy:
         return own == await self.transfer.digests(senders, offer)
 
     async def _check_result(self) -> None:
-        """Raise `NotReady` if the result is outdated, because its senders may then have older files than this folder."""
+        """Raise `NotReady` if the group's result that this copy follows is no longer the cluster's current one.
+
+        The senders of an outdated result may have older files than this folder.
+        """
         if self._group.result:
             await self._replica.confirm(self._group.id)
             current = self._replica.state.tasks.get(self._group.id)

@@ -27,7 +27,7 @@ class _Needs:
     new_files: int
     """The number of lacking files that replace no existing file."""
     all_overlaps: int = 0
-    """The sum of the overlaps of all files, see `GroupSpace`."""
+    """The bytes that are freed when all replaced files are gone: the sum of their overlaps (see `GroupSpace`)."""
     largest_overlap: int = 0
     keeps_older: bool = False
     """Whether a file from an earlier download stays beside its new version. Replacing it would need less space."""
@@ -51,7 +51,7 @@ class GroupSpace:
         self._group = group
         self._head = head
         self._overlap_room = 0
-        """The bytes that are reserved for the overlaps of files that are being replaced."""
+        """The bytes that are reserved because a replaced file and its new version are briefly both on the disk."""
         self._overlap_in_use = 0
         self._overlap_returned = asyncio.Event()
 
@@ -124,7 +124,10 @@ class GroupSpace:
         return min(wanted, self._overlap_room) if self.is_tight else wanted
 
     async def take_overlap(self, overlap: int) -> None:
-        """Wait until there is room for a replacement with this overlap (bytes), and hold that room until `return_overlap`."""
+        """Wait until there is room to have a file and its replacement on the disk at once, and hold that room.
+
+        `overlap` is the bytes that are freed after the replacement. `return_overlap` gives the room back.
+        """
         while overlap and self._overlap_in_use and self._overlap_in_use + overlap > self._overlap_room:
             self._overlap_returned.clear()
             await self._overlap_returned.wait()

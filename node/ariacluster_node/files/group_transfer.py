@@ -126,7 +126,7 @@ def head_of(group: Task, folder: str) -> Manifest:
 
 
 async def delete_dropped_files(files: StoredFiles, group: Task, entries: Mapping[int, Entry]) -> None:
-    """Delete the files of those `entries` that have left the group, if this folder's copy was only in transit.
+    """Delete the files of those `entries` that have left the group, if this copy is temporary and was never delivered.
 
     In a keeper, such files stay and belong to the user.
     """

@@ -67,7 +67,8 @@ class LocationResources:
             "can_cancel_copies": task.delivery_due or any(copy.job >= CopyJob.USER for copy in task.copies),
         }
         if task.listing and task.result is None:
-            fields["can_cancel_copies"] = False  # Canceling would end the whole download.
+            # Canceling the copies of an unfinished group would end its whole download.
+            fields["can_cancel_copies"] = False
             fields["partial"] = self._locations(task, [CopyState.PARTIAL])
         # If the files have left the node that downloaded them, the task shows the node with the best copy.
         best = locations or damaged
@@ -157,7 +158,8 @@ class LocationResources:
         ordered = sorted(jobs.values(), key=lambda copy: copy.job is not CopyJob.DELIVERY)
         transfers = [self._transfer(task, copy, unavailable) for copy in ordered if copy.folder in self._folders]
         if task.listing and task.result is None:
-            # The keepers of a group have their jobs from the start, also the one that downloads the files itself.
+            # A group's keepers have fetch jobs from the start. Show no transfer for the node that downloads the files
+            # itself, and no waiting transfers unless the group is running.
             is_running = task.state is TaskState.DOWNLOADING
             others = (transfer for transfer in transfers if transfer.node.id != task.assigned_to)
             return [transfer for transfer in others if is_running or transfer.status != "waiting"]

@@ -114,7 +114,8 @@ class PeerSource(Source):
         began = loop_time()
         data = await self._first_answer(ask)
         self._direct_s = loop_time() - began
-        # Nodes that leave the chain share the sender's link, which slows down all of them.
+        # If the direct read was slow, too, go back to the chain: nodes that bypass it share the sender's link, which
+        # slows down all of them.
         if self._direct_s > UPSTREAM_S:
             self._skipped.clear()
         return data

@@ -133,7 +133,8 @@ class ProvenDeletion:
                 await self._keep_copy(task)
             return
         if task.listing and copy.state is CopyState.PARTIAL:
-            # This copy has missed a sync, so it may have files that have left the group. No keeper can prove those.
+            # This copy has missed a sync, so it may have files that have left the group. Delete those without a proof,
+            # because no keeper lists them any more.
             for index in range(len(task.listing.pages)):
                 await delete_dropped_files(self._files, task, await self._read_page(task.listing, index))
         # A proof is valid for a minute, so each page of a group gets its own.
@@ -141,12 +142,13 @@ class ProvenDeletion:
         for numbers in pages:
             own = await self._contents(task.result.manifest, numbers)
             if doubted := next((file for file in own.values() if file.is_doubted), None):
-                # The file may have been edited and won't be deleted, so the cluster must go on listing this copy.
+                # A file that may have been edited is never deleted. Stop here, so that the cluster goes on listing this copy.
                 raise Conflict("copy.doubted", name=doubted.path)
             kept, proof = await self._proof(task, others, own, arrivals)
             try:
                 await self._replica.change(DropCopy(task.id, copy.folder, kept))
-            except NotFound:  # The task was removed meanwhile. As in `drop_removed`, only arrivals count then.
+            # The task was removed meanwhile. As in `drop_removed`, delete only if all proving copies have just arrived.
+            except NotFound:
                 if not arrivals.keys() >= set(kept):
                     raise
             await self.delete(task.id, task.result.manifest, proof, numbers)
@@ -189,7 +191,10 @@ class ProvenDeletion:
                 await self.delete(group.id, group.id, proof, numbers)
 
     async def drop_other_attempt(self, task: Task, manifest_id: str) -> None:
-        """Delete the files of a superseded attempt, as far as an intact copy of the task has the same bytes."""
+        """Delete the files of a superseded attempt, as far as an intact copy of the task has the same bytes.
+
+        For a group, a file is also deleted if that copy has a version which replaces it (`_supersedes`).
+        """
         assert task.result is not None
         pair = manifest_id, task.result.manifest
         has_copy = any(copy.state is CopyState.STORED for copy in task.copies)
@@ -199,7 +204,8 @@ class ProvenDeletion:
             raise NotReady("file_error.outdated")  # The error causes retries until a lost node is back.
         own = await self._contents(manifest_id)
         _, proof = await self._proof(task, stored, own, {}, needed=1)
-        await self._replica.sync()  # With an outdated state, the files to delete might be those of the newer attempt.
+        # Catch up first: with an outdated state, the files to delete might be those of the newer attempt.
+        await self._replica.sync()
         if current_task(self._replica, task.id).result != task.result:
             return
         if await self._files.delete(manifest_id, proof):
@@ -293,7 +299,8 @@ class ProvenDeletion:
             for row in page.rows.values():
                 yield row
             return
-        # A node without a leader has synced the group, too, and the two listings have numbered their new files differently.
+        # The two folders number the files differently, so read all rows. That happens if a node without a leader has
+        # synced the group, too.
         for first in range(1, page.last + 1, PAGE_ENTRIES):
             for row in (await self._peers.fetch_rows(address, replace(request, first=first))).rows.values():
                 yield row

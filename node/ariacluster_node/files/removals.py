@@ -144,7 +144,7 @@ class Removals:
         """The ids of the manifests to forget, for each task that needs no further work."""
         for task_id in task_ids:
             manifests = [head for head in heads if head.task == task_id]
-            # This is None if the cluster has no record of the task's removal.
+            # `with_data` says whether the files are to be deleted. It is None if the cluster has no record of the removal.
             with_data = task_id in self._tombstones or self._replica.state.removed_ids.get(task_id)
             try:
                 if task_id in incoming:

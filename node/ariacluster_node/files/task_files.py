@@ -208,7 +208,8 @@ class TaskFiles:
             copy = task.copy_in(folder)
             return copy is not None and (len(task.copies) > 1 or copy.state is CopyState.DAMAGED)
 
-        if await self._stored_files.is_away():  # `MountWatch` would report this only after `node_timeout`.
+        # Report an unmounted folder at once. `MountWatch` would do so only after `node_timeout`.
+        if await self._stored_files.is_away():
             await self._replica.change(SetFolder(self._replica.node_id, self._stored_files.folder, away=True))
             return
         tasks = list(self._replica.state.tasks.values())

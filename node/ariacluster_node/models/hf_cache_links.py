@@ -186,7 +186,8 @@ class CacheLinks:
                     connection.commit()
             except sqlite3.Error as error:
                 self.close()
-                if type(error) is sqlite3.DatabaseError:  # Its subclasses don't mean that the file is damaged.
+                # Only a plain `DatabaseError` means that the SQLite file is damaged; its subclasses don't.
+                if type(error) is sqlite3.DatabaseError:
                     self._path.unlink(missing_ok=True)
                 raise OSError(errno.EIO, str(error), str(self._path)) from error
 

@@ -20,7 +20,10 @@ from ariacluster_node.state.retry import details_of
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 
 MAX_FILES = 100_000
-"""The most files in one commit, and in all cached commits together. Each takes 600 bytes; few repositories have more."""
+"""The most files in one commit, and in all cached commits together.
+
+Each file takes 600 bytes of memory. Few repositories have more files than this.
+"""
 
 MAX_LOOKUPS = 64
 """The most lookups that the node runs at the hub at a time."""

@@ -229,7 +229,8 @@ class _Reading:
             return
         self._is_intact = has_intact_file
         if has_intact_file and self._offset == self._request.span.start:
-            self._hash = None  # The node has checked all these bytes, and hashing would slow them down.
+            # Skip the checksum: the sending node has already checked the whole file, and hashing would slow the response.
+            self._hash = None
         if self._offset < self._request.span.stop:
             await race(self._copy(place, node), self._until_unreachable(node))
 
@@ -259,7 +260,8 @@ class _Reading:
         if place := next((place for place in places if downloads.is_under_way(place.group)), None):
             problem, is_first_look = problems[place.group.id], not self._awaited_id
             self._awaited_id = place.group.id
-            # An attempt returns to a failed or deleted file only after all others, which may take hours.
+            # Restart the download, because a running attempt retries a failed or deleted file only after all other files,
+            # which may take hours.
             if problem and is_first_look and place.group.state is TaskState.DOWNLOADING and self._request.may_download:
                 return await _obstacle_of(downloads.restart(place))
             return problem or self._wait_reason(place.group)

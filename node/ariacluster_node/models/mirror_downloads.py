@@ -226,7 +226,8 @@ class MirrorDownloads:
         """Return the nodes that could run the download if they have room. Raises `Unavailable` if there are none."""
         nodes = decisions.candidates(self.replica.state, self.node_status.views())
         if any(node.id in keepers and not node.view.online for node in nodes):
-            raise NotReady("cluster.not_current")  # A new leader has no reports yet.
+            # A keeper may only seem offline, because a new leader has no status reports yet.
+            raise NotReady("cluster.not_current")
         is_hub_here = self.localhost_links and await self.localhost_links.own_servers(spec)
         if is_hub_here or self.replica.standalone:
             nodes = [node for node in nodes if node.id == self.replica.node_id or node.id in keepers]
@@ -263,7 +264,7 @@ class MirrorDownloads:
         await self.replica.change(submit)
 
     def _next_id(self, spec: TaskSpec) -> str:
-        """Return the id for a new download, which every node would choose alike.
+        """Return the id for a new download. It is derived from the link, so that every node would choose the same id.
 
         So if several nodes add the same commit at once, only the first succeeds.
         """

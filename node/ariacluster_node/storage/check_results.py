@@ -11,7 +11,10 @@ from ariacluster_node.storage.interface import (
 )
 
 MAX_KEPT_PATH_CHARS = 200
-"""The cluster's state gets only the last so many characters of a kept file's path. That is enough to find the file."""
+"""The paths of `Findings.kept` are cut to their last so many characters for the cluster's state.
+
+That is enough for the user to find the file.
+"""
 
 
 class Depth(Enum):
@@ -49,13 +52,16 @@ class Findings(NamedTuple):
 
     @property
     def kept(self) -> list[int]:
-        """The numbers of a group's files at whose paths the folder has other content, which stays. At most `MAX_KEPT_PATHS`."""
+        """The numbers of a group's files whose paths hold other content that is left alone, such as the user's edit.
+
+        The list has at most `MAX_KEPT_PATHS` numbers.
+        """
         displaced = {number for number, file in self.files.items() if file.is_displaced}
         return sorted(self.edited | displaced)[:MAX_KEPT_PATHS]
 
 
 def kept_files(rows: Sequence[ManifestFile]) -> KeptFiles | None:
-    """Return the rows of `Findings.kept` in the short form that the cluster's state stores. None if there are none."""
+    """Summarize the rows of edited or displaced files (`Findings.kept`) for the cluster's state. None if there are none."""
     paths = tuple(row.usual_path[-MAX_KEPT_PATH_CHARS:] for row in rows[:MAX_KEPT_PATHS])
     return KeptFiles(paths, has_older=any(row.yields_to_older for row in rows)) if rows else None
 

@@ -123,7 +123,7 @@ class CheckedFiles:
         max_bytes: float = inf,
         numbers: Collection[int] = ALL_NUMBERS,
     ) -> Findings:
-        """Check files, and compare those with their digests that `depth` asks for.
+        """Check whether a manifest's files are intact. `depth` says which of them are read and compared with their digests.
 
         `on_read` is called with the number of bytes after each step of reading. If the unsure files have more than
         `max_bytes` together, none is read, and they stay in `Findings.unsure`.
@@ -249,7 +249,8 @@ class CheckedFiles:
         findings, opened = Findings(self._manifests.files_of(manifest_id, numbers), {}, []), None
         for number, entry in findings.files.items():
             folder = entry.path.rpartition("/")[0]
-            # Once a file in a folder was opened safely, no symlink leads out there, and `lstat` is enough for the others.
+            # Opening one file has shown that no symlink leads its folder out of the download folder. So a quicker `lstat`
+            # is enough for the next files in the same folder.
             with suppress(OSError, ValueError):
                 status = os.lstat(f"{self._root}/{entry.path}") if folder == opened and entry.claim else None
                 if (
@@ -286,7 +287,8 @@ class CheckedFiles:
             with suppress(FileNotFoundError, NotADirectoryError, NotFound, InvalidInput):
                 if entry.claim:
                     file = StoredFile(open_regular(self._root, entry.path), entry, changed)
-                    if file.fingerprint == entry.replaces:  # This is still the old version, so the new one is missing.
+                    # The path still has the old version that this file was to replace, so the file counts as missing.
+                    if file.fingerprint == entry.replaces:
                         file.close()
                         raise fault
                     may_be_intact = file.status.st_size == entry.size and (entry.is_hashed or file.matches_mtime)

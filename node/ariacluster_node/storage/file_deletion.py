@@ -34,9 +34,9 @@ class _Emptied(NamedTuple):
 
     folder: PurePosixPath
     dir: str
-    """The `Manifest.dir` of that file."""
+    """The destination folder (`Manifest.dir`) of the deleted file's task."""
     group_depth: int | None
-    """The `Naming.group_depth` of that file."""
+    """The deleted file's `Naming.group_depth`, which limits how far up empty folders are removed. None if it had no group."""
 
 
 class FileDeleter:

@@ -71,7 +71,7 @@ class _Mark(msgspec.Struct, frozen=True):
     """The record in a staging folder that its download is complete, so that a restart can still publish it."""
 
     content: int | None
-    """See `StagingFolder.content_hash`."""
+    """A hash of what was requested, which reveals if the task was edited since. See `StagingFolder.content_hash`."""
     files: tuple[StagedFile, ...]
     boot: str = ""
     """The boot id while the files are not synced yet, which makes the mark invalid after a reboot. Empty once they are."""
@@ -175,9 +175,8 @@ class FinishedDownloads:
                 return None
             is_in_use = is_in_use or is_linked or os.path.lexists(self._folder.root / file.path)
         if not is_in_use:
-            self._folder.check_disk(
-                manifest.dir
-            )  # This raises if the files only seem gone because their disk is unmounted.
+            # This raises if the files only seem gone because their disk is unmounted.
+            self._folder.check_disk(manifest.dir)
         return data if is_in_use else None
 
     def sync(self, request: PublishRequest) -> bool:
@@ -264,7 +263,8 @@ class FinishedDownloads:
         digests = [b""] * len(staged)
         if copied := self._copied.get(request.task_id):
             digests = [file.digests for file in copied.listing.files]
-        elif sum(sizes) <= BLOCK_BYTES:  # Hashing this little takes less time than the fsync, so do it now.
+        # Hash a small download at once, because that takes less time than its fsync.
+        elif sum(sizes) <= BLOCK_BYTES:
             digests = [_digest_of(data / file.path, size) for file, size in zip(staged, sizes, strict=True)]
         names, checksum = _names_of(request, staged), (request.checksum or "") if len(staged) == 1 else ""
         files = (

@@ -257,7 +257,8 @@ class PartPublisher:
             return replace(row, replaces=old.replaces)  # A crash has interrupted the file's replacement.
         if replaces := self._publisher.replaceable(row.path, head, own_name=row.name):
             return replace(row, replaces=replaces)
-        if not os.path.lexists(target):  # A deletion that was due has just freed the name.
+        # A removed task's file may have been deleted just now, which has freed the name.
+        if not os.path.lexists(target):
             return row
         return self._displace(head, file, owners)
 
@@ -354,7 +355,10 @@ def _has_same_content(file: ManifestFile, wanted: ManifestFile) -> bool:
 
 
 def _is_known_to_differ(file: ManifestFile, wanted: ManifestFile) -> bool:
-    """Return whether the file is edited or has another checksum. Otherwise only the download can tell."""
+    """Return whether `file` is known not to have the bytes of `wanted`: it was edited, or has another checksum.
+
+    False doesn't mean that they are equal. Only downloading `wanted` can show that.
+    """
     has_checksums = bool(file.checksum and wanted.checksum)
     return bool(file.mismatch) or (has_checksums and file.checksum != wanted.checksum)
 

@@ -46,7 +46,7 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
     paths: tuple[str, ...] = ()
     """The paths that `result.files` have actually got in that folder."""
     files_hash: int = 0
-    """See `PublishRequest.files_hash`."""
+    """A hash of the task's fields that said which files it must have, and where. See `PublishRequest.files_hash`."""
 
 
 class StagingFolder(NamedTuple):
@@ -306,7 +306,7 @@ class PublishRequest(NamedTuple):
     attempt: int
     dir: str
     content_hash: int | None = None
-    """See `StagingFolder.content_hash`."""
+    """A hash of what was requested, which reveals if the task was edited since. See `StagingFolder.content_hash`."""
     seeding: bool = False
     """Whether aria2 goes on seeding the files, so that they must also stay in the staging folder."""
     name: str = ""

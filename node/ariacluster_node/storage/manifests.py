@@ -105,9 +105,9 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     downloader: str = ""
     """The id of the node that has downloaded the files here, and uses the manifest as its `Receipt`. Empty for a copy."""
     content: int | None = None
-    """See `PublishRequest.content_hash`."""
+    """A hash of what was requested, which reveals if the task was edited since. See `StagingFolder.content_hash`."""
     files_hash: int = 0
-    """See `PublishRequest.files_hash`."""
+    """A hash of the task's fields that said which files it must have, and where. See `PublishRequest.files_hash`."""
     stamp: int = 0
     """Orders the versions of a manifest: the highest stamp counts. 0 until the manifest has been saved."""
     ignores_case: bool = False
@@ -217,9 +217,11 @@ class Manifests:
                         with suppress(sqlite3.OperationalError):
                             connection.commit()
             except sqlite3.Error as error:
-                if type(error) is sqlite3.DatabaseError:  # Its subclasses don't mean that the file is damaged.
+                # Only a plain `DatabaseError` means that the SQLite file is damaged; its subclasses don't.
+                if type(error) is sqlite3.DatabaseError:
                     self._delete_index()
-                elif is_disk_full(error):  # Make room for the caller's next try.
+                # Free a part of the disk reserve, so that the caller's next try has room.
+                elif is_disk_full(error):
                     release(self._data_folder, keep=PIECES_FOR_LOG)
                 raise OSError(errno.EIO, str(error), str(self._index)) from error
             finally:
@@ -381,8 +383,8 @@ class Manifests:
     def hand_over(self, head: Manifest, *, is_deleted: bool) -> None:
         """Pass the ownership of a manifest's files to groups that have borrowed them, before the manifest is forgotten.
 
-        Unless the task `is_deleted` with its files, the user wants them to stay. Then only a group that may inherit them
-        gets them (`Owner.is_left_to`).
+        `is_deleted` says that the task was removed with its files. If not, a file goes only to a group that may inherit it
+        (`Owner.is_left_to`), because the user wants the file to stay.
         """
         query = (
             "SELECT DISTINCT f.path FROM files f JOIN files o ON o.path = f.path AND o.claim = f.claim AND o.id != f.id "
@@ -584,7 +586,7 @@ class Manifests:
         if is_new := not os.path.exists(self._journals / name):
             self._folder.make_shared(self._journals)
         with open(self._journals / name, "ab") as journal:
-            journal.write(b"\n")  # This ends a line that a crash may have cut short.
+            journal.write(b"\n")  # Begin with a newline, in case a crash has cut the last line short.
             journal.writelines(msgspec.json.encode(manifest) + b"\n" for manifest in manifests)
             journal.flush()
             os.fsync(journal.fileno())

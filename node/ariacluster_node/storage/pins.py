@@ -42,7 +42,8 @@ class Pins:
             file, link = Path(trial, "file"), Path(trial, "link")
             file.touch()
             _link(file, link, self._folder.root / dir)
-            if not link.samefile(file):  # On some network shares, a pin could not be told from a stale one.
+            # On some network shares, a hard link doesn't show as the same file, so a stale pin could not be detected.
+            if not link.samefile(file):
                 raise NoHardLinks("hf_cache.no_hard_links", folder=self._folder.root / dir)
         folder = staging / PINS / task_id
         folder.mkdir(parents=True, exist_ok=True)
@@ -104,7 +105,8 @@ class Pins:
                     continue
                 self._manifests.note(head.id, number, file, fingerprint=fingerprint_of(after))
                 if file.size > BLOCK_BYTES and head.has_parts:
-                    with suppress(OSError):  # This only saves other nodes of this folder from reading the file.
+                    # Saving the new fingerprint may fail: it only spares this folder's other nodes from reading the file.
+                    with suppress(OSError):
                         self._manifests.save_part(head, {number: replace(file, fingerprint=fingerprint_of(after))})
 
 

@@ -72,7 +72,10 @@ class Publisher:
         """
         files, dir, claim = list(manifest.files), "/".join(parts_of(manifest.dir)), self._manifests.next_stamp()
         units: dict[str, dict[int, str]] = {}
-        """For the target of each rename: the paths of its files below that target, by number. Empty for a single file."""
+        """The files that each rename moves: by target path, then by file number, the rest of the file's path.
+
+        The rest is an empty string if the target is the file itself.
+        """
         if any(file.path for file in files):
             units = {files[number - 1].path: {number: ""} for number in staged}
             # A repair never overwrites another file.
@@ -142,7 +145,8 @@ class Publisher:
         with as_unavailable("storage.cannot_write"):
             self._manifests.save(planned)  # A retry saves again, too, because the first fsync may have failed.
             changed: set[Path] = set()
-            prepare = functools.cache(functools.partial(self.prepare, changed))  # Most files go to the same folder.
+            # Prepare each destination only once, because most files go to the same folder.
+            prepare = functools.cache(functools.partial(self.prepare, changed))
             with self.folders_lock:
                 results = [attempt("storage.cannot_publish", self._run, manifest, prepare) for manifest in planned]
             for folder in changed:
@@ -220,7 +224,10 @@ class Publisher:
     def _put(
         self, dir: str, source: Path, move: Move, files: Sequence[ManifestFile], is_retry: bool
     ) -> dict[int, int] | None:
-        """Rename a file or folder to the move's target. Return `_ctimes_in_tree`, or None if the name is taken."""
+        """Rename a file or folder to the move's target, and return None if that name is taken.
+
+        Otherwise return the change times of the folder's files, see `_ctimes_in_tree`.
+        """
         target = self._root / move.target
         ctimes: dict[int, int] = {}
 
@@ -371,7 +378,8 @@ def _may_replace(manifest: Manifest, own_name: str, owners: Sequence[Owner]) -> 
     writer, naming = owners[0], manifest.naming
     if writer.is_version_of(manifest, own_name):
         return True
-    if writer.head.task == manifest.task:  # Another attempt of the task may be the one that has completed it.
+    # Never overwrite the file of another attempt of the same task, because that attempt may have completed the task.
+    if writer.head.task == manifest.task:
         return False
     # A copy that arrives late must not overwrite the file of a newer task.
     is_late = not manifest.downloader and writer.head.naming.added_at > naming.added_at

@@ -251,10 +251,11 @@ class LocalDownloadStorage(DownloadStorage):
         try:
             os.mkdir(folder)
         except FileExistsError:
-            self._folder.data_of(task_id)  # This rejects symlinks.
+            self._folder.data_of(task_id)  # This call raises if a symlink has replaced the folder.
             if request.discard_existing or self._finished.has_lost_data(task_id):
                 self._discard(task_id)
-            remove(folder / _ARRIVING)  # An unfinished transfer may have left this.
+            # Delete the files that an unfinished transfer from another node may have left.
+            remove(folder / _ARRIVING)
             for path in (folder, data):  # Don't create the parents: their disk may have been unmounted.
                 path.mkdir(exist_ok=True)
             _remove_unresumable_files(data)
@@ -284,7 +285,8 @@ class LocalDownloadStorage(DownloadStorage):
         except OSError:  # The index may fail on a full disk, and freeing space must still work then.
             receipt = None
         if receipt and receipt.moves:
-            with suppress(OSError):  # The unpublished files count as missing even if this fails.
+            # An error can be ignored, because the unpublished files count as missing anyway.
+            with suppress(OSError):
                 self._publisher.abandon(receipt)
         with self.files.unlinking(receipt.id) if receipt else nullcontext() as unlink:
             for staging in reversed(self._folder.stagings()):

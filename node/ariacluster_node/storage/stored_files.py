@@ -42,7 +42,7 @@ from ariacluster_node.storage.safe_paths import (
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
 
 ROWS_PER_SAMPLE = 100
-"""How many rows are checked at a time to find out whether a removed group has any file left. Usually, the first one is."""
+"""How many files are checked at a time to find out whether a removed group has any left. Usually, the first one exists."""
 
 _INCOMING = "copies"
 """The folder in a staging folder for files that arrive from other nodes. It has one subfolder for each task."""
@@ -152,7 +152,8 @@ class StoredFiles(CheckedFiles):
             for own in self._folder.stagings():
                 for node in (path for path in own.parent.glob("*") if path.name not in members and path != own):
                     paths = (*node.glob("*"), *node.glob(f"{_INCOMING}/*"), *node.glob(f"{PINS}/*"))
-                    if not TASK_ID.fullmatch(node.name):  # Node ids have the same form as task ids.
+                    # Skip folders that are not named like a node id, which has the same form as a task id.
+                    if not TASK_ID.fullmatch(node.name):
                         continue
                     for path in paths:
                         if has_ended(path.name) and not (node.is_symlink() or path.parent.is_symlink()):

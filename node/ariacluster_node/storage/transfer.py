@@ -170,7 +170,8 @@ class Transfer:
                 else:
                     await asyncio.sleep(FOLLOW_S)
             except Mismatch as mismatch:
-                mismatches[mismatch.message] += 1  # The message names the file, so this counts per file.
+                # Mismatches are counted per file, because their message names the file.
+                mismatches[mismatch.message] += 1
                 if mismatches[mismatch.message] > MAX_MISMATCHES:
                     raise
                 self._source.distrust()
