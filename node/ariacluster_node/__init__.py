@@ -19,4 +19,5 @@ def _import_without(module: str, *extras: str) -> None:
         del sys.modules[name]
 
 
-_import_without("structlog", "rich", "greenlet")  # The node needs neither extra, and they would take 6 MB of memory.
+# The node needs neither `rich` nor `greenlet`, which structlog would import. They would take 6 MB of memory.
+_import_without("structlog", "rich", "greenlet")

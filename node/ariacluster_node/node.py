@@ -302,7 +302,7 @@ class Node:
             create_machine=LocalMachine,
             current_address=find_address if settings.bind in ANY_ADDRESS else None,
             current_kind=self._detect_kind if settings.machine == "auto" else None,
-            # These lookups get a separate resolver, so that they can't delay the lookups of downloads.
+            # The check for links to this machine gets its own DNS resolver, so that it can't delay the lookups of downloads.
             lookup=None if self._network.proxies else Resolver().addresses,
             attached_networks=attached_networks if self._may_be_private else None,
             is_temporary=TEMPORARY_NODE in os.environ,
@@ -428,7 +428,8 @@ class Node:
             await consensus.stop()
 
     def _create_consensus(self) -> PySyncObjConsensus:
-        if self._consensus_socket.fileno() < 0:  # The Raft instance of the previous cluster has closed it.
+        if self._consensus_socket.fileno() < 0:
+            # The Raft instance of the previous cluster has closed the listening socket.
             self._open_consensus_socket()
         membership = self._wiring.local_node.membership
         assert membership is not None

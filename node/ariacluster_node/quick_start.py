@@ -101,7 +101,8 @@ async def wait_until_ready(node: RunningNode) -> str:
 
 
 async def _add_command(node: RunningNode, for_add: Sequence[str]) -> list[str]:
-    node_id = await wait_until_ready(node)  # The id is used, because two machines may have the same name.
+    # The command names this node by its id, because two machines may have the same name.
+    node_id = await wait_until_ready(node)
     # The cluster may deliver all files to another machine by default. The user's own options come last, and so win.
     return own_command("--url", node.url, "add", "--watch", "--node", node_id, "--deliver-to", node_id, *for_add)
 

@@ -145,7 +145,8 @@ class _Decision:
         self._probed: set[tuple[str, str]] = set()
         """The pairs of node and origin server for which this decision has assigned a task that tests the connection."""
         self._assignments = state.assignments
-        self._downloads_left = state.downloads_left(self._views)  # A standalone node counts only its own tasks.
+        # Only the tasks of the given nodes count towards `max_downloads`, so a standalone node counts only its own.
+        self._downloads_left = state.downloads_left(self._views)
         self._lengths: dict[str, _Lengths] = {}
 
     def commands(self) -> list[Command]:
@@ -423,7 +424,8 @@ class _Decision:
         if not self._state.outages:
             return choose(task, nodes, self._strategy)
         if counts_tries(task):
-            # Such a task doesn't wait for the end of an outage. It spends its few tries on the most promising nodes.
+            # A task that is retried as aria2 would doesn't wait for the end of an outage. It spends its few tries on the nodes
+            # that are most likely to reach its servers.
             hopeful = {
                 candidate.id for candidate in self._nodes.values() if self._is_worth_a_try(task, origins, candidate)
             }

@@ -62,7 +62,10 @@ class TaskScheduler:
                 log.warning("scheduling paused", reason=error.detail)
 
     def _pause(self) -> float:
-        """Return the seconds until the next run, which is shorter than usual if a delayed task becomes due before that."""
+        """Return the seconds until the next run, which is shorter than usual if a delayed task becomes due before that.
+
+        A task that is already due but has no node doesn't shorten the pause: it waits for a change that wakes the scheduler.
+        """
         state = self._replica.state
         if not state.by_state[TaskState.PENDING] and not state.busy_nodes():
             return IDLE_INTERVAL_S

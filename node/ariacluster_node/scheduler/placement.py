@@ -196,7 +196,8 @@ def build_candidate(
     slots = settings.slots_of(view.member)
     open_slots = open_bytes = 0
     if settings.max_downloads > 0 and not unavailable:
-        open_slots = max(0, slots - load)  # No prefetching: such a task would use up the limit without running.
+        # The node gets no tasks beyond its slots, because they would count towards `max_downloads` without running.
+        open_slots = max(0, slots - load)
     elif report and not unavailable:
         open_slots = max(0, slots + PREFETCH_TASKS + _completions_within(view, PREFETCH_S) - load)
         if load < slots + MAX_PREFETCH_TASKS:
@@ -386,7 +387,7 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
 
 
 def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool:
-    """Return whether the task should wait for this node, which has its partial data and has only just lost the server."""
+    """Return whether the task should wait for this node, which has its partial data, during a short outage of its server."""
     if node.id != task.data_node or node.unavailable_reason or not node.matches(requirements_of(task)):
         return False
     origins = origins_of(task.spec)

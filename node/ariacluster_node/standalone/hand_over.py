@@ -263,7 +263,8 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
         task = _with_seeding(change, own, task)
         if own.hidden and task.state is own.state and not task.seeding:
             task = replace(task, hidden=True)
-    if (result := _new_result(change)) is None or task.listing:  # All attempts of a group share its manifest.
+    # A group has no second manifest to remember in `kept_manifests`, because all its attempts share one.
+    if (result := _new_result(change)) is None or task.listing:
         return task
     if result == task.result:
         return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
@@ -289,7 +290,7 @@ def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_
     """
     assert own.listing is not None
     unknown = [copy for copy in own.copies if not (known.copy_in(copy.folder) or base.copy_in(copy.folder))]
-    # A new keeper is not always unknown: the cluster may already list a temporary copy in that folder.
+    # A keeper that this node has added may be missing from `unknown`, if the cluster already lists a temporary copy there.
     added = _keepers(own) - _keepers(base)
     if not is_retried and own.spec.group == base.spec.group and not (unknown or added):
         return known
@@ -338,7 +339,7 @@ def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Ite
     """
     result, wanted = _new_result(change), own.state if change.has_run_control else known.state
     if known.state in STOPPED and (result or wanted not in STOPPED):
-        # This comes first, because a task that has ended accepts no edits.
+        # The task is restarted before it is edited, because a task that has ended accepts no edits.
         yield Resume(own.id) if known.state is PAUSED else Retry(own.id)
     yield from _edits(change.base, own, known)
     if result:
@@ -409,9 +410,10 @@ def _with_progress(change: LocalChange, own: Task, cluster: ClusterState, me: st
 def _edited_fields(base: Task, own: Task, known: Task) -> set[str]:
     """Return the names of the spec fields that a user has edited on this node, and that the cluster's task can adopt."""
     names = {name for name in own.spec.__struct_fields__ if getattr(own.spec, name) != getattr(base.spec, name)}
-    names -= {"group"}  # `_with_sync` merges the listing.
+    # A group's listing is not handed over as an edit, because `_with_sync` merges it.
+    names -= {"group"}
     if known.result is not None and not known.listing:
-        # A downloaded task refuses the whole edit if it changes any other field.
+        # A downloaded task allows edits of only a few fields, and would refuse the whole edit if it changed any other.
         editable = {"deliver_to", "copies"}
         if known.seeding and own.result == known.result:
             editable.add("options")

@@ -283,7 +283,8 @@ class LocalTable:
             return False
         if (task := self.state.tasks.get(command.task)) is None:
             return command.task in self.state.removed_ids
-        if isinstance(command, Assign):  # The command may date from when this node led and assigned to others.
+        if isinstance(command, Assign):
+            # The command may have been made while this node was still the leader, and so may name another node.
             return command.node == self._me.id and self.runs(task)
         if isinstance(command, Remove) and command.data and task.copy_in(self._me.folder) is None:
             # This node has nothing to delete, and must not delete the files of others.

@@ -348,7 +348,8 @@ class ClusterState:
             task = msgspec.structs.replace(task, is_relinked=True)
         if self._is_anonymous:
             return msgspec.structs.replace(task, is_anonymous=True, is_reviewed=False)
-        # A plain link can do no harm, so it needs no record of its sender. It then stays trusted if that node is replaced.
+        # A new task with one plain link can do no harm, so the node that has received the request is not recorded. The task
+        # then stays trusted even if that node is later removed from the cluster.
         if before is None and len(task.spec.urls) == 1 and not task.listing and not is_risky(task):
             return task
         nodes = tuple(sorted({*task.vouched_by, self._asked_at}))

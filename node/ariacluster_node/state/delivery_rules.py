@@ -66,7 +66,8 @@ def check_pin(node: str | None, members: Iterable[Member]) -> None:
         raise InvalidInput("node_error.unknown", node=node, field="node")
 
 
-@lru_cache(maxsize=1)  # The rules are needed for every new task that has tags.
+# The result is cached, because every new task that has tags is checked against the rules.
+@lru_cache(maxsize=1)
 def parse_rules(text: str) -> list[Rule]:
     """Parse rules such as `kind=film: nas, kind=backup: 2`. Raises `InvalidInput`."""
     rules = []
@@ -96,7 +97,10 @@ def with_defaults(spec: TaskSpec, state: ClusterState) -> TaskSpec:
 
 
 def can_redirect(removed: RemovedMember, members: Iterable[Member]) -> bool:
-    """Return whether a user has said where the files of a removed node go, and that target exists or is awaited."""
+    """Return whether a user has made a usable choice of where the files that were meant for a removed node go.
+
+    The files may stay where they are, wait for a new node of the same name, or go to a target that is among `members`.
+    """
     return removed.deliver_to == STAY or removed.is_awaited or bool(targets(removed.deliver_to, members))
 
 
@@ -143,7 +147,8 @@ class Redirection:
             if target or rule.copies:
                 rules.append(rule._replace(deliver_to=target))
             elif deliver_to:
-                # Without a rule, these files would go to the default target. A rule for one copy leaves them in place.
+                # The rule has lost its target. Deleting it would send its files to the cluster's default target, so it becomes
+                # a rule for one copy, which leaves the files where they were downloaded.
                 rules.append(rule._replace(deliver_to=None, copies=1))
         return msgspec.structs.replace(settings, delivery_rules=", ".join(map(str, rules)))
 
@@ -205,7 +210,10 @@ class Redirection:
         return removed.deliver_to if is_node else None
 
     def _required_tags(self, task: Task, node: str | None) -> dict[str, str]:
-        """Return the tags that the task still requires if only a removed node had all of them: as many as one member has."""
+        """Return the task's required tags, reduced if only a removed node had all of them, so that the task can still run.
+
+        The result is then the largest subset that one remaining member has. `node` is the node that the task is pinned to.
+        """
         tags = task.spec.tags
         allowed = [member for member in self._members if member.may_run(node, ())]
         if not allowed or any(member.may_run(node, tags.items()) for member in allowed):

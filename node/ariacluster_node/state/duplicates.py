@@ -26,7 +26,8 @@ def identities(spec: TaskSpec) -> dict[int, str]:
     return {} if spec.group else _identities_of(spec.urls)
 
 
-@lru_cache(maxsize=1024)  # Submitting a task needs this twice.
+# The result is cached, because submitting a task normalizes its links twice.
+@lru_cache(maxsize=1024)
 def _identities_of(urls: tuple[str, ...]) -> dict[int, str]:
     return {key_of(identity): identity for url in urls if (identity := normalize_url(url))}
 

@@ -61,10 +61,8 @@ def encoded_size(command: Command) -> int:
 def _encoded(value: Proposal | Command) -> bytes:
     try:
         return _encoder.encode(value)
-    except (
-        OverflowError,
-        UnicodeEncodeError,
-    ) as error:  # An integer has more than 64 bits, or a string a lone surrogate.
+    except (OverflowError, UnicodeEncodeError) as error:
+        # MessagePack can't encode an integer of more than 64 bits, or a string with a lone surrogate.
         raise _encoding_error(error) from None
 
 

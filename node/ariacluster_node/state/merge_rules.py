@@ -55,8 +55,8 @@ def resolve_conflict(first: Task, second: Task) -> Task:
 def recency(listing: StoredListing) -> tuple[int, int]:
     """Return a sort key that puts the more up-to-date listing of a group last.
 
-    The time at which a sync last replaced files counts first, because a later sync that replaces nothing leaves old versions in
-    place.
+    The time at which a sync last replaced files counts first, and the time of the listing second. The reason is that a sync
+    which may not replace files keeps their old versions, however recent it is.
     """
     return listing.replaced_at, listing.listed_at
 
@@ -130,7 +130,7 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
         not_before=0,
         hidden=False,
         is_reviewed=True,
-        # This keeps the last attempt from completing the task, and the keepers of a group from copying its files.
+        # Marking the last attempt as outdated keeps it from completing the task, and a group's keepers from copying its files.
         outdated_attempt=task.attempt,
         updated_at=at,
     )
@@ -142,9 +142,9 @@ def waits_for_review(task: Task) -> bool:
 
 
 def from_stranger(state: ClusterState, task: Task) -> Task:
-    """Return a new task that may be a stranger's in the harmless form that a locked cluster accepts.
+    """Return an imported task, which a stranger may have added, in the harmless form that a locked cluster accepts.
 
-    It is paused, or only its seeding is if it has ended, and it may not overwrite files.
+    The task may no longer overwrite files, and is paused. If it has already ended, only its seeding is paused.
     """
     task = msgspec.structs.replace(task, is_anonymous=True, is_reviewed=False)
     if not _has_ended(task):
@@ -216,7 +216,8 @@ def export_commands(
 ) -> Iterator[Command]:
     """Yield the commands that import the whole state of the cluster `cluster_id` into another cluster.
 
-    Set `recovered` if the other cluster replaces this one and continues its history. `recovers` is passed to `ImportMember`.
+    Set `replaces_source` if the other cluster was recovered from the exported one, and continues its history. Set `recovers` if
+    this node has run that recovery itself; see `ImportMember.recovers`.
 
     Proposing the commands again, even from another member, changes nothing. Members come first, because tasks refer to them.
     The `RecordMerge` commands come last, because they say that everything is there.

@@ -105,7 +105,8 @@ def common_outage(outages: Mapping[str, Mapping[str, Outage]], origins: tuple[st
 def hold_reason(origin: str, hold: Hold, now: int) -> str:
     """Return the message that tells users why all nodes wait for a busy origin server, and for how long."""
     time = format_wait((hold.until - now) / 1000)
-    if hold.cause.startswith(("failure.proxy ", "failure.redirected ")):  # Another host is at fault.
+    if hold.cause.startswith(("failure.proxy ", "failure.redirected ")):
+        # A proxy or the target of a redirect is at fault, so the message doesn't blame the origin server.
         return message("waiting.retry", reason=hold.cause, time=time)
     reason = message("waiting.throttled", server=origin, time=time)
     return message("waiting.cause", reason=reason, error=hold.cause) if hold.cause else reason
@@ -116,7 +117,8 @@ def origins_of(spec: TaskSpec) -> tuple[str, ...]:
     return _origins_of(spec.urls)
 
 
-@lru_cache(maxsize=8192)  # This is needed for every change of a task.
+# The result is cached, because every change of a task looks up its origin servers.
+@lru_cache(maxsize=8192)
 def _origins_of(urls: tuple[str, ...]) -> tuple[str, ...]:
     found = [origin for url in urls if (origin := origin_of(url))]
     return tuple(found if len(found) < 2 else sorted(set(found)))

@@ -620,7 +620,8 @@ class Replica:
                 except UnknownOutcome:
                     unknown_outcome = _unconfirmed()
                 except Unavailable:
-                    if isinstance(unknown_outcome, UnknownOutcome):  # An earlier try may have been committed.
+                    if isinstance(unknown_outcome, UnknownOutcome):
+                        # An earlier try may have been committed, so the error must not claim that nothing has changed.
                         raise unknown_outcome from None
                     raise
                 if waiter.done():

@@ -329,7 +329,8 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
         return True
     if failure.code == RANGE_MISMATCH:
         return _had_range_mismatch(task)
-    # Server problems are skipped here. Otherwise they could alternate with "cannot resume" forever, and nothing would count.
+    # Failures of a busy or unreachable server are ignored when looking for the previous failure. Otherwise they could alternate
+    # with "cannot resume" forever, and no failure would count as an attempt.
     earlier = [f.code for f in task.failures if f.kind not in SERVER_PROBLEMS]
     is_first_failed_resume = failure.code == CANNOT_RESUME and earlier[-1:] != [CANNOT_RESUME]
     return not (is_first_failed_resume or _advanced(task, failure))
@@ -423,9 +424,8 @@ def _give_up_on_pattern(task: Task, failure: Failure) -> GiveUp | None:
         # The torrent got no data within the client's time limit. Each retry would make the client wait that long again.
         return GiveUp(message("failure.dead_torrent", seconds=seconds))
     if sum((f.node, f.code) == (failure.node, FILE_SYSTEM_LIMIT) for f in failures) > 1:
-        return GiveUp(
-            failure.message
-        )  # The same file system has refused the file twice, so no other node is available.
+        # This node's file system has refused the file twice. The retry came back here, so no other node is available.
+        return GiveUp(failure.message)
     if sum(f.message.startswith(f"{CRASHED_ARIA2} ") for f in failures) >= MAX_CRASHING_ATTEMPTS:
         return GiveUp(failure.message)
     crashes_by_node = {f.node: f for f in failures if 0 <= f.ran < CRASH_WINDOW_MS}

@@ -257,7 +257,8 @@ def restore(written: Iterable[Part]) -> ClusterState:
                         raise ValueError(f"The snapshot is damaged: it contains download {task.id} twice.")
                     try:
                         check_indexable(task)
-                    except Exception:  # This is a bug, but one task must not keep the node from starting.
+                    except Exception:
+                        # Only a bug makes a task impossible to index, but one such task must not keep the node from starting.
                         task = unreadable_task(task)
                     state.load(task)
             case ProposalsPart(remembered) if not any(proposal in state.recent_proposals for proposal, _ in remembered):

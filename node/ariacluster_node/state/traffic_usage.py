@@ -77,7 +77,8 @@ def parse_caps(text: str) -> dict[str, int]:
     for part in filter(None, map(str.strip, text.split(","))):
         name, _, size = part.rpartition("=")
         uplink, cap = name.strip() or DEFAULT_UPLINK, parse_size(size.strip())
-        if cap is None or uplink in caps:  # `1,5 TB` names the default uplink twice
+        if cap is None or uplink in caps:
+            # An uplink may have only one cap. That also refuses a decimal comma: `1,5 TB` would be two caps, `1` and `5 TB`.
             raise InvalidInput("input.data_cap", text=text, field="data_cap")
         caps[uplink] = cap
     return caps

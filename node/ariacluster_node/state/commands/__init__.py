@@ -168,7 +168,7 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     credential: bytes | None = None
     """The API client's credential. All commands are refused unless the cluster's lock `accepts` it."""
     is_anonymous: bool = False
-    """Whether the client has used a node without a password, and has not shown that it is an owner."""
+    """Whether the request came to a node that demands no password, from a client that has not shown that it is an owner."""
     is_untrusted: bool = False
     """Whether the client is neither an owner nor `admin`. Unlike `is_anonymous`, this includes tokens with fewer rights."""
 

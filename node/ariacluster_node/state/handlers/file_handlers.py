@@ -118,7 +118,8 @@ def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
     folders = folders_of(state.members)
     holders = [member for copy in copies_with_files(task, folders) for member in folders[copy.folder].members]
     if (spec.node, spec.tags, spec.deliver_to) == (task.spec.node, task.spec.tags, task.spec.deliver_to):
-        return bool(holders)  # The request is the same, so it is a duplicate even if the files have moved since.
+        # The new task names the same nodes as the old one, so it is a duplicate even if the files have moved since.
+        return bool(holders)
     if spec.deliver_to:
         return bool(targets(spec.deliver_to, holders))
     return any(member.may_run(spec.node, spec.tags.items()) for member in holders)
@@ -187,9 +188,8 @@ def edit_delivery(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> O
     if task.is_dry_run:
         return Refusal("conflict", "file_error.dry_run")
     if not spec.deliver_to and has_nothing_to_deliver(task, folders_of(state.members)):
-        return (
-            _OUTDATED  # The task would be completed without files, although the leader is about to download them again.
-        )
+        # Dropping the target would complete the task without files, although the leader is about to download them again.
+        return _OUTDATED
     before, task = task.spec, replace(task, spec=spec, updated_at=at)
     if spec.deliver_to != before.deliver_to:
         # The folder that has downloaded the files keeps them until they have reached the new target.
@@ -277,7 +277,7 @@ def _want_copy(state: ClusterState, task: Task, command: WantCopy, at: int) -> O
     task = _with_copy(task, replace(copy, job=job, replaces=replaces, surplus=False), at)
     move_source = task.copy_in(command.replaces)
     if task.listing and move_source and move_source.job is CopyJob.USER:
-        # A user has asked for a copy there before. That older request must not keep the files from moving away.
+        # A user's older request for a copy in the move's source folder must not keep the files from leaving that folder.
         task = _with_copy(task, replace(move_source, job=CopyJob.DELIVERY), at)
     state.put(as_delivering(state, task) if task.listing and command.job >= CopyJob.USER else task)
     return None
@@ -449,7 +449,8 @@ def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> O
     if (copy := task.copy_in(command.folder)) is None or not may_drop(task, command.folder, command.kept):
         return Refusal("conflict", message("file_error.last_copy", name=name_of(task)))
     if copy.state is not CopyState.PARTIAL:
-        # The state `DROPPING` keeps other deletions from counting on this copy. They never count on a partial one.
+        # The state `DROPPING` keeps other nodes from taking this copy as proof that they may delete their own.
+        # A partial copy needs no such mark, because it never counts as proof.
         state.put(_with_copy(task, replace(copy, state=CopyState.DROPPING, verify=False), at))
     return None
 

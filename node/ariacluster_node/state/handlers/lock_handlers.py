@@ -106,9 +106,10 @@ def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
         for task in risky_downloads(state):
             state.put(_made_harmless(state, task, at))
     elif command.expected_notify is not None and not state.lock:
-        # An older log must still lead to the state that it had when it was written.
+        # Older releases cleared the options of aria2 clients when locking. Replaying their logs must give the same state.
         state.settings = msgspec.structs.replace(state.settings, rpc_options={})
-    if command.lock is None and state.settings.hf_token:  # Anybody can join an open cluster and decrypt the token.
+    # Unlocking deletes the Hugging Face token, because anybody can join an open cluster and decrypt it.
+    if command.lock is None and state.settings.hf_token:
         update_settings(state, UpdateSettings(with_defaults_for(state.settings, ["hf_token"])), at)
     _note_lock_change(state, state.lock, command.lock)
     has_same_password = state.lock and command.lock and state.lock.password_hash == command.lock.password_hash

@@ -163,9 +163,9 @@ def _mark_lost(state: ClusterState, command: MarkLost, _at: int) -> Outcome:
     known = state.members.get(command.node)
     kind: Kind | None = Kind.NODE_BACK
     if known and known.vote_released:
-        kind = (
-            None  # `ReleaseVote` has already added the event for the stop, and `Register` adds the one for the return.
-        )
+        # The node has stopped in an orderly way, so no event is needed here: `ReleaseVote` has added the event for the stop,
+        # and `Register` adds the one for the return.
+        kind = None
     elif command.since:
         kind = Kind.NODE_STOPPED if known and known.absence == "asleep" else Kind.NODE_LOST
     return _update_member(state, command.node, kind, lost_since=command.since)

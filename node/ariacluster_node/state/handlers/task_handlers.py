@@ -93,8 +93,8 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
         return source
     if len(state.tasks) >= MAX_TASKS or state.spec_bytes >= MAX_SPEC_BYTES:
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
-    # This time doesn't follow a clock that is slightly behind. But it must go back after a submit from a clock far in the
-    # future, or all later tasks would get the same time, and low priorities would starve.
+    # `latest_submit_at` ignores a clock that is slightly behind, so that tasks queue in the order of submission. But it must go
+    # back after a submit from a clock far in the future, or all later tasks would get the same time, and low priorities starve.
     if not 0 <= state.latest_submit_at - at <= AGE_MS:
         state.latest_submit_at = at
     task = Task(
@@ -126,9 +126,8 @@ def _set_file_info(state: ClusterState, task: Task, command: SetFileInfo, at: in
     validator, document = command.validator or task.validator, command.document or task.linked_document
     updated = msgspec.structs.replace(task, size=size, validator=validator, linked_document=document)
     if task.size not in (0, size) or task.validator not in ("", updated.validator):
-        updated = msgspec.structs.replace(
-            updated, spare_nodes=()
-        )  # The file has changed, so their partial data is useless.
+        # The file has changed on the server, so the partial data that other nodes have is useless.
+        updated = msgspec.structs.replace(updated, spare_nodes=())
     if updated != task:
         state.put(updated)
     return None
