@@ -99,13 +99,22 @@ async def _entries_with_other_numbers(listings: Listings, known: GroupSpec, own:
 async def _rename_namesakes(
     listings: Listings, entries: list[Entry], known: GroupSpec, added: Collection[str]
 ) -> list[Entry]:
-    """Return `entries` with numbered names (`name.1.ext`) that differ from all paths in `known` and in `added`.
+    """Return `entries` with numbered names (`name.1.ext`) that differ from all files and folders in `known` and `added`.
 
     Unlike a request for a new link, a merge can't be refused, so this never raises an error because of a name.
     """
-    taken = set(added)
+    taken: set[str] = set()
+
+    def take_with_folders(path: str) -> None:
+        while path and path not in taken:
+            taken.add(path)
+            path = path.rpartition("/")[0]
+
+    async for path in in_turns(added):
+        take_with_folders(path)
     for index in range(len(known.listing.pages)):
-        taken.update(entry.path for entry in (await _page(listings, known, index)).values())
+        async for entry in in_turns((await _page(listings, known, index)).values()):
+            take_with_folders(entry.path)
     renamed = []
     async for entry in in_turns(entries):
         folder, slash, name = entry.path.rpartition("/")

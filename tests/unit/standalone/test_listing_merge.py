@@ -100,3 +100,16 @@ async def test_two_links_of_a_list_with_one_name_both_stay() -> None:
     taken = entry("setup.1.exe", 6)
     _, entries = await merged_entries(GroupSpec(), (GroupSpec(), [first]), (GroupSpec(), [second, taken]))
     assert entries == [first, taken, replace(second, path="setup.2.exe", is_renamed=True)]
+
+
+@pytest.mark.parametrize("folder_side", ["known", "own"])
+async def test_merge_never_gives_a_namesake_the_name_of_a_folder(folder_side: str) -> None:
+    listings = Listings(cast(Documents, Pages()))
+    entries = {"known": [entry("top/a.bin", 5)], "own": [entry("top/a.bin", 9)]}
+    entries[folder_side].append(entry("top/a.1.bin/deep/part"))
+    known, own = [
+        GroupSpec(listing=StoredListing(pages=(await listings.store_page(side),))) for side in entries.values()
+    ]
+    merged = await merge_listings(listings, GroupSpec(), known, own)
+    paths = [file.path for file in (await listings.page(merged.listing, 0)).values()]
+    assert paths == ["top/a.bin", "top/a.1.bin/deep/part", "top/a.2.bin"]
