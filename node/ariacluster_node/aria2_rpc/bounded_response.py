@@ -201,7 +201,8 @@ class Response:
     def _check_budget(self) -> None:
         if len(self.body) + self._reserved > MAX_BYTES:
             self._refusal = TOO_LARGE
-        # Memory is charged only when the body has grown by 5 %, because charging each item takes a quarter of a list's time.
+        # The client's memory quota is charged only when the body has grown by 5 %. Charging it for each item would take a
+        # quarter of the time that writing a list takes.
         growth = len(self.body) - self._taken
         if not self._refusal and growth > self._taken // 20:
             self._taken += growth

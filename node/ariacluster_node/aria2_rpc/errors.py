@@ -118,7 +118,8 @@ def _as_in_aria2(task: Task, failure: Failure) -> tuple[int, str]:
     if "status" in details and code not in (retry.NOT_FOUND, retry.LOGIN_FAILED):
         words = f"The response status is not successful. status={details['status']}"
         return code if code == retry.OVERLOADED else retry.BAD_RESPONSE, words
-    if detail == "detail.timeout":  # aria2 reports a timeout while connecting in the same way.
+    # aria2 has the same error for a timeout while connecting as for any other timeout.
+    if detail == "detail.timeout":
         return retry.TIMEOUT, _WORDS[retry.TIMEOUT]
     if detail in _BROKEN_RESPONSES:
         return retry.UNKNOWN_ERROR, _BROKEN_RESPONSES[detail]

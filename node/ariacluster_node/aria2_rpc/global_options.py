@@ -25,7 +25,7 @@ LIMITS = {
     "max-overall-download-limit": "speed_limit",
     "max-overall-upload-limit": "upload_limit",
 }
-"""The name of the cluster setting for each global option of aria2 that is one."""
+"""Maps each global option of aria2 that the cluster keeps as a setting of its own to the name of that setting."""
 
 MAX_LIMIT = 2**50
 """Larger limits are lowered to this value, because aria2 accepts larger numbers than the cluster settings do."""
@@ -96,7 +96,8 @@ class GlobalOptions:
         """
         stored, changes = _for_downloads(self._settings.rpc_options()), to_changes(options)
         if not is_admin:
-            # Otherwise the sender could add a link to their own server, and read the stored logins and headers there.
+            # Only an admin's download gets the stored logins and headers. Anybody else could add a link to their own
+            # server, and read them there.
             stored = public_options(stored)
         if is_retry:
             # The secrets of the earlier download may only go to the trackers that it had.
@@ -107,7 +108,8 @@ class GlobalOptions:
             changes["header"] = "\n".join((*shared, *own)) or None
         merged = _merge(stored, changes)
         if trackers := merged.pop("bt-tracker", ""):
-            used = len(msgspec.json.encode((urls, merged))) * 4 // 3  # Encryption adds a third.
+            # The task stores its secrets encrypted, which makes them a third longer.
+            used = len(msgspec.json.encode((urls, merged))) * 4 // 3
             merged["bt-tracker"] = shorten_trackers(trackers, max(0, MAX_SPEC_BYTES - RESERVED_BYTES - used))
         return merged
 

@@ -78,7 +78,7 @@ def _clean(name: str, value: Any) -> str:
     if name == SELECT_FILE and check.normalize(text):
         try:
             parse_ranges(text)
-        except InvalidInput:  # A range runs backwards. aria2 accepts and ignores that.
+        except InvalidInput:  # aria2 accepts and ignores a range that runs backwards, such as `5-2`.
             return ""
     return text and check.normalize(text)
 
@@ -86,7 +86,7 @@ def _clean(name: str, value: Any) -> str:
 def _to_text(value: Any) -> str:
     """Convert a JSON string, number or boolean to the text of an option. Raises `ValueError` for other values.
 
-    aria2 silently drops a value that is not a string, although the client means it.
+    aria2 itself silently drops a value that is not a string. It is accepted here, because the client wants it applied.
     """
     if not isinstance(value, str | int | float):
         raise ValueError

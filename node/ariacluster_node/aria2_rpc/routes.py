@@ -150,7 +150,7 @@ async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> 
     An anonymous socket counts against the limit of open streams only from its first authenticated call.
     """
     if not request.app[METHODS].needs_secret:
-        end_with_lock(request)  # Otherwise a stranger would keep the socket after the cluster is locked.
+        end_with_lock(request)  # The socket must close when the cluster is locked, or a stranger would keep it.
     with ExitStack() as stack:
         if is_counted := client_limits.is_authorized(request):
             stack.enter_context(client_limits.stream_of(request))
@@ -162,12 +162,13 @@ async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> 
             response = _new_response(request, json_rpc.SYNTAX)
             await json_rpc.answer(response, message.data)
             await socket.send_frame(bytes(response.body), WSMsgType.TEXT)
-            del message, response  # An idle socket must not keep these in memory.
+            del message, response  # An idle socket must not keep its last request and response in memory.
             client_limits.release_body(request)
             if not is_counted and (is_counted := client_limits.is_authorized(request)):
                 try:
                     stack.enter_context(client_limits.stream_of(request))
                 except Overloaded:
                     await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
-            await asyncio.sleep(0)  # aiohttp returns buffered messages without letting other work run
+            # Let other work run, which aiohttp doesn't do while it has buffered messages to return.
+            await asyncio.sleep(0)
     return socket

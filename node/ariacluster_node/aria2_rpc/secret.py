@@ -27,7 +27,8 @@ class Secret:
     async def check(self, given: str, address: str) -> None:
         """Raise `RpcError` unless the client at this IP address has given the secret."""
         digest = digest_of(given)
-        # A client that polls with no secret or an old one doesn't guess, and must not keep the others out forever.
+        # An empty secret, or a wrong one that was sent before, doesn't count as a guess. Otherwise a client that keeps polling
+        # with an old secret would use up the limit of guesses, and lock out other clients forever.
         if not given or digest in self._wrong:
             raise RpcError("Unauthorized")
 

@@ -109,7 +109,7 @@ class StatusReader:
 
     def __init__(self, services: Services, lists: TaskLists, contents: TaskContents) -> None:
         self._live_details = services.live_details
-        self._heartbeats = services.status_reporter
+        self._status_reporter = services.status_reporter
         self._lists = lists
         self._contents = contents
         self._active: dict[tuple[str, ...], tuple[float, list[Struct]]] = {}
@@ -123,7 +123,7 @@ class StatusReader:
     async def describe(self, tasks: Sequence[Task], keys: Sequence[str] = ()) -> LazyList:
         """Return the answer of `tellStatus` for each task, with these keys, or with all if `keys` is empty."""
         if any(task.progress_node or is_active(task) for task in tasks if task.attempt):
-            await self._heartbeats.refresh()
+            await self._status_reporter.refresh()
         tasks = [_at_destination(task) if len(task.copies) > 1 else task for task in tasks]
         contents = await self._contents_of(tasks) if not keys or not CONTENT_KEYS.isdisjoint(keys) else {}
         wanted = frozenset(keys)
@@ -141,7 +141,7 @@ class StatusReader:
         live = await self.refresh(task) if is_asked else None
         [found] = await self.describe([task], keys)
         if live and "numSeeders" in found:
-            # The number must agree with `getPeers`, and the one in the status report is a second old.
+            # The number of seeders must agree with `getPeers`. The number in the status report is a second old.
             found["numSeeders"] = str(live.seeders)
         return found
 
@@ -338,7 +338,8 @@ def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
     described["mode"] = "single" if torrent.single else "multi"
     if torrent.comment:
         described["comment"] = torrent.comment
-    if 0 < torrent.created < 2**31:  # XML-RPC has no larger numbers, and some programs write milliseconds
+    # A creation date beyond 32 bits is left out, because XML-RPC can't encode it. Some torrents have it in milliseconds.
+    if 0 < torrent.created < 2**31:
         described["creationDate"] = torrent.created
     return described
 
@@ -370,7 +371,8 @@ def _path(task: Task) -> str:
     """Return the path of a download that is one file or whose files are unknown; empty until the origin has named it."""
     if _is_magnet(task) and not (task.metadata or task.files_in()):
         return _metadata_path(next(iter(fields(split(task.spec.urls[0]).query, "dn")), task.info_hash))
-    if task.is_dry_run:  # A dry run has no file. A client would import another download's file of that name.
+    # A dry run has no file. If it had a path, a client might import another download's file of that name.
+    if task.is_dry_run:
         return ""
     if task.failures and task.state is TaskState.FAILED and task.failures[-1].message.startswith(NAME_TAKEN):
         return client_path(task, str(details_of(task.failures[-1].message).get("path", "")))

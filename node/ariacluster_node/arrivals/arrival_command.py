@@ -89,7 +89,8 @@ def _has_only(path: Path, file_count: int) -> bool:
     try:
         files = (entry for entry in list_tree(path) if not entry.is_dir())
         return next(islice(files, file_count, None), None) is None
-    except (OSError, Unavailable):  # A task has neither symbolic links nor folders that the node can't read.
+    # A symbolic link or an unreadable folder can't be from the task, so `path` holds something else, too.
+    except (OSError, Unavailable):
         return False
 
 

@@ -417,7 +417,7 @@ class EventHub:
             return True
         if self._node_status.progress(task.node, task_id) != sent.progress:
             return True
-        # The reasons shown for these tasks also depend on other tasks and on the nodes.
+        # The reason shown for a task that waits, reuses a file or has copies also depends on other tasks and on the nodes.
         may_change = task.state in (TaskState.PENDING, TaskState.QUEUED) or bool(task.source or task.copies)
         is_moving = task.delivery_due or any(copy.job or copy.verify for copy in task.copies)
         return is_moving or (may_change and self._tick % REASON_TICKS == 0)

@@ -385,9 +385,11 @@ class Groups:
             # If two groups share a folder, the one with the later listing has the newer files.
             twins = (group for group in kept if group.spec.path == kept[0].spec.path)
             return max(twins, key=lambda group: _group_of(group.spec).listing.listed_at)
-        # A removed node may come back, and a download of the current files must not replace those that it has kept.
+        # A group whose files are only on removed nodes is not synchronized. Such a node may come back, and a new download
+        # must not replace the files that it has kept.
         sources = [group for group in groups if not _has_lost_its_keepers(group, folders)]
-        if self.replica.standalone:  # The files of other nodes are out of reach.
+        # A node without a leader can't get files from other nodes, so only the groups that it has a copy of count.
+        if self.replica.standalone:
             sources = [group for group in sources if group.copy_in(self.replica.folder)]
         alike = (group for group in sources if _has_same_selection(group.spec, spec))
         return next(alike, None)

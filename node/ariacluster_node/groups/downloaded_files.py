@@ -73,7 +73,8 @@ class DownloadedFiles:
         """
         if group is None or group.listing is None:
             return
-        await self.task_files.refresh(group)  # Only reading a file can tell whether an edit has changed it.
+        # The nodes check their files first, because only reading a file can tell whether a user's edit has changed it.
+        await self.task_files.refresh(group)
         folders = folders_of(self.replica.state.members)
         keepers = keeping_folders(group, folders)
         copies = [copy for copy in group.copies if copy.folder in folders]
@@ -175,7 +176,7 @@ def _file_not_found(group: Task, entry: Entry, found: list[FileRow], unasked: li
     faults = [row.fault for row in found if row.file.is_for(entry)]
     is_missing_everywhere = bool(faults) and all(fault.startswith("file_error.missing") for fault in faults)
     is_taken_away = is_missing_everywhere and not (may_exist or entry.is_dropped)
-    # A keeper that has had all files since this one was listed must have it.
+    # A keeper that can't be asked is assumed to have the file if its copy was completed after the entry last changed.
     is_downloaded = not entry.is_dropped and any(copy.arrived_at > entry.changed_at for copy in unasked)
     needs_retry = is_lost or group.state in FINAL
     return KnownFile(entry, is_downloaded, may_exist, needs_retry, entry.size, is_taken_away=is_taken_away)

@@ -63,7 +63,8 @@ class HubChoice:
 
     def _leads_to(self, member: Member, url: Url) -> bool:
         https = split(member.https_url)
-        if url.port not in (member.port, https.port):  # The machine may also run a node of another cluster.
+        # The port must match, too, because the same machine may also run a node of another cluster.
+        if url.port not in (member.port, https.port):
             return False
         is_me = member.id == self.replica.node_id
         if ip := ip_of(url.host):

@@ -232,7 +232,8 @@ class Plan:
     def __post_init__(self) -> None:
         if self.replaces:
             self.draft.replace_asked_at = self.draft.listed_at
-        elif self.known and self.known.state is TaskState.CANCELED:  # Canceling has withdrawn the earlier request.
+        # By canceling the group, the user has withdrawn any earlier request to replace changed files.
+        elif self.known and self.known.state is TaskState.CANCELED:
             self.draft.replace_asked_at = 0
 
     @property
@@ -258,7 +259,7 @@ class Plan:
     @property
     def changes_files(self) -> bool:
         """Whether the plan adds, retries, replaces or drops any file, so that the group must run again."""
-        # Skipped entries decide whether the group completes.
+        # A change of the skipped entries needs a run, too, because they decide whether the group completes or fails.
         if self.draft.skipped.for_log() != self.draft.old.skipped:
             return True
         if self.replaces and self._may_keep_older_files:

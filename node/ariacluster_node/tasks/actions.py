@@ -206,7 +206,8 @@ class TaskActions:
         places = [f"{place.node.name}:{place.path}" for place in shown.locations or shown.partial]
         if places and not data and (task.result or task.attempt):
             files = "files" if task.result else "finished files"
-            sentences.append(f"Its {files} stay at {', '.join(places)}")  # A period would be copied with the path.
+            # This sentence has no period, because a user who copies the path would copy the period with it.
+            sentences.append(f"Its {files} stay at {', '.join(places)}")
         bound = "" if task.result else "up to "
         for node in (folders[folder].node_for(task) for folder in sizes if folder in folders):
             when = "" if self._node_status.is_online(node.id) else " as soon as it is back"

@@ -143,7 +143,8 @@ class BulkActions:
                     done.append(task_id)
                 else:
                     refusals.add(task_id, refusal)
-        # A retried task can have a second trouble behind the first, such as a target that is gone. It is in both lists.
+        # A retried task may have a second trouble that a retry can't fix, such as a target node that is gone. Such a task is
+        # reported both as done and as refused.
         if retries_troubled:
             for task_id, advice in self._advice(done).items():
                 refusals.add(task_id, advice)

@@ -294,7 +294,8 @@ class Aria2State:
         """
         if member is None:
             return
-        # Torrents that seed occupy slots in aria2. One that is about to be removed must not leave its slot to a download.
+        # Torrents that seed occupy slots in aria2, so each gets an extra slot. A torrent that is about to be removed gets
+        # none, because a waiting download would take that slot.
         complete = (tasks.get(gid) for gid, download in self.downloads.items() if download.seeding)
         seeding = sum(member.id in (task.seeder, task.assigned_to) for task in complete if task)
         limit = _strictest(member.limits.download_limit, speed_share)

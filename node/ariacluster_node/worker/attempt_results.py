@@ -74,7 +74,8 @@ def page_message(task: Task, title: str, is_index: bool, obstacle: Obstacle | No
     spec = task.spec
     if spec.options.get(KEEP_PAGE) == "true":
         return ""
-    # A name or checksum shows that the page itself is wanted, and aria2's clients expect it.
+    # A folder's index page is accepted if a file name or a checksum shows that the user wants the page itself. It is also
+    # accepted for aria2's clients, which expect to get it.
     names_page = any(split(url).path.endswith((".htm", ".html")) for url in spec.urls)
     if is_index and not (spec.out or spec.checksum or spec.from_rpc or names_page):
         return retry.GOT_INDEX

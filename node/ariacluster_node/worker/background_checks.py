@@ -129,7 +129,7 @@ class BackgroundChecks:
         key = (kind, task.id, task.attempt)
         check = self._running.get(key)
         if check is None:
-            assert self._group is not None  # The worker has called `attach`.
+            assert self._group is not None  # The worker calls `attach` before it starts any check.
             check = self._running[key] = self._group.create_task(run())
             check.add_done_callback(lambda _: self._on_answer())
         if not check.done():

@@ -340,7 +340,8 @@ class GroupOrigin:
         # A client keeps the cookies that a login has earned, so links share one only if they have the same secrets.
         key = "" if spec.urls else repr((origin, entry.headers, entry.options, secrets_in_link(entry.url)))
         if key not in self._clients:
-            if not spec.urls:  # The login of one link is not meant for the others.
+            # The shared client gets the link without its login, which must not be sent for the other links of the list.
+            if not spec.urls:
                 spec = replace(self._valid_spec(entry), urls=(without_login(entry.url),), checksum=None, listed=None)
             request = ClientRequest(self._group.id, spec, self._job.local_servers, self._throttle, self.received.count)
             self._clients[key] = self._context.small_files(request)

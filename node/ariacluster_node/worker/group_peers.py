@@ -42,8 +42,8 @@ class GroupPeers:
     async def take_originals(self, index: int) -> None:
         """Replace this node's files of one listing page if a keeper has an earlier download of them with other content.
 
-        The earlier download counts; see `ManifestFile.precedes`. A keeper that doesn't answer now asks for another run of the
-        group later, if it has such a file.
+        The server has then changed the file, and nobody has asked for the new version; see `ManifestFile.precedes`. A keeper
+        that doesn't answer now asks for another run of the group later, if it has such a file.
         """
         numbers = numbers_of_page(index)
         own = await self._files.from_manifests(lambda manifests: manifests.files_of(self._group.id, numbers))

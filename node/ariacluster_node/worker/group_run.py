@@ -62,7 +62,7 @@ class _Totals:
     attempt: int = 0
     """The latest attempt that has downloaded any of the counted files."""
     kept: list[ManifestFile] = field(default_factory=list)
-    """The first manifest rows of each page whose place is taken by a file with other content, such as a user's edit."""
+    """The manifest rows whose path holds a file with other content, such as a user's edit; only the first few of each page."""
 
     def add(self, row: ManifestFile) -> None:
         self.files += 1
@@ -188,7 +188,8 @@ class GroupRun:
             self._is_fetching = True
             self._edited.clear()
             await run_all(self._pass(found, may_fetch=number < MAX_PASSES), self._publish_parts())
-            if self._server_problem:  # The cluster decides when and where the task continues.
+            # A problem of the server ends the attempt. The cluster then decides when and where the task continues.
+            if self._server_problem:
                 raise self._server_problem
             if self._first_error:
                 raise self._summary(self._first_error)

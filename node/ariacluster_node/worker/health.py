@@ -25,7 +25,7 @@ All downloads stop then, because the node must still be able to write its log.
 RECOVERY_FACTOR = 1.25
 """A disk that was low on space counts as recovered once this multiple of the setting `min_free` is free.
 
-Without this hysteresis, each file that is moved away would make room for the next one.
+Without this hysteresis, the node would accept a new download each time that a file is moved away, and be low again.
 """
 
 EVACUATE_AFTER_S = 5.0
@@ -108,8 +108,8 @@ class HealthMonitor:
         if (now := self._clock()) - self._checked_at >= CHECK_INTERVAL_S or force:
             is_usable = await self.check_folder(after_error=force or bool(self._problem))
             stats = await self._machine.stats()
-            # If the folder is missing, these may be the numbers of the disk below its mount point.
-            # Zero free bytes still mean a full disk.
+            # The free space is ignored while the folder is unusable, because it may be that of the disk below the mount point.
+            # Only zero free bytes are still believed, and mean a full disk.
             is_known = stats.disk_total and (is_usable or not stats.disk_free)
             self._free = stats.disk_free if is_known else None
             self._checked_at = now

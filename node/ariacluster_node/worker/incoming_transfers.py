@@ -87,7 +87,7 @@ class IncomingTransfers:
 
         `name` is the name under which a reused file will be published.
         """
-        assert self._group is not None  # The worker has called `attach`.
+        assert self._group is not None  # The worker calls `attach` before it begins any transfer.
         self._states[task.id] = Transfer(attempt=task.attempt)
         self._work[task.id] = self._group.create_task(self._run(task, name))
 

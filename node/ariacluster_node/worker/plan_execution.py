@@ -264,7 +264,8 @@ class ActionRunner:
         try:
             document = self._checks.stored_document(task, lambda: self._aria2.share_document(file))
         except NoQuorum as error:
-            return error  # The attempt doesn't fail, because its link may work only once.
+            # Without a majority, the attempt waits instead of failing, because its link may work only once.
+            return error
         except AriaClusterError as error:
             return [attempt_failed(task, IO_ERROR, error.message)]
         if document is None:
@@ -346,7 +347,8 @@ class ActionRunner:
         if download.error_code == DISK_FULL and not (task.size or download.total):
             return [filled_disk(task, download.completed)]
         if download.error_code == retry.FILE_CHANGED and task.id in self._resumed:
-            # A new attempt also ends the readers and copies that follow the old version.
+            # The file has changed at the server, so the task starts over in a new attempt. That also stops the clients and
+            # nodes that are reading the old version while it downloads.
             log.warning("file changed at origin", task=task.id)
             return [Withdraw(task.id, task.attempt, download.error_message, discard=True)]
         log.warning(

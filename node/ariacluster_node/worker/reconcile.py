@@ -297,7 +297,9 @@ def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable
         case "error" | "removed":
             yield ReportFailed(task, download)
         case "active" if _is_testing_server(task, probes) and not download.speed:
-            pass  # The task must not look as if it downloads each time that it tries to connect.
+            # No start is reported while the task only tests an unreachable server. Otherwise users would see it as
+            # downloading each time that it tries to connect.
+            pass
         case "active" if task.state is TaskState.QUEUED or 10 * size > 11 * task.size:
             # The size of a Metalink grows while it runs. Each report is a log entry, so only growth above 10 % is reported.
             yield ReportStarted(task, size)
@@ -331,7 +333,8 @@ def _check_folder(
     if task is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return DeleteStaging(task_id)
     if task.state is TaskState.FAILED and task.failures and task.failures[-1].code == FILE_EXISTS:
-        return DeleteStaging(task_id)  # The files must not be published later, when their name becomes free.
+        # The task has failed because its file name is taken. Its files must not appear later, when that name becomes free.
+        return DeleteStaging(task_id)
     if ended := _report_published(folder, task) or _publish_complete(folder, task):
         return ended
     if node not in (task.data_node, *task.spare_nodes) or folder.receipt is not None:

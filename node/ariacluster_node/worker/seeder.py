@@ -137,7 +137,8 @@ class Seeder:
         self._checks_left -= 1
         seed.checked_at = now
         seed.pause = 0.0 if is_in_aria2 else max(1.0, 2 * seed.pause)
-        if seed.pause > MAX_INTERRUPTION_S:  # Because the pause doubles, it is about the sum of all earlier pauses.
+        # The pause doubles each time, so it is about as long as the whole interruption of the seeding so far.
+        if seed.pause > MAX_INTERRUPTION_S:
             return seed.error
         try:
             if (folder := await self._storage.seed_folder(task.id)) is None:

@@ -272,7 +272,7 @@ class StatusReporter:
             self._check_clock()
             self._report = await self._own_report()
             self._node_status.update(self._report)
-            # A download must know at once which nodes are idle and can relay for it.
+            # The other nodes' reports are kept fresh, because a download must know at once which nodes can relay for it.
             if uses_relays(self._replica.state):
                 self._node_status.keep_watching()
             self._speed_shares.update()
@@ -446,7 +446,8 @@ class StatusReporter:
             async with asyncio.timeout(REFRESH_TIMEOUT_S), self._refreshed:
                 await self._refreshed.wait_for(lambda: self._age() < MAX_AGE_S)
         except TimeoutError:
-            await self._mark_refreshed()  # Other callers must not wait for this leader, too.
+            # The reports count as refreshed anyway, so that other callers don't wait for the silent leader, too.
+            await self._mark_refreshed()
 
     def _age(self) -> float:
         """Return the seconds since the other nodes' reports were last refreshed."""
