@@ -1,7 +1,9 @@
 """Cluster merge: which nodes move, when, and that no state is lost."""
 
 import asyncio
+from collections.abc import Callable, Coroutine
 from itertools import permutations
+from typing import Any
 from unittest.mock import Mock
 
 import msgspec
@@ -607,6 +609,52 @@ async def test_recovery_needs_lost_majority(world: World) -> None:
     assert now.key != ALONE
     assert list(own.replica.state.tasks) == [T]
     assert list(own.replica.state.merged_clusters) == [ALONE], "so that the others may come"
+
+
+async def switch_by(world: World, node: SiteNode, order: Callable[[], Coroutine[Any, Any, None]]) -> PendingImport:
+    """Start a move with `order`, and carry it out up to the import. Return the import as it is on the disk."""
+    wait_for_merge = leaving(node)
+    await asyncio.sleep(0)
+    request = asyncio.create_task(order())
+    into = await asyncio.wait_for(wait_for_merge, 5)
+    request.cancel()
+    await world.go(node, into)
+    pending_import = await DataFolder(node.data_folder.path).pending_import(into.cluster_id)
+    assert pending_import
+    return pending_import
+
+
+@pytest.fixture
+async def outvoted(world: World) -> SiteNode:
+    """A node with one task, whose cluster ALONE has lost its majority."""
+    node = await world.node("a", ALONE)
+    await node.replica.change(Submit(T, SPEC))
+    world.clusters[ALONE].voters += ["x" * 8, "y" * 8]
+    world.clusters[ALONE]._settle()
+    return node
+
+
+async def test_interrupted_recovery_is_imported_as_a_recovery(world: World, outvoted: SiteNode) -> None:
+    pending_import = await switch_by(world, outvoted, outvoted.cluster_merge.recover)
+    wait_for_merge = leaving(outvoted)  # This forgets the move, as a restart does.
+    await outvoted.local_node.register()
+    for _ in range(2):  # The second round is that of a node that was killed just before it dropped the import.
+        await outvoted.data_folder.save_pending_import(pending_import)
+        await outvoted.cluster_merge.import_state()
+    await ended(wait_for_merge)
+    commands = logged_commands(world, pending_import.target)
+    assert [command.recovers for command in commands if isinstance(command, ImportMember)] == [True, True]
+    assert list(outvoted.replica.state.tasks) == [T]
+
+
+async def test_return_to_a_recovered_cluster_is_no_recovery(world: World, outvoted: SiteNode) -> None:
+    """A locked cluster would otherwise trust whatever the node brings back from an open one."""
+    merge = outvoted.cluster_merge
+    assert (await switch_by(world, outvoted, merge.recover)).recovers
+    recovered = outvoted.local_node.membership
+    assert recovered
+    assert not (await switch_by(world, outvoted, lambda: merge.move_alone(INTO))).recovers
+    assert not (await switch_by(world, outvoted, lambda: merge.move_alone(recovered))).recovers
 
 
 # -- the move ---------------------------------------------------------------------------------------------------
