@@ -226,7 +226,7 @@ class Bootstrap:
                 case cluster_choice.CreateCluster() if self._settings.only_joins:
                     self._report_wait("secret", "join.waiting_for_locked")
                 case cluster_choice.CreateCluster():
-                    # Create a cluster only if the nodes found don't know others that this node missed.
+                    # Before creating a cluster, ask each node on the LAN once: it may know nodes that this node has missed.
                     uncontacted = [info.api_address for info in nodes if info.api_address not in contacted]
                     if not uncontacted:
                         return await self._create_cluster()

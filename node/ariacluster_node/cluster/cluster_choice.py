@@ -17,7 +17,10 @@ from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.cluster_state import ClusterState
 
 MAX_TRIAL_DOWNLOADS = 10
-"""A node with more downloads has been put to use, and not only tried out."""
+"""The most downloads that an open single-node cluster may have and still join another cluster by itself.
+
+A node with more has been put to use, and not only tried out.
+"""
 
 
 class Join(NamedTuple):
@@ -161,6 +164,8 @@ def _rank(node: NodeInfo) -> tuple[bool, int, int, int, str]:
     Clusters that can't move by themselves come first, then those with more members, more downloads, greater age, and a
     smaller id.
     """
-    downloads = 0 if node.single_node else node.downloads_log2  # a few trials don't make a cluster the larger one
-    created_at = 0 if node.recovered_from else node.created_at  # a recovered cluster continues an older one
+    # A node that can move by itself has only a few trial downloads, which must not make its cluster the larger one.
+    downloads = 0 if node.single_node else node.downloads_log2
+    # A recovered cluster counts as the oldest, because it continues a cluster that was created earlier.
+    created_at = 0 if node.recovered_from else node.created_at
     return node.single_node, -node.members, -downloads, created_at, node.cluster_id

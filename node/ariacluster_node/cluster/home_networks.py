@@ -35,7 +35,7 @@ MAX_AGE_MS = 100
 """Milliseconds for which the list of attached networks is cached. No machine changes its network that fast."""
 
 ROUTER_LOOKS = 20
-"""How often a new node reads its networks, `MAX_AGE_MS` apart, while it waits for the router's MAC address.
+"""How many times a new node reads its networks, `MAX_AGE_MS` apart, while it waits for the router's MAC address.
 
 The MAC address identifies the network, and the kernel asks for it once a second.
 """
@@ -79,7 +79,10 @@ class HomeNetworks:
         self._homes: list[str] | None = None
         """The saved names of the home networks; None until they are loaded or recorded."""
         self._home_for_now: set[str] = set()
-        """Names that count as home until the machine changes networks. These may be names that foreign networks have, too."""
+        """The names of networks that count as home until the machine changes networks.
+
+        Unlike `_homes`, this includes names that are too vague to be saved, because a foreign network may have the same name.
+        """
         self._members: set[str] = set()
         """The API addresses at which members have answered in the current networks."""
         self._is_new = False

@@ -90,7 +90,8 @@ class JoinRequests:
             await self._replica.consensus.barrier(timeout=ADMISSION_TIMEOUT_S)
         except (NoLeader, UnknownOutcome):
             raise NoLeader("join.no_majority", node=self._local_node.member.name) from None
-        # A new cluster gets its lock with its first member, and the other members with the import.
+        # Admit nobody into a cluster that is still being set up. Its lock arrives when the first member registers, and after
+        # a merge or recovery, the other members arrive with the import of the old state.
         if not (self._replica.committed.members and self._replica.import_done):
             raise NotReady("cluster.catching_up")
 

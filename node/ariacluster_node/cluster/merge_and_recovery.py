@@ -12,8 +12,8 @@ A node moves in these cases:
 2. The state is saved for the import, then the membership of the new cluster. This second write is the moment of the move.
 3. The consensus of the new cluster starts, and the saved tasks are proposed there (`state/merge_rules.py`).
 
-After a crash, the node is in the old cluster before the second write, and continues with step 3 after it. The worker waits
-until the import is done, because its tasks aren't in the new state yet.
+A node that crashes before the second write stays in the old cluster. One that crashes later continues with step 3. The worker
+waits until the import is done, because its tasks aren't in the new state yet.
 """
 
 import asyncio
@@ -99,16 +99,17 @@ _EXCLUSIONS = (*_LOCKOUTS, "join.removed", "join.wrong_secret")
 
 
 class _Move(NamedTuple):
-    """The circumstances of this node's next move to another cluster."""
+    """The circumstances of this node's next move to another cluster. `wait_for_merge` resets them before each move."""
 
     is_alone: bool = False
     """Whether this node leaves the other members behind."""
     is_recovery: bool = False
     """Whether this node has created the target cluster with `recover`, to replace its old cluster."""
     decided_under: Access | None = None
-    """The members and the lock when this node decided to move. If they change before the move, the move is called off.
+    """The member list and lock that this node had when it began to look for its target, or to recover.
 
-    None if the owner has ordered the move, which then happens in any case.
+    `switch_to` calls the move off if they have changed since, unless the whole cluster has committed to the merge. None if
+    the owner has ordered this node to move alone; such a move happens in any case.
     """
 
 
@@ -355,7 +356,10 @@ class ClusterMerge:
         return None
 
     def _find_nodes(self) -> list[NodeInfo]:
-        """Return the nodes on the LAN, without the claim to be our successor if their cluster has failed to prove it."""
+        """Return the nodes on the LAN, with `recovered_from` cleared where that claim could recently not be proved.
+
+        So a cluster that falsely claims to have replaced this node's cluster looks like any other cluster.
+        """
         since = self._clock.monotonic() - UNPROVEN_RETRY_S
         return [
             msgspec.structs.replace(node, recovered_from="")
@@ -474,9 +478,8 @@ class ClusterMerge:
         own = self._local_node.membership
         if own is None or self._target is None:
             raise NotReady("cluster.not_joined")
-        await (
-            self._replica.catch_up()
-        )  # Fail early without a majority: the join would use up the invitation for nothing.
+        # Fail early without a majority: the join would use up the invitation for nothing.
+        await self._replica.catch_up()
         # With a code, only the present members are admitted, so a stranger who joins now must not stop the merge halfway.
         expected_version = None if code else self._replica.committed.access_version
         if version not in (None, self._replica.committed.access_version):
@@ -572,7 +575,8 @@ class ClusterMerge:
         """Move to the cluster `into`. The consensus must be stopped.
 
         The node stays if the lock or the members have changed since it decided to move. Otherwise a stranger who delays an
-        answer could lead it out of a cluster that has just been locked."""
+        answer could lead it out of a cluster that has just been locked.
+        """
         has_access_changed = self._move.decided_under not in (None, self._local_node.access)
         if self._replica.committed.successor is None and has_access_changed:
             log.info("move called off", cluster=into.cluster_id)

@@ -408,8 +408,8 @@ class HttpPeerClient(PeerClient):
         reply = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT, server)
         response = _decode(reply.body, JoinResponse, api_address)
         membership = response.membership
-        # Keep even the addresses that this node must not use: without peers, it would start a log of its own. Each address is
-        # checked again when a connection is made.
+        # The members' addresses stay in the response even if this node must not connect to them, because a node that knows
+        # no other member would start a Raft log of its own. Each address is checked when a connection is made.
         if contains(LOOPBACK, reply.source):
             for address in (*membership.peers.values(), *membership.api_addresses.values())[:MAX_NODES]:
                 self._peer_addresses.accept(reply.source, [address])

@@ -89,7 +89,8 @@ class ClusterProblems:
             problems = self._standalone_problems(cluster, other_clusters) or self._offline_problems(cluster)
         if self._discovered.duplicate_ids:
             problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
-        if self._local_node.membership is None:  # A node without a cluster has already said above what it waits for.
+        if self._local_node.membership is None:
+            # Don't list other clusters: for a node without a cluster, the first problem already says what it waits for.
             return problems
         own = self._local_node.announcement()
         for cluster_nodes in other_clusters:

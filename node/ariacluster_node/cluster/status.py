@@ -318,14 +318,14 @@ class ClusterStatus:
         return [nodes for nodes in self._cluster_merge.other_clusters() if not all(map(self._is_irrelevant, nodes))]
 
     def _is_irrelevant(self, announced: NodeInfo) -> bool:
-        """Return whether a node that announces another cluster is no sign that this other cluster lives on."""
+        """Return whether a node's announcement of another cluster can be ignored, because it is outdated or soon will be."""
         state = self._replica.state
         if announced.temporary:
             return True  # A temporary node stops soon, and its cluster ends with it.
         if announced.node_id in state.members:
             # A member that is online has joined us since it sent the announcement.
             return self._node_status.view(announced.node_id).online
-        # An announcement outlives its node. This node's cluster has merged into ours, and the node itself was removed.
+        # An announcement outlives its node. Ignore it if the announced cluster has merged into ours, and the node was removed.
         return announced.node_id in state.removed_members and announced.cluster_id in state.merged_clusters
 
     def _node(self, view: NodeView, *, before_stop: bool = False) -> NodeResource:

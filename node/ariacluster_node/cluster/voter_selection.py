@@ -150,7 +150,8 @@ def is_needed_for_majority(node: str, peers: Iterable[PeerStatus]) -> bool:
 def _wanted_count(nodes: Collection[PeerStatus], leader: str) -> int:
     """Return how many nodes should vote.
 
-    Crashed voters count like present nodes, but always fewer of them than there are present nodes.
+    That depends on the number of responsive nodes. Voters that have crashed are counted, too, but only as many as the
+    responsive nodes still outnumber. For example, two responsive nodes and one crashed voter count as three nodes.
     """
     present = sum(peer.is_eligible and _is_responsive(peer, leader) for peer in nodes)
     crashed = sum(peer.is_eligible and peer.voter and not _is_responsive(peer, leader) for peer in nodes)

@@ -24,7 +24,7 @@ PORT = 5353
 GROUP = {4: "224.0.0.251", 6: "ff02::fb"}
 
 ROUNDS = 2
-"""How often each query is sent, because packets get lost."""
+"""How many times each mDNS query is sent. Once is not enough, because packets get lost."""
 ROUND_S = 1.5
 """Time between two queries. A responder repeats a multicast answer after one second at the earliest (RFC 6762 section 6)."""
 

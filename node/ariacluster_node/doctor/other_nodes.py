@@ -40,7 +40,7 @@ _DATE_RESOLUTION_S = 1.0
 
 
 class ClusterFields(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of `ClusterResource` that are needed here."""
+    """The fields of the API's `ClusterResource` that the doctor reads from a node's response."""
 
     id: str = ""
     name: str = ""
@@ -52,7 +52,7 @@ class ClusterFields(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StatusFields(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of `StatusResource` that are needed here."""
+    """The fields of the API's `StatusResource` that the doctor reads from a node's response."""
 
     node: NamedId
     cluster: ClusterFields
@@ -63,7 +63,7 @@ class StatusFields(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MemberFields(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of `NodeResource` that are needed here."""
+    """The fields of the API's `NodeResource` that the doctor reads from a node's response."""
 
     id: str
     name: str

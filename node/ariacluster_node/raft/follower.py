@@ -117,7 +117,8 @@ class _SyncObj(LeaderRole):
                 if index <= self.__raftCommitIndex:
                     raise Inconsistent(f"a leader would replace entry {index}, which is committed here")
                 wal.deleteEntriesFrom(index - first)
-                self._discard_entries(partial(le, index))  # This selects `index` and all later entries.
+                # The proposals at `index` and later have just lost their log entries.
+                self._discard_entries(partial(le, index))
                 changed = self._configurations.cut_from(index) or changed
             wal.add(command, index, term)
             last = index
@@ -207,7 +208,8 @@ class _SyncObj(LeaderRole):
         self.__raftCommitIndex = self.__raftLastApplied = meta.index
         self._commit(meta.index)
         self._since_snapshot = [0, 0]
-        self._discard_entries(partial(ge, meta.index))  # This selects all entries up to the snapshot's last.
+        # The snapshot has replaced the log entries up to `meta.index`, so the results of their proposals can't be known.
+        self._discard_entries(partial(ge, meta.index))
         self._host.restore(meta)
         self._update_peers()
 

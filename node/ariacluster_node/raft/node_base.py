@@ -30,7 +30,7 @@ MAX_QUEUED = 10_000
 REGULAR, NO_OP, MEMBERSHIP = (
     bytes([kind]) for kind in (_COMMAND_TYPE.REGULAR, _COMMAND_TYPE.NO_OP, _COMMAND_TYPE.MEMBERSHIP)
 )
-"""The first byte of a command in the log."""
+"""The values of a log entry's first byte, which gives its kind: a proposal, an empty entry, or a change of the voters."""
 
 
 CAUGHT_UP = 1000
@@ -83,7 +83,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
     # Private attributes of the library that the subclasses use.
     __selfNode: Node
     __otherNodes: set[Node]  # The other voters, a dummy peer, and this node if it votes; see `_update_peers`.
-    __readonlyNodes: set[Node]  # connected learners
+    __readonlyNodes: set[Node]  # The learners (nodes without a vote) that are connected.
     __connectedNodes: set[Node]
     __raftState: int
     __raftLeader: Node | None

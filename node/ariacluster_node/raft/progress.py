@@ -24,7 +24,7 @@ class Progress:
         self.answered = True
         """While probing: whether the last message was answered, so that another may be sent."""
         self.sent_commit = 0
-        """The commit index that the follower can know from the last message."""
+        """The commit index that the last message has told the follower, limited to the entries sent up to that message."""
         self.probed = 0.0
         """Time of the last probe. Rejections of earlier messages are ignored."""
         self.responded = now

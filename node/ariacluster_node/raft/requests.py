@@ -33,7 +33,7 @@ _OUTCOMES = {
     FAIL_REASON.QUEUE_FULL: Outcome.FULL,
     FAIL_REASON.MISSING_LEADER: Outcome.NOT_TAKEN,
     FAIL_REASON.NOT_LEADER: Outcome.NOT_TAKEN,
-    FAIL_REASON.DISCARDED: Outcome.NOT_TAKEN,  # another entry was committed at its index
+    FAIL_REASON.DISCARDED: Outcome.NOT_TAKEN,  # Another entry was committed at the proposal's log index.
     FAIL_REASON.REQUEST_DENIED: Outcome.REFUSED,
 }
 """Translates PySyncObj's `FAIL_REASON` codes. Any code that is missing here means `Outcome.UNKNOWN`."""

@@ -29,7 +29,10 @@ PIECES_FOR_START = 8
 """The pieces of the reserve that a running node never uses, so that it can be started again on a full disk."""
 
 PIECES_FOR_LOG = 16
-"""The pieces of the reserve that the index of the files leaves for the Raft log. Unlike the log, it can be rebuilt."""
+"""The number of pieces of the reserve that writes to the file index must leave for the Raft log.
+
+The log comes first, because the index can be rebuilt.
+"""
 
 PIECES_FOR_CLEANUP = 24
 """With only this many pieces of the reserve left, the node takes no new tasks.

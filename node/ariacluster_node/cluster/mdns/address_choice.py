@@ -14,7 +14,7 @@ import psutil
 
 _SYSTEM = Path("/sys/class/net")
 _IPV6_ADDRESSES = Path("/proc/net/if_inet6")
-"""Linux's list of IPv6 addresses with their flags. Other systems lack this file, and `_SYSTEM` too."""
+"""Linux's list of IPv6 addresses with their flags. Other operating systems have neither this file nor /sys/class/net."""
 
 _TEMPORARY, _FAILED, _DEPRECATED, _TENTATIVE = 0x01, 0x08, 0x20, 0x40
 _UNSTABLE = _TEMPORARY | _FAILED | _DEPRECATED | _TENTATIVE
@@ -89,7 +89,7 @@ class InterfaceCache:
             self._events = None
 
     def _subscribe(self) -> None:
-        """Open a new socket, which discards all earlier events."""
+        """Open a new netlink socket that reports changes of the interfaces. Unread events of the old socket are discarded."""
         self.close()
         try:
             self._events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
@@ -101,7 +101,7 @@ class InterfaceCache:
     def _may_have_changed(self) -> bool:
         try:
             return self._events is None or bool(self._events.recv(1))
-        except OSError as error:  # ENOBUFS means that events were dropped
+        except OSError as error:  # Any error but "no data" counts as a change: ENOBUFS means that events were lost.
             return not isinstance(error, BlockingIOError)
 
 
@@ -240,7 +240,8 @@ def _ranked(text: str, interfaces: list[Interface], loopback: bool) -> tuple[_Ra
         if address.is_link_local:
             return _ranked_by_link(address, text.partition("%")[2], interfaces, is_own)
     is_in_shared_network = any(address in interface.address.network for interface in interfaces)
-    if address.is_link_local and not is_in_shared_network:  # not routed (RFC 3927)
+    # Routers don't forward link-local IPv4 addresses (RFC 3927), so they are usable only within this machine's networks.
+    if address.is_link_local and not is_in_shared_network:
         return None
     if is_own:
         rank = _Rank.OWN

@@ -336,7 +336,7 @@ class Wal:
         has_new_vote = (self._known.term, self._known.vote) != (self._written.term, self._written.vote)
         opening = None
         if self._size >= SEGMENT_BYTES:
-            # The current segment is completely on disk.
+            # Start a new segment. It need not repeat any changes, because the full segment is completely on disk.
             opening = self._next_segment(self._numbers[-1] + 1, (self._numbers[-1], self._size), self._written, [])
         record = record_bytes(changes, self._numbers[-1], self._salt, self._records)
         place = name_of(self._numbers[-1]), self._size
