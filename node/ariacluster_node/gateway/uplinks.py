@@ -40,6 +40,13 @@ BALANCE_INTERVAL_S = 0.05
 BALANCE_WINDOW_S = 2.0
 """The time over which an uplink's speed is averaged. It is short, so that parts soon leave an uplink that slows down."""
 
+MAX_DROP_PER_S = 2.7
+"""The largest factor by which an uplink's measured speed falls in a second.
+
+Without this limit, a silence of `BALANCE_WINDOW_S` would make the fastest uplink look slower than any other. Its last part
+would move away and never return, because an idle uplink is not measured again.
+"""
+
 MIN_MEASURED_S = 1.2
 """The time for which an uplink must be used before its speed is trusted. An earlier speed mostly shows TCP's slow start."""
 
@@ -98,7 +105,8 @@ class UplinkShare:
         self.measured_bytes = 0
         """The value of `downloaded` when the speed was last measured."""
         self.speed = 0.0
-        """The uplink's speed in bytes per second, during the last `BALANCE_WINDOW_S` in which it was used."""
+        """The uplink's speed in bytes per second, during the last `BALANCE_WINDOW_S` in which it was used.
+        After a sudden drop, it follows only as fast as `MAX_DROP_PER_S` allows."""
         self._used_s = 0.0
         # The meter's clock stands still while the uplink is idle, so that a fast uplink doesn't look slow after a pause.
         self._meter = SpeedMeter(BALANCE_WINDOW_S, clock=lambda: self._used_s)
@@ -129,7 +137,9 @@ class UplinkShare:
         self._used_s += passed_s
         # Parts are placed from the first moment, so a window that is not full yet must not make the uplink look slow.
         filled_s = min(max(self._used_s, BALANCE_INTERVAL_S), BALANCE_WINDOW_S)
-        self.speed = self._meter.speed * BALANCE_WINDOW_S / filled_s
+        average = self._meter.speed * BALANCE_WINDOW_S / filled_s
+        lowest = self.speed * MAX_DROP_PER_S**-passed_s if self._used_s > BALANCE_WINDOW_S else 0.0
+        self.speed = max(average, lowest)
 
 
 @dataclass(slots=True)

@@ -19,7 +19,7 @@ from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
-from ariacluster_node.gateway.uplinks import DIRECT, Body, Part
+from ariacluster_node.gateway.uplinks import DIRECT, Body, Part, UplinkShare
 from tests.support.fakes.clock import FakeClock
 from tests.support.processes import until
 from tests.support.servers.scripted import Request, Response, Script, file, redirect, scripted
@@ -156,6 +156,17 @@ async def test_slow_relay_keeps_one_connection(network: OriginNetwork, tmp_path:
             shares[node].downloaded = downloaded
             shares[node].measure(1.0)
         await until(lambda: shares["relay"].parts == 1, "the others have moved", timeout=5)
+
+
+def test_short_silence_does_not_make_fast_uplink_look_slowest() -> None:
+    share = UplinkShare()
+    share.parts = 1
+    for speed in [10_000_000] * 50 + [0] * 25:
+        share.downloaded += speed // 10
+        share.measure(0.1)
+    assert share.speed > 500_000
+    share.measure(5.0)
+    assert share.speed < 50_000
 
 
 async def test_idle_node_takes_part_of_silent_relay(network: OriginNetwork, tmp_path: Path) -> None:
