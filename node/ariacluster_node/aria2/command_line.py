@@ -30,12 +30,14 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
     """Return aria2c's arguments. The secret is in `secret_file`, because every user can read a command line."""
     bt_ports = flags.listen_port or BT_PORTS
     return [
-        f"--conf-path={secret_file}",  # This also keeps aria2 from reading the user's own aria2.conf.
+        # `--conf-path` passes the secret, and also keeps aria2 from reading the user's own aria2.conf.
+        f"--conf-path={secret_file}",
         "--no-netrc=true",  # tasks must not use the logins of the node's owner
         "--quiet=true",
         "--proxy-method=tunnel",  # the gateway is the proxy, also for FTP
-        f"--dir={data}",  # This folder is never used, because every job has its own.
-        # RPC
+        # aria2's default download folder is never used, because every job has a folder of its own.
+        f"--dir={data}",
+        # Options for the RPC interface, through which the node controls aria2:
         "--enable-rpc=true",
         "--rpc-listen-all=false",
         f"--rpc-listen-port={rpc_port}",
@@ -47,16 +49,19 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
         # Resume only with a control file. `continue` would trust the length of any existing file and append to it.
         "--continue=false",
         "--allow-overwrite=true",
-        "--auto-file-renaming=true",  # This only matters if one Metalink lists two files of the same name.
+        # Automatic renaming only matters if one Metalink lists two files of the same name.
+        "--auto-file-renaming=true",
         "--auto-save-interval=1",
         "--file-allocation=none",  # preallocating would write every file twice
-        "--ftp-reuse-connection=false",  # Otherwise a task with a wrong password could use another task's login.
-        # speed
+        # With reused FTP connections, a task with a wrong password could use another task's login.
+        "--ftp-reuse-connection=false",
+        # Options for speed, which split a download over several connections:
         f"--max-connection-per-server={CONNECTIONS}",
         f"--split={SPLIT}",
         "--min-split-size=1M",
-        # torrents and Metalinks
-        "--follow-torrent=false",  # The node follows them itself, because aria2 gets the info hash of hybrid torrents wrong.
+        # Options for torrents and Metalinks:
+        # The node starts a downloaded .torrent itself, because aria2 gets the info hash of hybrid torrents wrong.
+        "--follow-torrent=false",
         # A player needs a file's start and end first. Setting this only when somebody plays the file would restart the torrent,
         # which loses its peers.
         "--bt-prioritize-piece=head=6M,tail=2M",

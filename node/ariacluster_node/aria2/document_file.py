@@ -106,9 +106,8 @@ def _renamed(files: tuple[StagedFile, ...], chosen: Mapping[int, str]) -> tuple[
     if not chosen:
         return files
     wanted = {file.path: chosen[number] for number, file in enumerate(files, 1) if number in chosen}
-    wanted |= {
-        file.path: file.name for file in files if file.path not in wanted
-    }  # If two names are equal, the later gets a number.
+    # The chosen names come first, because the later of two equal names gets a number.
+    wanted |= {file.path: file.name for file in files if file.path not in wanted}
     names = dict(zip(wanted, logical_paths(wanted.values()), strict=True))
     return tuple(StagedFile(file.path, names[file.path]) for file in files)
 

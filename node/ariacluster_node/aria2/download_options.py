@@ -92,18 +92,15 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
         options = IN_ORDER | options
     options |= {"gid": job.gid, "dir": str(job.folder)}
     if job.is_magnet:
-        options |= {
-            "bt-metadata-only": "true",
-            "bt-save-metadata": "true",
-        }  # `linked_documents.py` continues from there.
+        # For a magnet link, aria2 only saves the torrent. `linked_documents.py` then reads that file.
+        options |= {"bt-metadata-only": "true", "bt-save-metadata": "true"}
     if job.document and job.document.moved:
         paths = ((number, job.document.files[number - 1].path) for number in sorted(job.document.moved))
         # aria2 strips spaces from the value, so without the dot, a folder called " .." would lead outside.
         options["index-out"] = [f"{number}=./{path}" for number, path in paths]
     if job.document and not job.document.has_control_file:
-        options["check-integrity"] = (
-            "true"  # Without a control file, only a check finds the pieces of an earlier attempt.
-        )
+        # Without a control file, only a hash check finds the pieces that an earlier attempt has downloaded.
+        options["check-integrity"] = "true"
     if for_aria2(job.checksum):
         options["checksum"] = job.checksum
     if job.is_metalink:
@@ -148,5 +145,6 @@ def speed_option(job: Job, name: str) -> int:
 
 def _cap_option(options: dict[str, Any], name: str, default: int, limit: int) -> None:
     value = str(options.get(name, default))
-    if value.isdecimal():  # aria2 rejects other values itself
+    # A value that is not a number stays as it is, because aria2 rejects it itself.
+    if value.isdecimal():
         options[name] = str(min(int(value), limit))

@@ -273,7 +273,8 @@ class Aria2Downloader(Downloader):
         )
         if seeds:
             await rpc.multicall([*seeds, Call("aria2.unpause", (job.gid,))])
-        if job.seed_only:  # The worker has opened a slot for this seeder, so no waiting download may take it.
+        # A seeder goes to the front of aria2's queue, or a waiting download would take the slot that was opened for it.
+        if job.seed_only:
             await rpc.multicall([Call("aria2.changePosition", (job.gid, 0, "POS_SET"))])
         return [answer]
 
@@ -533,7 +534,7 @@ class Aria2Downloader(Downloader):
         if download.error_message:
             return replace(download, error_message=gateway.reveal(download.error_message))
         if download.error_code == UNKNOWN_ERROR and any(file.is_chunked for file in gateway.files):
-            # aria2 doesn't name this cause if the size was unknown.
+            # For a file of unknown size, aria2 reports a wrong checksum only as an unknown error.
             return replace(download, error_code=WRONG_CHECKSUM)
         if job.seed_only:
             download = replace(download, seeding=download.status not in _ENDED)
@@ -647,7 +648,8 @@ def _batches_of(startable: Sequence[_Running]) -> list[list[_Running]]:
 
 def _inspect_page(file: RemoteFile, path: Path) -> tuple[Obstacle | None, str]:
     """Return the login or confirmation that a downloaded page asks for, if any, and the new value of `file.page`. Blocking."""
-    with suppress(OSError), path.open("rb") as opened:  # Publishing reports a file that can't be read.
+    # A read error is ignored here, because it is reported when the file is published.
+    with suppress(OSError), path.open("rb") as opened:
         data = opened.read(error_pages.PAGE_BYTES)
         if (page := error_pages.decode_page(data)) and (obstacle := find_obstacle(file.html_link, file.address, page)):
             return obstacle, error_pages.summary_of(data, "text/html")

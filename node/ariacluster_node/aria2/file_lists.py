@@ -24,7 +24,8 @@ from ariacluster_node.storage.safe_paths import accepts_file
 def adapt_to_disk(document: DocumentFile, destination: Path) -> DocumentFile:
     """Rename the folder of a torrent if the disk of `destination` refuses it. Blocking.
 
-    aria2 then fails to write the control file and carries on, so another node can't resume this download.
+    On such a disk, aria2 can't write the control file, which has the torrent's name. It still downloads the torrent, but
+    another node can't resume it.
     """
     names = document.folder.split("/")[:-1]
     if all(portable_name(name) == name or accepts_file(destination, name) for name in names):

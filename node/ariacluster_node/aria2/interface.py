@@ -63,7 +63,7 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     """The bytes that were fetched for clients who read the file while it downloads, in addition to `completed`."""
     relayed_bytes: int = 0
     """The bytes that other nodes have fetched as relays. They become part of `completed` a moment later. For a group, this
-    includes the bytes that it had before."""
+    also includes the files that were present already or were copied from other nodes."""
     document: DocumentFile | None = None
     """The Metalink that the download's link has led to in this attempt."""
     fetched: FetchedDocument | None = None

@@ -212,7 +212,8 @@ def _follow_document(
         return None
     is_named = is_metalink or path.name.endswith(".torrent")
     if job.document and not is_metalink:
-        return None  # the torrent that a Metalink lists as a file is what the user wants
+        # If a Metalink lists a .torrent as one of its files, the user wants that file itself, so it is not followed.
+        return None
     with path.open("rb", buffering=0) as file:
         data = file.read(_HEAD_BYTES)
         if not (is_named or may_be_torrent(data)):
@@ -227,7 +228,8 @@ def _follow_document(
         address = without_login(addresses.get(path.name) or next(iter(job.urls), "")).partition("?")[0]
         document = file_of(kind, decompress(kind, data), job.options, address)
     except (InvalidInput, PayloadTooLarge) as error:
-        if not is_named:  # The file only began like a torrent.
+        # A file that only began like a torrent, and is not named like one, is an ordinary download.
+        if not is_named:
             return None
         return Fault(BAD_METALINK if is_metalink else BAD_TORRENT, error.message)
     path.unlink()

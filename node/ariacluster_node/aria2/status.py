@@ -129,7 +129,7 @@ class _Torrent(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class _Status(msgspec.Struct, rename="camel"):
-    """Status as aria2 reports it, with numbers as strings."""
+    """aria2's status of one download, with the fields that its details need. aria2 sends the numbers as strings."""
 
     status: str
     piece_length: int = 0

@@ -40,7 +40,7 @@ _PASSED_HEADERS = ("Last-Modified", "Digest")
 """The headers of a server that aria2 gets. It needs them for the option `remote-time`, and to verify the file."""
 
 MIN_RESERVED_STEP, MAX_RESERVED_STEP = 256 << 10, 16 << 20
-"""A file of unknown size reserves its disk space in steps, which grow with it."""
+"""The bounds for the bytes of disk space that are reserved at a time for a file of unknown size. They grow with the file."""
 
 _ZEROS = bytes(64 * 1024)
 
@@ -64,8 +64,11 @@ class FtpTransfer(NamedTuple):
 
     route: Route
     is_safe_to_end: asyncio.Future[bool]
-    """Becomes true if aria2 knows the file's size or has got all of it. Otherwise the connection must end with a reset, or
-    aria2 would take the file for complete."""
+    """Whether the data connection may end normally.
+
+    It becomes true if aria2 knows the file's size or has got all of it. Otherwise the connection must end with a reset, or
+    aria2 would take the file for complete.
+    """
 
 
 Address = tuple[str, int]
@@ -185,7 +188,8 @@ class GatewayDownload:
         """
         self._links.append(_Link(link, handler))
         host = hashlib.blake2b(split(link).host.encode(errors="replace"), digest_size=8).hexdigest()
-        # aria2 appends the name of a torrent's file to a web seed only if that ends in a slash (BEP 19).
+        # A trailing slash is kept, because aria2 appends the name of a torrent's file only to a web seed that has one
+        # (BEP 19).
         return f"http://{host}{DOMAIN}/{self.token}/{len(self._links) - 1}{'/' if link.endswith('/') else ''}"
 
     def _leave_to_aria2(self, link: str) -> str:
@@ -271,7 +275,8 @@ class GatewayDownload:
         """Return the body for aria2, which part of the file it is, and its headers. Raises `GatewayError`."""
         response = None
         if wanted.start and self.uplinks.relays and file.can_be_relayed(mirror):
-            # aria2 opens its connections all at once. The first shows whether the server sends ranges, as relays need.
+            # Relays need a server that sends ranges. aria2 opens all its connections at once, so the lock lets the
+            # first request find that out while the others wait.
             async with self._testing_ranges[mirror.link]:
                 response = await file.open(mirror, wanted) if mirror.sends_ranges is None else None
             size = file.known_version(mirror).size
@@ -364,7 +369,9 @@ def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:
 
     def rank(error: GatewayError) -> int:
         if isinstance(error, UnconfirmedMirror):
-            return -1  # This mirror works, and the other mirrors may never come back.
+            # An unconfirmed mirror ranks first: it works if the download starts over, while the others may never come
+            # back.
+            return -1
         # An error that discards the partial file ranks lower, because another mirror may come back and continue the file.
         if error.kind in _MOST_HOPEFUL_FIRST and not retry.CAUSES[error.code].restart:
             return _MOST_HOPEFUL_FIRST.index(error.kind)

@@ -214,7 +214,8 @@ class OriginNetwork:
         if proxy is None:
             return Route(None, await self.addresses(target.host, reach))
         destination = target.host
-        # These proxies need an IP address. IPv4 is preferred, because many of them have no IPv6.
+        # `socks4` and `socks5` proxies get the server's IP address, not its name. IPv4 is preferred, because many
+        # proxies have no IPv6.
         if proxy.scheme in ("socks4", "socks5"):
             destination = min(await self.addresses(target.host, self.usual_reach), key=lambda address: ":" in address)
         try:
@@ -332,7 +333,8 @@ class OriginNetwork:
         protocol.connection_made(transport)
         self._reused = [kept for kept in self._reused if kept.fileno() != -1]
         if len(self._reused) >= MAX_REUSED:
-            protocol.force_close()  # This closes the connection after its first response.
+            # Too many connections are kept open already, so this one is closed after its first response.
+            protocol.force_close()
         elif connected := transport.get_extra_info("socket"):
             self._reused.append(connected)
         return protocol
@@ -392,7 +394,7 @@ def _can_send_from(source: tuple[Any, ...]) -> bool:
 
 @lru_cache(maxsize=16)
 def _can_bind(address: tuple[Any, ...], _second: int) -> bool:
-    """Return whether this machine has the IP address. `_second` is the current second, and so limits the caching to that.
+    """Return whether this machine has the IP address. `_second` is the current second, so a cached answer lasts at most 1 s.
 
     The answer is cached because the download of a folder reuses a connection for each of its files.
     """
@@ -443,7 +445,8 @@ def _create_tls_context(ca_file: Path | None, check_certificate: bool) -> ssl.SS
             with contextlib.suppress(OSError):
                 context.load_verify_locations(bundle)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # Trusting an intermediate CA is enough.
+    # Accept a certificate chain that ends at a trusted intermediate CA instead of a root CA.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.set_ciphers("DEFAULT")  # Python's own list lacks the ciphers of older servers.
     context.set_alpn_protocols(["http/1.1"])
     if not check_certificate:

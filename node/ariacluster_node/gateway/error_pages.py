@@ -135,12 +135,15 @@ def is_placeholder(name: str, expected_size: int, media_type: str, size: int, *,
     `expected_size` is the file's size and `size` that of the response, in bytes; 0 if unknown.
     """
     if size and size == expected_size:
-        return False  # some servers label every file as HTML
+        # A response with the expected size is the file, even if it is labeled as HTML: some servers label every file
+        # so.
+        return False
     has_shrunk = 0 < size < expected_size // 10
     if media_type in HTML:
         return is_binary(name) or has_shrunk or expected_size > PAGE_BYTES > size
     if media_type.startswith(("audio/", "image/", "video/")):
-        return has_shrunk  # a placeholder such as "This video has expired"
+        # A much smaller media file is a placeholder, such as a picture that says "This video has expired".
+        return has_shrunk
     if media_type in OTHER_TEXT and not size:
         is_unexpected_json = media_type.endswith("json") and "json" not in name.lower()
         return expected_size > PAGE_BYTES and (is_binary(name) or is_unexpected_json)
@@ -199,7 +202,8 @@ _LOGIN_WORDS = (
 )
 _CONFIRMATION_WORDS = r"\w{0,2}captcha|consent|challenge|just a moment|before you continue|not a (?:ro)?bot"
 
-# In an address or title, the word must stand alone: `/blog/login-forms-explained` is an article.
+# In an address or title, a word such as `login` counts only if it stands alone: `/blog/login-forms-explained` is an
+# article.
 _LOGIN_ADDRESS = re.compile(
     rf"[/.](?:(?:wp-|service|user_?)?(?:{_LOGIN_WORDS})|sso|saml2?|idp|adfs|oauth2?|auth|authorize|authenticate)(?![\w-])",
     re.I,

@@ -76,7 +76,8 @@ def error_of(
     `has_served` says that the login has worked before, so a refused login only means one connection too many.
     """
     is_success = reply.code < 400 and reply.code != 332  # 332 asks for an account, which aria2 can't give.
-    is_optional = verb in (b"SIZE", b"MDTM", b"REST") and reply.code not in (332, 421)  # 421 ends the connection.
+    # aria2 can go on if SIZE, MDTM or REST fails, but not after reply 421, with which the server ends the connection.
+    is_optional = verb in (b"SIZE", b"MDTM", b"REST") and reply.code not in (332, 421)
     if is_success or is_optional:
         return None
     lines = re.sub(rb"(?m)^[0-9]{3}[ -]", b"", reply.data)

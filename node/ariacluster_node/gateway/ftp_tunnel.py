@@ -41,7 +41,8 @@ async def run_tunnel(
     session, target = download.session, split(f"ftp://{server}")
     address = target.host, target.port
     transfer = download.ftp_transfers.get(address)
-    # aria2 sends its login to any server, and may find servers that the node hasn't checked in the torrent of a Metalink.
+    # aria2 sends the task's FTP login to any server, so it may then reach only trusted ones. It can learn of servers
+    # that the node hasn't checked, from a torrent that a Metalink lists.
     is_trusted = transfer or any(session.trusts(f"{scheme}://{server}") for scheme in ("ftp", "sftp"))
     if download.has_ftp_login and not is_trusted:
         raise GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=server))
@@ -137,14 +138,17 @@ class _ControlConnection:
     async def _answer(self, verb: bytes, argument: bytes, command: bytes) -> FtpReply:
         if verb == b"PASV":
             return await self._enter_passive_mode()
-        if verb == b"REST":  # aria2 always sends REST, and no command may come between REST and RETR.
+        # The file's version is checked before REST, which aria2 always sends, because no command may come between REST
+        # and RETR.
+        if verb == b"REST":
             await self._check_version()
         reply = await self._send(command)
         if verb == b"CWD":
             self._folders.append(argument)
         elif verb == b"SIZE" and reply.code != 421:
             self._name, self._size = argument, reply.size
-            await self._check_version()  # If the size has changed, aria2 would give up before it sends REST.
+            # The version is checked after SIZE, too: if the size has changed, aria2 gives up before it sends REST.
+            await self._check_version()
         return reply
 
     async def _check_version(self) -> None:

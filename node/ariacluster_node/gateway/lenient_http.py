@@ -49,7 +49,7 @@ class LenientResponse(aiohttp.ClientResponse):
         """Return the next bytes of the body; none at its end. Raises aiohttp's errors and `OSError`."""
         block, self._rest = self._rest, b""
         block = block or await self.content.readany()
-        # aiohttp takes any end of the connection for the end of a body without a length.
+        # Report a reset as an error, because aiohttp takes even that for the normal end of a body without a length.
         if not block and self._was_reset:
             raise ConnectionResetError
         return block
@@ -63,7 +63,7 @@ class LenientResponse(aiohttp.ClientResponse):
             self._was_reset = was_reset
             # All closed responses share one exception. Raising it would keep this response alive in its traceback.
             if self.content.exception() is None:
-                # This fails if a reader already waits for bytes, or the parser has failed.
+                # `read_nowait` raises if a reader already waits for bytes, or if the parser has failed.
                 with contextlib.suppress(Exception):
                     self._rest = self.content.read_nowait()
 
@@ -113,7 +113,8 @@ class _ResponseFilter(asyncio.Protocol):
         if head or body:
             self._parser.data_received(head + body)
         if has_garbage and not self._transport.is_closing():
-            self._transport.abort()  # This fails an unfinished body, and keeps the connection from being reused.
+            # After garbage, abort the connection: then an unfinished body fails, and the connection is not reused.
+            self._transport.abort()
 
     def _read_head(self, data: bytes) -> tuple[bytes, bytes]:
         """Return the head for the parser, once it is complete, and the bytes after it."""

@@ -163,7 +163,8 @@ class Response:
         Call this before `extend`. Cancellation closes the response.
         """
         try:
-            with suppress(TimeoutError, GatewayError):  # `blocks` raises the error again, after the good bytes.
+            # A read error is ignored here, because `blocks` raises it again after it has yielded the good bytes.
+            with suppress(TimeoutError, GatewayError):
                 async with asyncio.timeout(READ_AHEAD_S):
                     while len(self._first) < length and (block := await self._read()):
                         self._first += block
@@ -186,7 +187,8 @@ class Response:
             self._stop = size and max(start + length, min(stop or size, size))
             self.extent = Extent(start, self._stop and self._stop - start, size)
         if self.extent.length is None and known_size > start:
-            # aria2 refuses a response without a length if it knows the size, and a closed connection looks like the end.
+            # Give a response without a length the file's known size. aria2 would refuse it otherwise, and a broken
+            # connection would look like the end of the file.
             self.extent, self._is_size_assumed = Extent(start, known_size - start, known_size), True
 
     async def blocks(self) -> AsyncIterator[bytes]:
@@ -433,9 +435,8 @@ class OriginSession:
             allow_redirects=False,
             proxy=proxy_url,
             timeout=self._timeouts,
-            read_bufsize=self.network.block_bytes
-            * 5
-            // 8,  # aiohttp pauses at twice this size, which is more than one block.
+            # aiohttp stops reading once it has buffered twice `read_bufsize`, which is here a little more than one block.
+            read_bufsize=self.network.block_bytes * 5 // 8,
             middlewares=(digest,) if digest else (),
         )
         if fields := raw.headers.getall("Set-Cookie", ()):

@@ -31,7 +31,8 @@ class PeerTracker:
 
     async def announce(self, query: str, _: ByteRange) -> Reply:
         """Answer an announce of aria2: alternately with the peers, and with a failure that sends aria2 to the next tracker."""
-        # For a link in a Metalink, aria2 starts twice: for the metadata, and for the content.
+        # The count restarts at each `started` event, because aria2 starts twice for a magnet link in a Metalink: for
+        # the metadata, and for the content.
         self._announces = 0 if "&event=started" in query else self._announces + 1
         if self._announces % 2:
             return reply_with(b"d14:failure reason12:ask the nexte")

@@ -275,7 +275,8 @@ class RemoteFile:
         mirror.latency_s = mirror.latency_s or now() - began
         if may_read_ahead:
             await self._omit_length(response)
-        # To resume, aria2 asks for the whole file, hangs up once it has the size, and asks for the rest at once.
+        # The first response for a partial file counts as closed unread: to resume, aria2 asks for the whole file, hangs
+        # up once it has the size, and asks for the rest at once.
         mirror.has_hung_up = not self._has_sent and not wanted.headers and self.name in self._record.partial_files
         mirror.error, self._has_sent = None, True
         if wanted.start and mirror.sends_ranges is None:
@@ -300,7 +301,7 @@ class RemoteFile:
             _, length, size = response.extent
             if length != size or ((size or 0) > max_bytes and self._spec.listed_size is None):
                 return None
-            # The caller has named the file already, so only a name in the response could add anything.
+            # The caller has named the file already, so a name is chosen again only if Content-Disposition gives one.
             self._is_named = "Content-Disposition" not in response.headers
             self.validator = (await self._check_content(mirror, response)).validator
             unless_returned.pop_all()
@@ -362,7 +363,8 @@ class RemoteFile:
             mirror.signs_ranges |= bool(refusal and wanted.headers and mirror.redirects and not plain_hops)
             if not address:
                 mirror.redirects = response.redirects if response.url != mirror.link else 0
-                # The links of a listing count as public.
+                # For a file from a folder's listing, no redirect target counts as personal, so relays may use all of
+                # them.
                 targets = response.targets if self._spec.listed is None else ()
                 mirror.personal_targets = tuple(filter(_is_personal, targets))
             mirror.address = "" if mirror.signs_ranges or response.url == mirror.link else response.url
@@ -395,7 +397,8 @@ class RemoteFile:
         if response.extent.start == wanted.start:
             return response
         mirror.hang_up(response)
-        # The file is the same, but the range was ignored: either because of If-Range, or because this hop got no headers.
+        # The file is the same, but the server has ignored the range: either because of If-Range, or because it answered
+        # within `plain_hops`, and so got no Range header.
         if response.redirects >= plain_hops:
             if "If-Range" not in headers:
                 raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
@@ -475,7 +478,9 @@ class RemoteFile:
             whole = await self._fetch_version(mirror, response)
         except GatewayError:
             if known.validator and mirror.knows_if_range:
-                whole = known  # The server may allow only one connection, so the matched If-Range must do.
+                # The server may have refused because it allows only one connection. Its match of If-Range then suffices
+                # as proof of the version.
+                whole = known
             elif self._spec.has_checksum:
                 whole = seen
             else:
@@ -500,7 +505,8 @@ class RemoteFile:
         """Name the file as a browser does, and look up the version of its partial data."""
         name = disposition or name_after_redirect(mirror.link, response.url) or DEFAULT_NAME
         if self._spec.follows_metalink and _is_metalink(name, response):
-            # The node recognizes a Metalink by this name. The name that the user has chosen is for the file that it lists.
+            # A Metalink is saved as `METALINK_NAME`, by which the node recognizes it. A name that the user has chosen
+            # is meant for the file that the Metalink lists.
             self.name, self._is_named = METALINK_NAME, True
             return
         if disposition or response.url != mirror.link or staging_name(name) != name:
@@ -568,7 +574,8 @@ class RemoteFile:
             if self._spec.listed:
                 is_page = _replaces_listed(mirror.link, response, seen, is_page=is_page)
             if is_page and self._spec.in_metalink:
-                raise self._page_error(response, seen)  # Another mirror may have the file.
+                # In a Metalink, an error page fails this mirror, because another mirror may have the real file.
+                raise self._page_error(response, seen)
             if is_page:
                 self.page = error_pages.summary_of(response.head, seen.media_type)
         is_html = seen.media_type in error_pages.HTML or (

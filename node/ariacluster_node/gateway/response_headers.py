@@ -78,7 +78,8 @@ def _rate_limit_delay(headers: Mapping[str, str], now: int) -> int:
     This reads the forms of draft-ietf-httpapi-ratelimit-headers, and the older `X-RateLimit` headers.
     """
     field = ",".join(value for name, value in headers.items() if name.lower() == "ratelimit")
-    # The newer drafts list several limits, each with its parameters. The older ones have the parameters of one.
+    # In newer drafts, commas separate several limits in the RateLimit header. In older drafts, they separate the
+    # parameters of a single limit.
     limits = field.split(",") if ";" in field else [field]
     for prefix in ("RateLimit", "X-RateLimit", "X-Rate-Limit"):
         text = headers.get(f"{prefix}-Reset-After") or headers.get(f"{prefix}-Reset", "")
@@ -106,10 +107,12 @@ def parse_date(text: str) -> int:
     return _parse_date(text.strip()) if 0 < len(text) <= 64 and text.isascii() and text.isprintable() else 0
 
 
-@lru_cache(maxsize=16)  # all responses of one second have the same date
+# Dates are cached, because all responses within one second have the same Date header.
+@lru_cache(maxsize=16)
 def _parse_date(text: str) -> int:
     try:
         date = datetime.fromisoformat(text) if text[4:5] == "-" else parsedate_to_datetime(text)
-        return round(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)  # asctime has no zone (section 5.6.7).
+        # A date without a time zone, as in the asctime format, is in UTC (section 5.6.7).
+        return round(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)
     except (ValueError, TypeError, OverflowError, IndexError):
         return 0

@@ -149,7 +149,9 @@ class Gateway:
                 writer.write(_head(error.status, {"Content-Length": "0", "Connection": "close"}))
             return False
         with contextlib.closing(reply), contextlib.suppress(GatewayError):
-            if method == "HEAD":  # aria2 makes a dry run. The server has got a GET, because many refuse HEAD.
+            # aria2 sends HEAD in a dry run. The gateway has still sent a GET to the server, because many servers
+            # refuse HEAD.
+            if method == "HEAD":
                 length = {} if reply.length is None else {"Content-Length": str(reply.length)}
                 writer.write(_head(reply.status, {**reply.headers, **length, "Connection": "close"}))
                 return False

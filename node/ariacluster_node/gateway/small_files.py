@@ -49,10 +49,10 @@ from ariacluster_node.system.clock import Clock
 log = structlog.get_logger()
 
 FIRST_CONNECTIONS, MAX_CONNECTIONS = 8, 32
-"""Connections of this node to one server, at first and at most. A relay stays at the first number."""
+"""The number of this node's connections to one server, at first and at most. Each relay gets up to `FIRST_CONNECTIONS`."""
 
 WINDOW_S, WINDOW_FILES = 0.1, 4
-"""A speed is measured for at least this long, and over this many files per connection."""
+"""The least seconds, and the least files per connection, over which a speed is measured before `ConnectionLimit` changes."""
 
 MIN_GAIN = 1.2
 """The factor by which doubling the connections must raise the speed, or it is undone. A smaller gain is often chance."""
@@ -176,7 +176,8 @@ async def _check_sum(data: bytes, checksum: str) -> None:
 
 def _checksum_in(headers: Mapping[str, str]) -> str:
     """Return the strongest checksum in the header `Digest` (RFC 3230), which aria2 verifies, too. Empty if there is none."""
-    if "Digest" not in headers or "Content-Encoding" in headers:  # The digest would describe the encoded bytes.
+    # With a Content-Encoding, the Digest header describes the encoded bytes and not the file.
+    if "Digest" not in headers or "Content-Encoding" in headers:
         return ""
     checksums = []
     for name, value in _DIGEST.findall(headers["Digest"]):
@@ -416,7 +417,9 @@ class _Client:
             return None
         await _check(file.data, entry)
         if entry.size is None and not (entry.checksum or file.validator):
-            raise Conflict("relay.refused")  # Nothing shows that it isn't the login page of the relay's network.
+            # A relayed file without a listed size, checksum or validator is refused: it could be the login page of the
+            # relay's network.
+            raise Conflict("relay.refused")
         relay.backoff.reset()
         self._balancer.relayed_files.count(len(file.data))
         return file._replace(is_relayed=True)

@@ -157,14 +157,17 @@ def judge(file: FileState, mirror_key: str, server: str, seen: Version) -> Judgm
     of_source = file.versions.get(mirror_key) or next(with_same_validator, None)
     if of_source and not file.is_in_doubt:
         if lacks_validators(of_source, seen):
-            return Judgment(Case.KNOWN_SOURCE, of_source, Verdict.CHANGED)  # Nothing shows that it is the same file.
+            # A response that lacks its source's earlier ETag and date counts as changed, because nothing shows that it
+            # is the same file.
+            return Judgment(Case.KNOWN_SOURCE, of_source, Verdict.CHANGED)
         return _compared(Case.KNOWN_SOURCE, of_source, seen)
     first = of_source or min(file.versions.values(), key=lambda version: version.date)
     if file.has_checksum:
         return judge_with_checksum(first, seen)
     known = Version(size=first.size, head=first.head)
     if all(version.links != file.links for version in file.versions.values()):
-        # Only the same server can contradict the user's claim, by sending another date.
+        # By changing the links, the user claims that the new ones have the same file. Their date is compared only if
+        # they lead to the same server as before.
         if first.server == server and first.strong_date:
             known = replace(known, last_modified=first.strong_date, date=first.date)
         return _compared(Case.NEW_LINKS, known, seen)
@@ -178,7 +181,8 @@ def judge_with_checksum(known: Version, seen: Version) -> Judgment:
 
 def _compared(case: Case, known: Version, seen: Version) -> Judgment:
     verdict = compare(known, seen)
-    if verdict is Verdict.CHECK_HEAD and not known.head:  # There are no first bytes to compare with.
+    # If the file's first bytes were never recorded, they can't be compared, so the file counts as changed.
+    if verdict is Verdict.CHECK_HEAD and not known.head:
         verdict = Verdict.CHANGED
     return Judgment(case, known, verdict)
 

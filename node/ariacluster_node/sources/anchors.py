@@ -10,7 +10,8 @@ from ariacluster_node.system.concurrency import in_turns
 MAX_TEXT_BYTES = 2_048
 """The most bytes of a link's content that are searched for its text. Icons in SVG may come before the text."""
 
-# Each match takes bounded time. `html.parser` takes quadratic time for some pages, and several times as long for all.
+# HTML is split with a regex whose matches each take bounded time. `html.parser` takes quadratic time for some pages,
+# and is several times slower for all.
 _TOKEN = re.compile(
     rb"""<(?P<tag>a|base|link)\s(?P<attributes>(?:
             [^<>=]{1,16384}+ | =\s{0,99}+(?:"[^"]{0,16384}+"|'[^']{0,16384}+'|(?!["'])[^\s<>]{0,16384}+)

@@ -54,7 +54,7 @@ class Child(NamedTuple):
 
 
 class _Level(NamedTuple):
-    """One of the folders on the path to a folder that is being read, as far as the detection of loops needs it."""
+    """The facts about one folder on the current path that are needed to detect a loop of symbolic links."""
 
     fingerprint: int
     """A hash of the names of the folder's children."""
@@ -189,7 +189,7 @@ class _Tree:
         check_count(self._child_count - self._folder_count)
 
     def correct(self, parent: int, child: Child, corrected: Child | None) -> None:
-        # The row stays, so that another link to the child doesn't bring it back.
+        # A removed child keeps its row in the table, so that another link to that child doesn't bring it back.
         is_same = corrected is not None and (corrected.name, corrected.is_folder) == (child.name, child.is_folder)
         data = marshal.dumps(tuple(corrected)) if corrected and is_same else None
         self._run(
@@ -221,7 +221,7 @@ class _Tree:
         return False
 
     def rows(self, condition: str, *values: int, after: int = 0) -> Iterator[tuple[int, Child]]:
-        """Yield children with their numbers, in the order of their arrival."""
+        """Yield the number and the child of each row above `after` that meets the SQL `condition`, in the order of arrival."""
         query = f"SELECT id, child FROM found WHERE {condition} AND id > ? ORDER BY id LIMIT ?"
         while rows := self._run(query, *values, after, ROWS_PER_QUERY).fetchall():
             yield from ((number, Child(*marshal.loads(data))) for number, data in rows if data)
@@ -259,7 +259,8 @@ class _Tree:
         except (GatewayError, ListingFailed) as error:
             if not (folder.path or folder.child_count):
                 raise
-            # Beside `set.zip`, some sites have a link `set.zip/` to a viewer.
+            # An unreadable folder with the name of a listed file hides no files: some sites link `set.zip/` to a viewer
+            # for `set.zip`.
             is_view = not folder.child_count and folder.has_file(folder.path)
             self.walk.skip(folder.path, error.message, may_hide_files=not is_view)
         levels = [*above, _Level(folder.fingerprint, folder.child_count, len(folder.path))]

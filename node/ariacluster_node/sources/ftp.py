@@ -210,12 +210,13 @@ class _Client:
             self._check(passive, b"PASV")
             raise ListingFailed("listing.malformed")
         has_lines, line_count = False, 0
-        # The address in the reply is ignored, because it could be that of any machine.
+        # Only the port of the passive reply is used, because its IP address could be that of any machine.
         async with _connect(self._walk, self._route, port) as (reader, _):
             reply = await self._ask(command)
             if reply.code >= 450 and self._commands[1:]:
                 return False
-            self.is_out_of_step = reply.code < 450  # After a plain refusal, no further reply is due.
+            # A further reply may still be due, unless the server has refused the command with code 450 or above.
+            self.is_out_of_step = reply.code < 450
             self._check(reply, command)
             async for _turn in in_turns(iter(reader.at_eof, True)):
                 async with asyncio.timeout(self._walk.session.timeout):

@@ -58,7 +58,7 @@ async def leads_to_folder(walk: Walk, child: Child, head: Page) -> bool:
         return True
     if child.variant or is_static_page(head) or head.is_redirected:
         return False
-    # A page whose address has no slash must repeat its own name in the links to its files.
+    # A folder's page at `/docs`, without a trailing slash, is recognized by its links, which must contain `docs/`.
     name = split(child.url).path.rpartition("/")[2].encode()
     with await fetch_index(walk, child.url) as page:
         return name + b"/" in page.body or (is_index(page) and b"/%b<" % name in page.body)
@@ -80,7 +80,8 @@ async def add_sizes(walk: Walk) -> None:
                 head = await _head_for_size(walk, entry.url)
                 if await leads_to_folder(walk, child, head):
                     raise UnmarkedFolder
-            except GatewayError as error:  # The file's download will show the error.
+            except GatewayError as error:
+                # An error only leaves the size unknown, because the file's download will report it later.
                 if error.kind is FailureKind.THROTTLED or error.status in (405, 501):
                     return
             else:

@@ -109,7 +109,8 @@ async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[
                     yield item
         if not page.next_link:
             return
-        # Only the query is used, because mirrors pass on links that lead to Hugging Face itself.
+        # Only the query of the next page's link is used, because mirrors pass on links that lead to Hugging Face
+        # itself.
         query = split(page.next_link).query
         walk.turn_page(query)
 
@@ -156,7 +157,7 @@ def _entry(folder: HubFolder, item: _Item) -> Entry:
     prefix = folder.path and f"{folder.path}/"
     problem = problem_of(clean_path(item.path)) if item.path.startswith(prefix) else "listing.outside"
     if problem:
-        # Git has no such paths, so the rest of this listing can't be trusted either.
+        # An invalid path fails the whole listing: Git has no such paths, so the other entries can't be trusted either.
         raise ListingFailed(problem)
     # Gated repositories may show asterisks in place of a hash.
     blob = item.oid if re.fullmatch(r"[0-9a-f]{40}", item.oid) else ""

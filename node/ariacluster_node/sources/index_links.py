@@ -34,13 +34,13 @@ _NEUTRAL = re.compile(
     r"C=[NMSD]|[ONMSD]=[AD]|[FV]=[012]|(?:sort|sort_?by|order|order_?by|layout)=[A-Za-z_-]*+"
     r"|(?i:sid|(?:php|j)?sess(?:ion)?_?id)=(?!\d*+$).{6,}+"
 )
-"""A field that selects nothing: it sorts a listing, or has the id of a session."""
+"""Matches a query field that selects no content: it sorts a listing, or has the id of a session."""
 
 _ARCHIVE = re.compile(r"(?:zip|tar)(?:=(?!\d++$).*+)?|\w++=(?:zip|tar|tar_gz|tgz)")
-"""A field that asks for a whole folder as one file."""
+"""Matches a query field that asks for a whole folder as one archive, such as `format=zip`."""
 
 _DOWNLOAD = re.compile(r"(?:download|dl|raw)(?:=(?:1|true|yes)?)?|\w++=(?:download|dl|raw)", re.IGNORECASE)
-"""A field that asks for a file itself instead of a page that shows it."""
+"""Matches a query field, such as `download=1`, that asks for a file itself instead of a page that shows it."""
 
 _COMMAND = re.compile(
     r"(?i:del|delete|remove|rm|trash|purge|unlink|rename|move|copy|edit|chmod|(?:log|sign)[ _-]?out(?: \S++)?)(?![a-z])"

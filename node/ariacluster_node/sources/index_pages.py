@@ -151,7 +151,8 @@ class _Site:
             self._check_start()
         await add_tree(walk, first.url, self._read)
         if self._is_static and not self._is_generated and walk.file_count:
-            # This is only a note, because the user has chosen this page.
+            # A stored page such as index.html may omit files. That doesn't keep the group from completing, because the
+            # user has chosen this page.
             walk.skip("", "listing.hidden", may_hide_files=False)
         if self._marks_folders:
             await add_sizes(walk)
@@ -174,7 +175,7 @@ class _Site:
             self._check_redirect(folder, page, reading.place.names)
             with _skipping_rest(folder):
                 await self._add_page(reading, page)
-        # A link that is examined may turn out to be a page with further links.
+        # Repeat until nothing is new, because an examined link may turn out to be a page with further links.
         while True:
             with _skipping_rest(folder):
                 await self._read_further_pages(reading)
@@ -491,7 +492,8 @@ class _FurtherPages:
             self.add(folder, links.url_of(href))
         elif server:
             folder.skip_rest(message("listing.redirected", host=shown(server)))
-        elif href.rstrip(";") not in ("javascript:", "javascript:void(0)"):  # These stand for a disabled button.
+        elif href.rstrip(";") not in ("javascript:", "javascript:void(0)"):
+            # These two `javascript:` links only mark a disabled "next" button. Any other may lead to further files.
             folder.skip_rest(message("listing.unknown_link", link=shown(href)))
 
     def take(self) -> str:

@@ -72,7 +72,8 @@ class SourceLister(Lister):
             raise NotAFolder("listing.no_folder")
         try:
             with closing(walk.pages), ExitStack() as on_error:
-                # An error's traceback would keep the table on the disk.
+                # If the listing fails, close its table of entries, which the error's traceback would otherwise keep on
+                # the disk.
                 on_error.callback(lambda: walk.entries.close())
                 async with asyncio.timeout(LISTING_TIMEOUT_S):
                     source = source or await (_detect(walk) if detect else _recognize(walk))
@@ -134,7 +135,8 @@ async def _as_clear_folder(walk: Walk) -> Source | None:
     if source := await _as_share(walk):
         return source
     if share_address(walk) and not split(walk.link).path.endswith("/"):
-        return None  # Links that only look like a Nextcloud share may work just once.
+        # A link that only looks like a Nextcloud share gets no further request, because it may work just once.
+        return None
     try:
         response = await walk.session.get(walk.link, ACCEPT, method="HEAD")
     except GatewayError as error:
@@ -175,7 +177,8 @@ async def _as_share(walk: Walk) -> Source | None:
         try:
             page = await fetch_properties(walk, url)
         except GatewayError as error:
-            if error.status == 401:  # The share has a password.
+            # Status 401 means that the link is a share that needs a password, so the user must see this error.
+            if error.status == 401:
                 raise
         else:
             return partial(list_share, first=page) if page.body else None

@@ -102,9 +102,12 @@ async def _add_page(walk: Walk, url: str, prefix: str, page: Page) -> tuple[dict
     """Add the objects on a page, and close it. Return the fields of the result, and its last key."""
     result, key = {}, ""
     with page:
-        is_encoded = b"EncodingType>url<" in page.body  # This is needed first, but may follow the keys.
+        # Whether the keys are URL-encoded is looked up in advance, because `EncodingType` may come after the keys.
+        is_encoded = b"EncodingType>url<" in page.body
         async for element, texts in read_records(page.body, _ROOT):
-            if element == "CommonPrefixes":  # A cache has ignored the query, so the subfolders would be missing.
+            # `CommonPrefixes` was not asked for. So a cache has ignored the query, and the files in subfolders would be
+            # missing.
+            if element == "CommonPrefixes":
                 raise ListingFailed("listing.malformed")
             if element in _RESULT_FIELDS:
                 result[element] = texts[""].strip()

@@ -28,7 +28,7 @@ MAX_DISPLACED_CHARS = 2_000_000
 listing, when they get a number."""
 
 SPARE_PAGES, FILES_PER_PAGE = 1_000, 50
-"""A listing may have this many pages, and one more for so many files. Real pages have about 1,000 files."""
+"""A listing may have `SPARE_PAGES` pages, plus one for every `FILES_PER_PAGE` files. Real pages have about 1,000 files."""
 
 MAX_VERSION_CHARS = 200
 MAX_REASON_CHARS = 600

@@ -77,12 +77,14 @@ async def _add_children(folder: Folder, page: Page, origin: str) -> None:
             size = to_size(fields.get(f"{_PROPERTY}getcontentlength", ""))
             # The `W/` of a weak ETag is dropped below, because Apache sends it only while the file is new.
             version = fields.get(f"{_PROPERTY}getetag") or fields.get(f"{_PROPERTY}getlastmodified", "")
-            name = "/".join(names or ["..", path.strip("/")])  # `Folder.add` reports a name with `..` as outside.
+            # An entry outside the folder gets a name with `..`, so that `Folder.add` reports it as skipped.
+            name = "/".join(names or ["..", path.strip("/")])
             url = link_to(origin, f"{path.removesuffix('/')}/" if is_folder else path, link.query)
             folder.add(Child(name, url, is_folder, size, version.strip().removeprefix("W/")))
         elif " 200" not in fields.get("status", " 200"):  # A server sends 507 if it has cut the listing off.
             folder.skip_rest("listing.malformed")
         elif _COLLECTION not in fields and " 200" not in fields.get("propstat/status", " 200"):
-            folder.skip_rest("listing.malformed")  # The server refuses the folder, which would look empty otherwise.
+            # The server refuses to give the folder's properties. Report that, or the folder would look empty.
+            folder.skip_rest("listing.malformed")
         elif not is_folder:
             raise NotAFolder("listing.no_folder")
