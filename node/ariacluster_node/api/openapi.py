@@ -30,6 +30,7 @@ from ariacluster_node.api import (
 from ariacluster_node.api.field_descriptions import describe_fields
 from ariacluster_node.api.request_parsing import check_query
 from ariacluster_node.api.route_declarations import Json, Operation, Parameter, Routes, needs
+from ariacluster_node.api.server import client_limits
 
 routes = Routes()
 
@@ -248,8 +249,11 @@ def _file(name: str) -> bytes:
 async def openapi(request: web.Request) -> web.Response:
     """Send the OpenAPI document as JSON."""
     check_query(request)
-    # The first call reads and parses source files, which must not block the event loop.
-    return web.Response(body=await asyncio.to_thread(_encoded), content_type="application/json")
+    # The first call reads and parses source files, which must not block the event loop. The route is public, so the
+    # slot keeps a client from building the document in all threads at once.
+    async with client_limits.thread_of(request):
+        body = await asyncio.to_thread(_encoded)
+    return web.Response(body=body, content_type="application/json")
 
 
 @routes.operation("get", paths.DOCS, "Show this API in the browser", ("text/html", str), local=True, scope="public")

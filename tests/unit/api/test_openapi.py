@@ -1,8 +1,11 @@
 """The OpenAPI description and its documentation page."""
 
+import asyncio
 import re
 import socket
+import time
 from collections.abc import AsyncIterator, Iterator
+from functools import cache
 from typing import Any
 
 import aiohttp
@@ -12,6 +15,7 @@ import pytest
 from ariacluster.domain.errors import AriaClusterError, by_code
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.error_documents import Problem
+from ariacluster_node.api import openapi
 from ariacluster_node.api.openapi import document, operations
 from ariacluster_node.api.server.client_limits import running_server
 from tests.support.fakes.site import FakeSite
@@ -116,6 +120,21 @@ async def test_docs_page_loads_no_external_resources(url: str) -> None:
                 assert "default-src 'none'" in policy and "unsafe" not in policy
         async with session.get(f"{url}/openapi.json") as answer:
             assert await answer.json() == msgspec.json.decode(msgspec.json.encode(document()))
+
+
+async def test_concurrent_first_requests_build_the_document_once(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    builds: list[None] = []
+
+    def slow_document() -> dict[str, Any]:
+        builds.append(None)
+        time.sleep(0.2)
+        return {}
+
+    monkeypatch.setattr(openapi, "_encoded", cache(lambda: msgspec.json.encode(slow_document())))
+    async with aiohttp.ClientSession() as session:
+        responses = await asyncio.gather(*(session.get(f"{url}/openapi.json") for _ in range(4)))
+        assert [await response.json() for response in responses] == [{}] * 4
+    assert len(builds) == 1
 
 
 def test_every_path_that_names_something_can_answer_not_found() -> None:
