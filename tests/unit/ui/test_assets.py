@@ -81,6 +81,13 @@ def test_bundle_leaves_out_lines_of_comments(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=name_of)
+def test_no_line_of_a_template_looks_like_a_comment(script: Path) -> None:
+    """The bundle doesn't parse JavaScript, so it would drop such a line from the template."""
+    for template in re.findall(r"template: `(.*?)`,?\n", script.read_text(), re.DOTALL):
+        assert re.findall(r"^ *//.*", template, re.MULTILINE) == []
+
+
+@pytest.mark.parametrize("script", SCRIPTS, ids=name_of)
 def test_expressions_in_templates_are_plain(script: Path) -> None:
     """The linter sees a template only as a string, so its rules against nested conditions and `one` don't reach there."""
     for template in re.findall(r"template: `(.*?)`,?\n", script.read_text(), re.DOTALL):
