@@ -7,7 +7,8 @@ of a line, and there must be no circle of imports:
     import { a, b } from "…";    import * as a from "…";    export { a, b } from "…";    export { a, b };
     export const a = …           export function a(…        export default …
 
-Lines that have only a comment are left out, so that comments don't slow down the first visit.
+Lines that have only a comment are left out, so that comments don't slow down the first visit. Strings are not
+parsed, so no line of a template may begin with `//`.
 """
 
 import json

@@ -35,7 +35,8 @@ PUBLIC = frozenset(
         ("GET", LOGIN),
         ("GET", "/healthz"),
         ("GET", "/favicon.ico"),
-        ("GET", "/manifest.webmanifest"),  # browsers ask for it without cookies
+        # Browsers ask for the manifest without cookies, so it can't require a login.
+        ("GET", "/manifest.webmanifest"),
         ("GET", assets.STYLE_URL),
         ("GET", f"{assets.STATIC_URL}/icon.svg"),
         ("GET", f"{assets.STATIC_URL}/fonts/inter-latin-wght-normal.woff2"),

@@ -15,7 +15,8 @@ def with_security_headers(send: Send) -> Send:
     async def send_with_headers(message: Message) -> None:
         if message["type"] == "http.response.start":
             headers = MutableHeaders(raw=list(message.get("headers", [])))
-            if headers.get("Content-Type", "").startswith("text/html"):  # a download never has this type
+            # Only our own pages are HTML: the file of a download is never sent with this type.
+            if headers.get("Content-Type", "").startswith("text/html"):
                 headers.setdefault("Content-Security-Policy", PAGE_POLICY)
             for name, value in SECURITY_HEADERS.items():
                 headers.setdefault(name, value)

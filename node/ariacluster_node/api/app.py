@@ -80,14 +80,16 @@ async def start_page(request: web.Request) -> web.Response:
     if not member.ui_port or "X-Forwarded-Proto" in request.headers:
         raise web.HTTPFound(paths.DOCS)
     if member.https_url and not request.secure:
-        raise web.HTTPFound(member.ui_url)  # the certificate may not be valid for the host of this request
+        # Redirect to the node's own HTTPS name, because the certificate may not be valid for the request's host.
+        raise web.HTTPFound(member.ui_url)
     raise web.HTTPFound(request.url.origin().with_port(member.ui_port))
 
 
 async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
     for name, value in SECURITY_HEADERS.items():
         response.headers.setdefault(name, value)
-    response.headers["Server"] = paths.SERVER_NAME  # aiohttp's default reveals its version
+    # Replace aiohttp's default `Server` header, which reveals its version.
+    response.headers["Server"] = paths.SERVER_NAME
 
 
 @web.middleware

@@ -41,7 +41,8 @@ TOP = Parameter("top", "Number of the fastest downloads to include in each summa
 HEADERS = {
     "Content-Type": "text/event-stream",
     "Cache-Control": "no-store",
-    "X-Accel-Buffering": "no",  # otherwise nginx delays events until its buffer is full
+    # Without this header, nginx delays events until its buffer is full.
+    "X-Accel-Buffering": "no",
 }
 
 
@@ -81,7 +82,8 @@ async def events(request: web.Request) -> web.StreamResponse:
     watch = _check_ids(split_commas(request.query.get("watch")))
     top = int_param(request, TOP)
     since = _parse_since(request)
-    await read_services(request)  # so that the first frame includes all confirmed writes
+    # Catch up with the log, so that the first frame includes all confirmed writes.
+    await read_services(request)
     socket = web.WebSocketResponse(
         heartbeat=HEARTBEAT_S, max_msg_size=MAX_MESSAGE_BYTES, timeout=CLOSE_TIMEOUT_S, compress=False
     )
@@ -140,7 +142,8 @@ async def _send(request: web.Request, socket: web.WebSocketResponse, subscriptio
 async def _receive(request: web.Request, socket: web.WebSocketResponse, subscription: Subscription) -> None:
     """Apply the client's `Watch` messages to its subscription. An invalid message ends the subscription."""
     async for frame in client_limits.messages(request, socket):
-        if frame.type is WSMsgType.ERROR:  # too large or invalid: aiohttp has closed the connection
+        # After a message that is too large or invalid, aiohttp has already closed the connection.
+        if frame.type is WSMsgType.ERROR:
             return
         try:
             if frame.type is not WSMsgType.TEXT:

@@ -313,7 +313,8 @@ def requested_range(request: web.Request, length: int, validators: Collection[st
     if "If-Range" in request.headers and request.headers["If-Range"] not in validators:
         return None
     match = _RANGE.fullmatch(request.headers.get("Range", "").strip())
-    if not (match and any(match.groups())):  # Servers ignore ranges that they do not understand.
+    # Send the whole file if `Range` is missing or not understood, as HTTP allows.
+    if not (match and any(match.groups())):
         return None
     first, last = match.groups()
     if not first:

@@ -50,7 +50,8 @@ _DOWNLOAD_RANGE = re.compile(r"(?:bytes=\d+-)?")
 _HUB_ERRORS = {
     "failure.hub_gated": ("GatedRepo", "mirror.gated"),
     "failure.hub_repository": ("RepoNotFound", "mirror.no_repository"),
-    # The hub gives a stranger no code for an unknown name, but over plain HTTP the client needs one.
+    # Without a login, the real hub answers an unknown repository name with no `X-Error-Code`. The mirror adds one, because its
+    # clients need that header when they use plain HTTP.
     "failure.login": ("RepoNotFound", "mirror.no_repository"),
     "failure.not_found": ("RepoNotFound", "mirror.no_repository"),
     "failure.hub_revision": ("RevisionNotFound", "mirror.no_revision"),
@@ -136,7 +137,8 @@ def _error(status: int, code: str, reason: str) -> web.Response:
 def _no_entry(commit: Commit) -> web.Response:
     """Return the hub's 404 for a path that this commit doesn't have."""
     response = _error(404, "EntryNotFound", "failure.hub_path")
-    response.headers["X-Repo-Commit"] = commit.repository.revision  # Clients then remember that the file doesn't exist.
+    # With this header, clients cache the fact that the commit has no such file.
+    response.headers["X-Repo-Commit"] = commit.repository.revision
     return response
 
 

@@ -95,7 +95,7 @@ async def login(request: web.Request) -> web.Response:
 )
 async def create_login_link(request: web.Request) -> web.Response:
     """Return a link with which the owner's browser logs in to this node's web app once, without the password."""
-    # A browser's proof is not enough, or it could renew itself for ever.
+    # Require the owner token. A browser that has logged in with such a link could otherwise renew its login forever.
     if not principal_of(request).is_owner:
         raise Forbidden("auth.owner_needed")
     services = request.app[SERVICES]

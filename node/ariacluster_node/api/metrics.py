@@ -82,7 +82,8 @@ class Counters:
                 if after.state in FINAL:
                     self.finished.labels(after.state.value).inc()
                 if after.state is TaskState.COMPLETED and after.result is not None:
-                    self.finished_bytes.inc(max(0, after.result.total_bytes))  # the log is untrusted input
+                    # A counter raises for a negative value, and the size comes from the log, which is untrusted input.
+                    self.finished_bytes.inc(max(0, after.result.total_bytes))
 
 
 class NodeCollector(Collector):

@@ -194,7 +194,8 @@ def _response(operation: Operation, schemas: Schemas) -> Json:
     """Return the OpenAPI Response Object for a success, with its content and headers."""
     names = list(operation.headers)
     kind = _response_type(operation)
-    if isinstance(operation.response, tuple):  # not JSON
+    # A tuple lists the media types of a response that is not JSON.
+    if isinstance(operation.response, tuple):
         schema: Json = {"type": "string"}
         if kind is not str:
             frames = ", ".join(frame.__name__ for frame in get_args(kind))

@@ -63,7 +63,8 @@ async def join(request: web.Request) -> web.Response:
     if not uses_peer_tls(request):
         raise Forbidden("peer.join_needs_tls")
     services, join_request = request.app[SERVICES], await parse_body(request, JoinRequest)
-    if await services.home_networks.is_private():  # Even a second node on this machine would pass the key on.
+    # A laptop away from home admits nobody. Even a second node on this machine could pass the cluster's key on.
+    if await services.home_networks.is_private():
         raise Forbidden("security.private")
     return json_response(await services.join_requests.answer(join_request))
 
@@ -72,10 +73,12 @@ async def join(request: web.Request) -> web.Response:
 @needs("public")
 async def exchange_nodes(request: web.Request) -> web.Response:
     """Return the nodes that this one knows, and remember the sender at the address that its connection comes from."""
-    if any(name in request.headers for name in PROXY_HEADERS):  # the node would dial the proxy's machine
+    # Refuse requests through a reverse proxy, because we would remember the proxy's address as the sender's.
+    if any(name in request.headers for name in PROXY_HEADERS):
         raise Forbidden("peer.forwarded")
     sender = await parse_body(request, NodeInfo)
-    address = (request.remote or sender.address).removeprefix("::ffff:")  # IPv4 address on a dual-stack socket
+    # A dual-stack socket reports an IPv4 address with the prefix `::ffff:`.
+    address = (request.remote or sender.address).removeprefix("::ffff:")
     sender = msgspec.structs.replace(sender, address=address)
     if not request.app[SERVICES].peer_addresses.accepted(address, [sender]):
         raise InvalidInput("client.address", field="port")
@@ -126,7 +129,8 @@ async def _serve_stream(request: web.Request, socket: web.WebSocketResponse, str
 
 async def _receive(request: web.Request, socket: web.WebSocketResponse, stream: LeaderStream) -> None:
     async for message in messages(request, socket):
-        if message.type is WSMsgType.ERROR:  # too large or invalid: aiohttp has closed the connection
+        # After a message that is too large or invalid, aiohttp has already closed the connection.
+        if message.type is WSMsgType.ERROR:
             return
         if message.type is not WSMsgType.BINARY:
             raise InvalidInput("peer.text")
@@ -139,7 +143,8 @@ async def _receive(request: web.Request, socket: web.WebSocketResponse, stream: 
 async def _send(socket: web.WebSocketResponse, stream: LeaderStream) -> None:
     while True:
         frame = await stream.next()
-        with suppress(OSError):  # `_receive` ends the stream, once it has read the remaining reports
+        # Ignore a broken connection here. `_receive` ends the stream once it has read the remaining reports.
+        with suppress(OSError):
             await socket.send_bytes(peer_messages.encode(frame))
 
 

@@ -45,7 +45,7 @@ class RequestGuard:
     def check(self, request: web.Request) -> None:
         """Raise an error if the request must not reach its handler.
 
-        That is `Forbidden` for a foreign network, host or origin, and `NotFound` for another path on the RPC's port. Invalid
+        That is `Forbidden` for a foreign network, host or origin, and `NotFound` for a non-RPC path on the RPC's port. Invalid
         headers raise `InvalidInput`, and a compressed body `UnsupportedMediaType`.
         """
         is_rpc = request.path in (JSON_RPC, XML_RPC)

@@ -115,7 +115,8 @@ class Operation(NamedTuple):
         if not self.local:
             errors.update(READS if self.is_read else WRITES)
         for parameter in self._implied_id():
-            errors |= {TaskNotFound if parameter is TASK_ID else NotFound, Conflict}  # The id is unknown or ambiguous.
+            # An id in the path may be unknown (404) or ambiguous (409).
+            errors |= {TaskNotFound if parameter is TASK_ID else NotFound, Conflict}
         return errors
 
     def _implied_id(self) -> list[Parameter]:

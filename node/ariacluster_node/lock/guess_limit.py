@@ -99,7 +99,9 @@ class GuessLimit:
             try:
                 is_accepted = await is_right()
             finally:
-                if not is_accepted:  # This includes a guesser who hangs up as soon as the time tells the result.
+                # A cancelled check counts as wrong, too. A guesser could otherwise tell the result from the response time, and
+                # hang up before it is counted.
+                if not is_accepted:
                     client.count_failure(self._clock.monotonic())
         if is_accepted and not is_known:
             await asyncio.shield(self._remember(known, address, version))

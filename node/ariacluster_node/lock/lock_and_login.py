@@ -143,13 +143,14 @@ class LockService:
             if local_node.access.lock:
                 await self._access_changed.wait(IDLE_INTERVAL_S)
                 continue
-            # Logins work from now on, even if the cluster has no majority for weeks.
+            # Enforce a local lock until the cluster has one, so that logins work even without a majority for weeks.
             local_node.own_lock = await finish_in_thread(create_lock, password)
             while local_node.access.lock is None:
                 with suppress(AriaClusterError):
                     await self._lock_unasked(local_node.own_lock)
                 await self._access_changed.wait(RETRY_DELAY_S)
-            local_node.own_lock = create_lock(None)  # Its logins must not come back if the cluster is ever open again.
+            # Discard the local lock's key, so that its logins don't become valid again if the cluster is ever unlocked.
+            local_node.own_lock = create_lock(None)
 
     async def _lock_unasked(self, lock: Lock) -> None:
         """Lock an open cluster without a user's confirmation, and log a warning. Do nothing if this node can't write yet."""
@@ -223,7 +224,8 @@ class LockService:
             return replace(lock, tokens=(*lock.tokens, Token(name, digest_of(secret), scope, now)))
 
         await self._change(add)
-        with suppress(UnknownOutcome):  # the token exists, and this is the only chance to show it
+        # Return the token even if a member doesn't confirm it: it exists, and its secret can be shown only now.
+        with suppress(UnknownOutcome):
             await self._wait_for_members()
         return NewTokenResource(name=name, scope=scope, created_at=to_datetime(now), token=secret)
 

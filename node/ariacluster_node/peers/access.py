@@ -34,7 +34,8 @@ class Lock(msgspec.Struct, frozen=True):
         """The credential that all logins share. It changes whenever the password is set, because each hash has its own salt."""
         return hashlib.sha256(self.password_hash.encode()).digest()
 
-    def __repr__(self) -> str:  # without the secrets, which must never be logged
+    # The text leaves out the secrets, which must never be logged.
+    def __repr__(self) -> str:
         return "Lock()"
 
 

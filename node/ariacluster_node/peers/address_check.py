@@ -58,7 +58,8 @@ class PeerAddresses:
             return self._is_node_port(port) or any(
                 neighbor.endswith(f":{port}") for neighbor in await asyncio.to_thread(self._neighbors)
             )
-        # Without a scope or a network of its own, a link-local address is a cloud provider's service.
+        # Allow a link-local address only if it is IPv6, or in a network that this machine is attached to. Any other may be a
+        # cloud provider's metadata service, such as 169.254.169.254.
         return not contains(LINK_LOCAL, host) or host.startswith("fe80:") or contains(on_link(), host)
 
     def accepted(self, source: str, reports: Iterable[NodeInfo]) -> list[NodeInfo]:

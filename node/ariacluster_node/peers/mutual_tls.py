@@ -24,7 +24,8 @@ class Identity(msgspec.Struct, frozen=True):
     certificate: bytes
     private_key: bytes
 
-    def __repr__(self) -> str:  # without the key, which must never be logged
+    # The text leaves out the key, which must never be logged.
+    def __repr__(self) -> str:
         return f"Identity({self.node_id!r})"
 
     def load_key(self) -> ec.EllipticCurvePrivateKey:
@@ -121,7 +122,8 @@ class PeerTls:
         if is_server not in contexts:
             context = self._create_context(is_server=is_server)
             for certificate in self._members:
-                with suppress(ssl.SSLError):  # one odd certificate must not shut out the other members
+                # Skip a certificate that OpenSSL rejects, so that the other members can still connect.
+                with suppress(ssl.SSLError):
                     context.load_verify_locations(cadata=certificate)
             contexts[is_server] = context
         return contexts[is_server]
@@ -132,7 +134,8 @@ class PeerTls:
         context.check_hostname = False
         if is_server:
             context.verify_mode = ssl.CERT_OPTIONAL
-            context.num_tickets = 0  # a resumed session would skip the check of the certificate
+            # Issue no session tickets, because a resumed session would skip the check of the certificate.
+            context.num_tickets = 0
         key = self.identity.load_key().private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )

@@ -124,7 +124,8 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """
         return hashlib.sha256(f"{self.cluster_id} {self.key}".encode()).hexdigest()[:32]
 
-    def __repr__(self) -> str:  # without the key, which must never be logged
+    # The text leaves out the key, which must never be logged.
+    def __repr__(self) -> str:
         return f"Membership(cluster_id={self.cluster_id!r}, cluster_name={self.cluster_name!r}, peers={self.peers!r})"
 
 

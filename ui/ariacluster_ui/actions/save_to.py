@@ -33,7 +33,7 @@ def ask_for_one(store: Store, task: TaskResource, on_saved: Callable[[], Awaitab
     if task.status == "completed":
         fields = _fields_for_finished(store, task)
     elif task.group:
-        # The field shows the nodes that keep the folder, and not `deliver_to`: a move may have taken it from that node.
+        # Show the nodes that keep the folder now. `deliver_to` may name a node from which the folder has since been moved.
         fields = [save_to_field("", t("save_to.unchanged", nodes=[node.name for node in task.group.keepers]))]
     else:
         fields = [save_to_field(task.deliver_to or "")]
@@ -44,7 +44,7 @@ def ask_for_one(store: Store, task: TaskResource, on_saved: Callable[[], Awaitab
 
 
 def _storing_nodes(store: Store) -> list[NodeResource]:
-    """Return the nodes that are offered as targets. Those that were started drained get no files."""
+    """Return the nodes that are offered as targets: all but those that were started drained, which take no files."""
     return [node for node in store.nodes.values() if not node.drained_at_start]
 
 

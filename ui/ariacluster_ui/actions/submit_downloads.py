@@ -169,8 +169,10 @@ class AddDialog:
                 {"type": "add_result", "added": 0, "rejected": [row], "unlisted": 0, "text": form["text"]}
             )
             return
-        if failed := form.get("failed_task"):  # The link has failed as a single file, and the new folder replaces that.
-            with suppress(AriaClusterError):  # The folder was added, even if the failed download stays in the list.
+        # If the link was tried as a single file before and has failed, the new folder replaces that failed download.
+        if failed := form.get("failed_task"):
+            # Ignore an error of the removal, because the folder has been added anyway.
+            with suppress(AriaClusterError):
                 await client.bulk_action("remove", TaskFilter(ids=[str(failed)], status=["failed"]))
             ui.navigate.to(f"/downloads/{result.task.id}")
         self._layout.send({"type": "add_result", "rejected": []})

@@ -45,7 +45,7 @@ class TaskPage:
         self._ref = ref
         self._tasks = LatestTasks(layout.store)
         self._sent: str | None = None
-        """The message with the task that `_changes` returned last. The same one is not sent twice."""
+        """The last JSON message that `_changes` has returned, kept so that an unchanged task is not sent twice."""
         self._last_event_seq: int | None = None
         """The number of the newest history entry that may concern this task, as of the last time its history was sent."""
         self._published: list[tuple[str, int]] = []
@@ -53,7 +53,10 @@ class TaskPage:
         self._search = ""
         """The text for which the user searches the download's files."""
         self._details_version: object = None
-        """Some of the task's fields as of the last request for its details. Unless it runs, only a change causes a new one."""
+        """The task's status, options and files when its details were last requested.
+
+        The details of a task that is not running are requested again only if these change.
+        """
         self._live = LiveResource(id=ref, running=False)
         """The latest details from the task's node: pieces, files, servers and peers."""
         known = layout.store.tasks.get(ref)

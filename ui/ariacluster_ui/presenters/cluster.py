@@ -14,7 +14,7 @@ WAITING = ("pending", "queued")
 SELF_HEALING = ("waiting.", "cluster.more_throttled")
 """The prefixes of the problem codes that get no banner, because they end without the user.
 
-In these cases, a server has asked for a pause, and the downloads that wait for it say so.
+Such a problem means that a server has asked for a pause. The rows of the waiting downloads already show that.
 """
 
 ATTENTION_COUNT = "attention.count"

@@ -5,7 +5,7 @@ TLS begins inside these limits, so a connection counts as silent during its hand
 The quotas in the application guard the work of the handlers: they answer with `Overloaded`, or make the request wait.
 
 A stranger may have the address of a user, through a reverse proxy or a browser. So a request is anonymous until
-`set_authorized`: its connection gives way to newer ones, and its bodies and threads are counted separately.
+`set_authorized`: its connection is closed first at a limit, and its bodies and threads are counted separately.
 """
 
 import asyncio
@@ -74,7 +74,7 @@ SMALL_INPUT_BYTES = 64 * 1024
 """The buffered input that any connection may hold, even if other connections have used up the memory quota."""
 
 FRAMING_BYTES = 64
-"""The bytes of input that are written off for each message, and at each sweep, because no handler sees them.
+"""The bytes subtracted from a connection's buffered input per message and per sweep, for input that no handler sees.
 
 Examples are line ends, frame headers and pings.
 """
@@ -151,7 +151,8 @@ async def running_server(
         keepalive_timeout=KEEPALIVE_S,
         max_field_size=MAX_HEADER_BYTES,
         max_headers=MAX_HEADERS,
-        auto_decompress=False,  # protects against decompression bombs
+        # Never decompress a request's body, because a small one could expand to any size.
+        auto_decompress=False,
     )
     await runner.setup()
     assert runner.server is not None
@@ -162,7 +163,8 @@ async def running_server(
 
     async with AsyncExitStack() as stack:
         stack.push_async_callback(runner.cleanup)
-        stack.callback(limiter.close_silent)  # aiohttp knows a connection only from its first byte
+        # aiohttp learns of a connection only at its first byte, so we must close those that have sent nothing.
+        stack.callback(limiter.close_silent)
         for given in listeners:
             listener = given if isinstance(given, Listener) else Listener(given)
             server = await loop.create_server(partial(limiter, listener), sock=listener.socket, backlog=BACKLOG)
@@ -233,7 +235,8 @@ def take_body(request: web.Request, length: int) -> None:
     """Count received bytes against the client's memory quota until `release_body`. Raises `Overloaded` at the limit."""
     quota, taken = _body_quota(request), request.setdefault(_BODY_BYTES, Counter())
     taken[quota] += length
-    # Logins and RPC calls have their credential in the body, so strangers must not keep those from being read.
+    # A small anonymous body is read even above the quota. Logins and RPC calls have their credential in the body, and strangers
+    # at the same address must not be able to block them.
     is_exempt = not is_authorized(request) and taken[quota] <= SMALL_INPUT_BYTES
     if not quota.take(request.remote, length) and not is_exempt:
         raise Overloaded("request.overloaded")
@@ -261,7 +264,8 @@ async def send_now(request: web.Request, response: web.StreamResponse) -> web.St
     await response.prepare(request)
     await response.write_eof()
     if isinstance(response, web.Response):
-        response.body = None  # aiohttp keeps the last response of an idle connection
+        # Free the body, because aiohttp keeps the last response of an idle connection in memory.
+        response.body = None
     return response
 
 
@@ -274,13 +278,15 @@ def release_body(request: web.Request) -> None:
 async def messages(request: web.Request, socket: web.WebSocketResponse) -> AsyncIterator[WSMessage]:
     """Yield the messages of a WebSocket. Each counts against its client's share until it has been handled."""
     connection = request.get(_CONNECTION)
-    with suppress(ConnectionError):  # receiving also answers pings, and the client may be gone by then
+    # Receiving can fail with a write error, because aiohttp answers pings meanwhile, and the client may be gone.
+    with suppress(ConnectionError):
         async for received in socket:
             data = received.data.encode() if isinstance(received.data, str) else received.data
             length = len(data) if isinstance(data, bytes) else 0
             del data
             yield received
-            del received  # otherwise an idle socket would keep its last message in memory
+            # Drop the reference, so that an idle socket doesn't keep its last message in memory.
+            del received
             if connection is not None:
                 connection.count(-length - FRAMING_BYTES)
 
@@ -497,7 +503,8 @@ class ConnectionLimiter:
         """Pass a request on to aiohttp's handler, and let the application find its `Connection`."""
         connection = self._connections.get(request.protocol)
         self._silent.pop(request.protocol, None)
-        if connection is None:  # closed while its request was parsed, so nobody knows any more who sent it
+        # Refuse the request if its connection was closed while it was parsed, because its sender is no longer known.
+        if connection is None:
             return web.Response(status=Overloaded.status)
         request[_CONNECTION] = connection
         with connection.serving(request):

@@ -33,7 +33,8 @@ class ServerCertificate:
         """Load the files if they have changed, and return their contents. Blocking. Raises `ConfigError`."""
         while (pem := self._read()) != self._pem:
             context = _create_context(self._cert_file, self._key_file)
-            if self._read() == pem:  # otherwise OpenSSL may have read something else
+            # If the files have changed meanwhile, OpenSSL may have read other contents than `pem`, so try again.
+            if self._read() == pem:
                 self.context, self._pem = context, pem
         return pem
 
@@ -134,7 +135,7 @@ def _create_context(cert_file: Path, key_file: Path) -> ssl.SSLContext:
         context.load_cert_chain(cert_file, key_file, refuse_passphrase)
     except OSError as error:
         reason = getattr(error, "reason", "") or "invalid format"
-        # OpenSSL finds no certificate for a key of another algorithm.
+        # OpenSSL reports NO_CERTIFICATE_ASSIGNED if the key and the certificate use different algorithms.
         if reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
             raise ConfigError(
                 f"The key {key_file} does not belong to the certificate {cert_file}. Check tls_cert and tls_key.",

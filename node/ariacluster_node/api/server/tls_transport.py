@@ -57,11 +57,13 @@ class TlsTransport(asyncio.Transport):
         while rest and not self.is_closing():
             try:
                 rest = rest[self._tls.write(rest[:SLICE_BYTES]) :]
-            except ssl.SSLError:  # a TLS 1.2 client is in the middle of a renegotiation
+            # Writing fails if a TLS 1.2 client is in the middle of a renegotiation. We drop such a connection.
+            except ssl.SSLError:
                 self.abort()
             records.append(self._outgoing.read())
         if not self.is_closing():
-            self._transport.write(b"".join(records))  # a system call for each slice would send many short packets
+            # Write all records at once, because a system call for each slice would send many short packets.
+            self._transport.write(b"".join(records))
 
     def close(self) -> None:
         # `unwrap` raises because the client's `close_notify` is missing. Nobody has to wait for it (RFC 8446, section 6.1).

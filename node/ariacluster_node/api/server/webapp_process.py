@@ -129,11 +129,13 @@ class WebAppProcess:
             process = await asyncio.create_subprocess_exec(
                 *self._command,
                 f"--socket={path}",
-                stdin=asyncio.subprocess.PIPE,  # the web app exits when this closes, so also if the node is killed
+                # The web app exits when its standard input closes, so it ends even if the node is killed.
+                stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.DEVNULL,
                 stderr=asyncio.subprocess.PIPE,
                 env=child_environment(),
-                process_group=0,  # only the node gets a terminal's Ctrl-C, and then stops the web app
+                # In its own process group, the web app gets no Ctrl-C from the terminal. The node stops it instead.
+                process_group=0,
             )
             log.info("web app started", pid=process.pid)
             assert process.stdin is not None
@@ -143,7 +145,8 @@ class WebAppProcess:
                 while not self._is_idle():
                     await asyncio.wait([output], timeout=self._timings.idle_timeout_s / 10)
                     if output.done():
-                        return await process.wait() or None  # an exit that the node has not asked for is a failure
+                        # An exit that the node has not asked for is a failure, so the exit code 0 becomes None.
+                        return await process.wait() or None
                     if self._deleted_socket == path:
                         last_lines.append(f"{path} was deleted")
                         return None
@@ -180,7 +183,8 @@ class WebAppProcess:
                     await asyncio.wait_for(process.wait(), self._timings.exit_timeout_s)
             if process.returncode is None:
                 process.kill()
-        await process.communicate()  # `wait` may return before the pipes are closed
+        # Use `communicate`, because `wait` may return before the process's pipes are closed.
+        await process.communicate()
 
 
 @contextlib.asynccontextmanager

@@ -111,7 +111,7 @@ class _Exchange:
         Raises `OSError` or an error of h11, but only before the response has begun.
         """
         self._send(_forwarded_head(self._request))
-        # The web app may answer before it has read the body.
+        # Send the body in the background, because the web app may answer before it has read all of it.
         with _in_background(self._send_body()):
             head = await self._receive_head()
             response = web.StreamResponse(status=head.status_code, headers={"Server": SERVER_NAME})
@@ -119,7 +119,8 @@ class _Exchange:
                 if head.status_code == 101 or name.lower() not in HOP_BY_HOP:
                     response.headers.add(name.decode(), value.decode(errors="replace"))
             if "Upgrade" in self._request.headers:
-                response.force_close()  # aiohttp may read no further request from this connection
+                # After a request for an upgrade, aiohttp may not read another request from the connection, so close it.
+                response.force_close()
             client_limits.set_authorized(self._request, head.status_code < 300)
             try:
                 await (self._tunnel(response) if head.status_code == 101 else self._copy_body(response))
@@ -138,7 +139,8 @@ class _Exchange:
                     await self._writer.drain()
             self._send(h11.EndOfMessage())
         except (OSError, HttpProcessingError, web.RequestPayloadError, h11.LocalProtocolError):
-            self._writer.close()  # otherwise the web app would wait for the rest
+            # Close the connection to the web app, which would otherwise wait for the rest of the body.
+            self._writer.close()
 
     async def _receive(self) -> object:
         while (event := self._http.next_event()) is h11.NEED_DATA:
@@ -197,7 +199,8 @@ def _forwarded_head(request: web.Request) -> h11.Request:
     own = {b"x-forwarded-for": (request.remote or "").encode()}
     if request.secure:
         own[b"x-forwarded-proto"] = b"https"
-    if "Host" not in request.headers:  # HTTP/1.0, as some health checks use it
+    # Some health checks use HTTP/1.0 without `Host`, but h11 requires that header.
+    if "Host" not in request.headers:
         own[b"host"] = b""
     if request.body_exists and request.content_length is None:
         own[b"transfer-encoding"] = b"chunked"
