@@ -67,7 +67,7 @@ from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.hub_choice import HubChoice
-from ariacluster_node.groups.listing_merge import merge_listings
+from ariacluster_node.groups.standalone_merge import merge_listings
 from ariacluster_node.groups.sync_timer import SyncTimer
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
@@ -104,7 +104,7 @@ from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.tasks.file_pages import FilePages
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.live_details import LiveDetails
-from ariacluster_node.tasks.localhost_links import LocalhostLinks
+from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.sort_and_search_index import TaskIndex
 from ariacluster_node.tasks.submit import Submissions
@@ -256,7 +256,7 @@ class Wiring:
     def create_worker(self) -> Worker:
         """Return a new worker, which has not looked at aria2 and the staging folders yet."""
         replica, adapters, storage = self.replica, self.adapters, self.adapters.storage
-        local_servers, now = self.localhost_links.servers_of, asyncio.get_running_loop().time
+        local_servers, now = self.localhost_permits.servers_of, asyncio.get_running_loop().time
         origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
         space = DownloadSpace(replica, adapters.stored_files)
         errors = TaskErrors(replica, fails=replica.is_assigned_here)
@@ -365,7 +365,7 @@ class Wiring:
     def _create_task_services(self, permissions: dict[str, Permission]) -> None:
         """Create the services that check, download and report tasks."""
         settings, adapters, replica, clock = self.settings, self.adapters, self.replica, self.adapters.clock
-        self.localhost_links = LocalhostLinks(
+        self.localhost_permits = LocalhostPermits(
             replica,
             self.me,
             self.credentials,
@@ -436,7 +436,7 @@ class Wiring:
         local_node, node_status, peer_client = self.local_node, self.node_status, adapters.peer_client
         history = HistoryService(replica)
         self.node_actions = node_actions = NodeActions(replica, node_status, clock)
-        localhost_links = None if self.settings.allow_local else self.localhost_links
+        localhost_permits = None if self.settings.allow_local else self.localhost_permits
         self.attention = attention = AttentionIndex(replica, node_status, clock)
         self.cluster_status = ClusterStatus(
             replica,
@@ -464,7 +464,7 @@ class Wiring:
             peer_client,
         )
         self.submissions = Submissions(
-            replica, local_node, clock, self.credentials, self.documents, self.task_files.refresh, localhost_links
+            replica, local_node, clock, self.credentials, self.documents, self.task_files.refresh, localhost_permits
         )
         self.task_actions = task_actions = TaskActions(
             replica,
@@ -489,11 +489,11 @@ class Wiring:
             downloaded=DownloadedFiles(replica, self.listings, self.task_files),
             origin_probe=adapters.origin_probe,
             clock=clock,
-            localhost_links=localhost_links,
+            localhost_permits=localhost_permits,
             hub_choice=self.hub_choice,
         )
         self.sync_timer = SyncTimer(self.groups, self.status_reporter.refresh)
-        self._create_mirror(localhost_links)
+        self._create_mirror(localhost_permits)
         self.services = Services(
             groups=self.groups,
             peer_addresses=adapters.peer_addresses,
@@ -551,10 +551,10 @@ class Wiring:
         }
         self.transfer_server = TransferServer(replica, self.bandwidth, sources, self.folder_reconciler.pass_on)
 
-    def _create_mirror(self, localhost_links: LocalhostLinks | None) -> None:
+    def _create_mirror(self, localhost_permits: LocalhostPermits | None) -> None:
         """Create the services that answer the clients of Hugging Face."""
         known = KnownModels(self.replica, self.listings, self.hub_choice.default_hub)
-        self.hub_catalog = HubCatalog(self.hub_choice, self.adapters.lister, known, localhost_links)
+        self.hub_catalog = HubCatalog(self.hub_choice, self.adapters.lister, known, localhost_permits)
         downloads = MirrorDownloads(
             replica=self.replica,
             local_node=self.local_node,
@@ -564,7 +564,7 @@ class Wiring:
             known=known,
             listings=self.listings,
             task_files=self.task_files,
-            localhost_links=localhost_links,
+            localhost_permits=localhost_permits,
             clock=self.adapters.clock,
         )
         self.mirror = Mirror(

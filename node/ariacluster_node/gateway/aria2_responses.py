@@ -29,7 +29,10 @@ from ariacluster_node.storage.interface import Reserve
 from ariacluster_node.system.concurrency import Throttle
 
 DOMAIN = ".invalid"
-"""The ending of the host names in the addresses that aria2 gets. No name server resolves it (RFC 6761, section 6.4)."""
+"""The ending of the made-up host names that aria2 gets instead of the real links.
+
+No name server resolves it (RFC 6761, section 6.4), so aria2 can reach these addresses only through the gateway.
+"""
 
 PATH = re.compile(r"/([0-9a-f]{32})/([0-9]{1,9})([/?]\S*)?")
 """The path of a gateway address: the download's token, the number of the link, and anything that aria2 has appended."""

@@ -27,7 +27,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
-from ariacluster_node.groups.folder_planning import FolderPlanner
+from ariacluster_node.groups.folder_sync_planning import FolderPlanner
 from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.groups.list_planning import ListPlanner, shared_options
 from ariacluster_node.groups.plan import Draft, Plan
@@ -49,7 +49,7 @@ from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.tasks.localhost_links import LocalhostLinks
+from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 from ariacluster_node.tasks.submit import PLACEHOLDER, Submissions, patched_schedule
 
 KEPT_LISTINGS = 4
@@ -101,7 +101,7 @@ class Groups:
     downloaded: DownloadedFiles
     origin_probe: OriginProbe
     clock: Clock
-    localhost_links: LocalhostLinks | None
+    localhost_permits: LocalhostPermits | None
     """The permissions for links to this machine; None if such links need no permission."""
     hub_choice: HubChoice
     _previews: dict[str, tuple[TaskSpec, Listing]] = field(default_factory=dict)
@@ -291,7 +291,7 @@ class Groups:
         path_patterns.check(plan.group)
         # The owner's request permits links to this machine only for what it contains itself, because anybody may have edited
         # the headers of an existing group.
-        if (links := self.localhost_links) and by_owner and (not plan.known or links.servers_of(plan.known)):
+        if (links := self.localhost_permits) and by_owner and (not plan.known or links.servers_of(plan.known)):
             plan.local_servers = await links.own_servers(plan.spec)
         listing = await self._list(plan, request)
         quantizations = await _quantizations_in(listing, plan.group)
@@ -305,7 +305,7 @@ class Groups:
         plan.group = path_patterns.excluding(plan.group, exclude)
         path_patterns.check(plan.group)
         task_validation.check_before_download(group.id, plan.spec)
-        plan.local_servers = self.localhost_links.servers_of(group) if self.localhost_links else ()
+        plan.local_servers = self.localhost_permits.servers_of(group) if self.localhost_permits else ()
         listing = await self.lister.list_files(plan.spec, local_servers=plan.local_servers)
         quantizations = await _quantizations_in(listing, plan.group)
         # The model must not move on to a commit in which it has no weights.
@@ -571,8 +571,8 @@ class Groups:
         """Return the spec in the encrypted form for the log. If its link leads to this machine, also save the permission."""
         stored = self.credentials.encrypt(spec)
         task_validation.validate_size(stored)
-        if self.localhost_links and plan.local_servers:
-            [permitted] = await self.localhost_links.permit([Submit(plan.id, stored)])
+        if self.localhost_permits and plan.local_servers:
+            [permitted] = await self.localhost_permits.permit([Submit(plan.id, stored)])
             return permitted.spec
         return stored
 

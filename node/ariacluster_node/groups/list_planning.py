@@ -25,7 +25,7 @@ from ariacluster_node.groups.plan import Plan, has_secrets
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.paths import clean_path, shown
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
-from ariacluster_node.tasks.localhost_links import HARMLESS_OPTIONS
+from ariacluster_node.tasks.localhost_permits import HARMLESS_OPTIONS
 from ariacluster_node.tasks.submit import check_expanded
 
 _NUMBER = re.compile(r"\.[0-9]+")

@@ -152,7 +152,10 @@ class CacheLinks:
             return False
 
     def write_refs(self, repository: str) -> None:
-        """Point each branch or tag of a repository to this node's best snapshot for it, unless `hf` has a better one."""
+        """Point each branch or tag of a repository to this node's snapshot with the broadest selection of files.
+
+        A ref stays as it is if the program `hf` has written it later, or has more files for its own commit.
+        """
         with self._ledger() as ledger:
             rows = ledger.execute("SELECT data FROM snapshots WHERE repository = ?", [repository]).fetchall()
             snapshots = (msgspec.msgpack.decode(data, type=Snapshot) for (data,) in rows)

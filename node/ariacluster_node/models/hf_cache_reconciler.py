@@ -258,7 +258,10 @@ class HfCacheReconciler:
         return _Status(group.spec.group, intact_files, working_links)
 
     def _leads_to(self, files: dict[int, ManifestFile], link: Link) -> bool:
-        """Return whether the link's pin is still the current version of one of these intact files."""
+        """Return whether a link in the cache still leads to the current version of one of these intact files.
+
+        The link leads to a hidden hard link, its pin, so that must still be the same file on disk.
+        """
         file = files.get(link.number)
         if file is None or file.changed_at != link.changed_at:
             return False

@@ -17,7 +17,7 @@ from ariacluster_node.models.known_models import Commit, KnownModels, by_path
 from ariacluster_node.sources.hugging_face import commit_in
 from ariacluster_node.sources.interface import Lister
 from ariacluster_node.state.retry import details_of
-from ariacluster_node.tasks.localhost_links import LocalhostLinks
+from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 
 MAX_FILES = 100_000
 """The most files in one commit, and in all cached commits together.
@@ -41,16 +41,16 @@ _OPTIONS = {"connect-timeout": "8", "timeout": "8"}
 class HubCatalog:
     """Resolves a repository's branch, tag or commit id to its list of files, and caches the results.
 
-    `localhost_links` is None if links to this machine need no permission. The methods raise `ListingFailed`.
+    `localhost_permits` is None if links to this machine need no permission. The methods raise `ListingFailed`.
     """
 
     def __init__(
-        self, hub_choice: HubChoice, lister: Lister, known: KnownModels, localhost_links: LocalhostLinks | None
+        self, hub_choice: HubChoice, lister: Lister, known: KnownModels, localhost_permits: LocalhostPermits | None
     ) -> None:
         self._hub_choice = hub_choice
         self._lister = lister
         self._known = known
-        self._localhost_links = localhost_links
+        self._localhost_permits = localhost_permits
         self._commits: dict[HubFolder, Commit] = {}
         """The cached commits by their `repository`, the oldest first."""
         self._refs: dict[HubFolder, str] = {}
@@ -130,7 +130,7 @@ class HubCatalog:
 
     async def _local_servers(self, spec: TaskSpec) -> tuple[str, ...]:
         """Return the hub's server if it runs on this machine. Requests to it are allowed, because an owner has chosen it."""
-        return await self._localhost_links.own_servers(spec) if self._localhost_links else ()
+        return await self._localhost_permits.own_servers(spec) if self._localhost_permits else ()
 
     def _shared(
         self, step: str, repository: HubFolder, look_up: Callable[[HubFolder], Coroutine[Any, Any, Commit]]

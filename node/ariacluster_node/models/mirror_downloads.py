@@ -41,7 +41,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.tasks.localhost_links import LocalhostLinks
+from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 
 FOLDER = "hf-mirror"
 """The subfolder of the download folder that has the mirror's downloads."""
@@ -89,7 +89,7 @@ class MirrorDownloads:
     known: KnownModels
     listings: Listings
     task_files: TaskFiles
-    localhost_links: LocalhostLinks | None
+    localhost_permits: LocalhostPermits | None
     """None if links to this machine need no permission."""
     clock: Clock
     _waiting: dict[HubFolder, dict[str, Entry]] = field(default_factory=dict)
@@ -228,7 +228,7 @@ class MirrorDownloads:
         if any(node.id in keepers and not node.view.online for node in nodes):
             # A keeper may only seem offline, because a new leader has no status reports yet.
             raise NotReady("cluster.not_current")
-        is_hub_here = self.localhost_links and await self.localhost_links.own_servers(spec)
+        is_hub_here = self.localhost_permits and await self.localhost_permits.own_servers(spec)
         if is_hub_here or self.replica.standalone:
             nodes = [node for node in nodes if node.id == self.replica.node_id or node.id in keepers]
         # A node with a full disk takes no tasks. It stays in the list, so that the error is about space.
@@ -259,8 +259,8 @@ class MirrorDownloads:
         added = Task(id=task_id, spec=submit.spec, seq=0, created_at=0, updated_at=0)
         if genuine_repository(added, self.replica.state, self.hub_choice.default_hub) != commit.repository:
             raise UntrustedHub("mirror.untrusted_hub", hub=redact_url(commit.repository.hub))
-        if self.localhost_links:
-            [submit] = await self.localhost_links.permit([submit])
+        if self.localhost_permits:
+            [submit] = await self.localhost_permits.permit([submit])
         await self.replica.change(submit)
 
     def _next_id(self, spec: TaskSpec) -> str:

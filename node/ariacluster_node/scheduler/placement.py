@@ -387,7 +387,7 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
 
 
 def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool:
-    """Return whether the task should wait for this node, which has its partial data, during a short outage of its server."""
+    """Return whether the task should wait for the node with its partial data while the origin server is briefly down."""
     if node.id != task.data_node or node.unavailable_reason or not node.matches(requirements_of(task)):
         return False
     origins = origins_of(task.spec)

@@ -534,7 +534,7 @@ class _OutsideLinks:
             self._report(*self._waiting.pop())
 
     def add(self, anchor: Anchor, name: str) -> None:
-        """Note a link that leads to the file or folder `name` outside.
+        """Note a link to `name`, a file or folder outside the folder that is being listed, to report it as skipped.
 
         Links in the page's header, footer or menu are ignored.
         """

@@ -65,7 +65,7 @@ from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.system.response_budget import ResponseBudget
 from ariacluster_node.tasks.document_replication import Documents
-from ariacluster_node.tasks.localhost_links import LocalhostLinks
+from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 
 CHUNK_SIZE = 200
 """Number of random task ids that are generated at a time for a batch."""
@@ -114,14 +114,14 @@ class Submissions:
         credentials: CredentialStore,
         documents: Documents,
         check_copies: Callable[[Task], Awaitable[None]],
-        localhost_links: LocalhostLinks | None = None,
+        localhost_permits: LocalhostPermits | None = None,
     ) -> None:
         """Create the service.
 
-        `check_copies` makes the nodes verify that they still have a task's files (`TaskFiles.refresh`). `localhost_links` is
+        `check_copies` makes the nodes verify that they still have a task's files (`TaskFiles.refresh`). `localhost_permits` is
         None if links to this machine need no permission.
         """
-        self._localhost_links = localhost_links
+        self._localhost_permits = localhost_permits
         self._replica = replica
         self._local_node = local_node
         self._clock = clock
@@ -378,7 +378,7 @@ class Submissions:
         return results, submits
 
     async def _permitted(self, submits: list[Submit], by_owner: bool) -> list[Submit]:
-        return await self._localhost_links.permit(submits) if by_owner and self._localhost_links else submits
+        return await self._localhost_permits.permit(submits) if by_owner and self._localhost_permits else submits
 
     def _command(self, task_id: str, spec: TaskSpec, create: TaskCreate, key: str | None) -> Submit:
         return Submit(

@@ -63,7 +63,7 @@ class Aria2State:
 
         Args:
             clock: Returns monotonic seconds.
-            local_servers: Returns the servers on this machine that a task may use (`LocalhostLinks.servers_of`).
+            local_servers: Returns the servers on this machine that a task may use (`LocalhostPermits.servers_of`).
             reserve: Reserves disk space for a task (`DownloadSpace.reserve`).
         """
         self.downloads: dict[str, Download] = {}

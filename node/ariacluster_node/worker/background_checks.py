@@ -75,7 +75,7 @@ class BackgroundChecks:
         local_servers: Callable[[Task], tuple[str, ...]] = lambda _: (),
         on_answer: Callable[[], None] = lambda: None,
     ) -> None:
-        """`local_servers` is `LocalhostLinks.servers_of`. `on_answer` is called whenever a check ends."""
+        """`local_servers` is `LocalhostPermits.servers_of`. `on_answer` is called whenever a check ends."""
         self._local_servers = local_servers
         self._origin_probe = origin_probe
         self._storage = storage

@@ -45,7 +45,7 @@ HARMLESS_OPTIONS = frozenset(
 """The options that don't affect what a server is asked. Anybody may change them without voiding a task's permission."""
 
 
-class LocalhostLinks:
+class LocalhostPermits:
     """Grants, stores and checks the permissions of tasks to download from servers on this machine."""
 
     def __init__(

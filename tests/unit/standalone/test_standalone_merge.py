@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain import path_patterns
 from ariacluster.domain.listing import Entry, StoredListing
 from ariacluster.domain.task_spec import GroupSpec, Selection, digest_of
-from ariacluster_node.groups.listing_merge import merge_listings
+from ariacluster_node.groups.standalone_merge import merge_listings
 from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.tasks.listings import Listings
 
