@@ -132,9 +132,9 @@ class UplinkShare:
         is_in_use = self.parts > 0 and self.downloaded > 0
         if not (is_in_use or new_bytes > 0):
             return
+        self._used_s += passed_s
         self._meter.count(new_bytes)
         self.measured_bytes = self.downloaded
-        self._used_s += passed_s
         # Parts are placed from the first moment, so a window that is not full yet must not make the uplink look slow.
         filled_s = min(max(self._used_s, BALANCE_INTERVAL_S), BALANCE_WINDOW_S)
         average = self._meter.speed * BALANCE_WINDOW_S / filled_s

@@ -158,6 +158,15 @@ async def test_slow_relay_keeps_one_connection(network: OriginNetwork, tmp_path:
         await until(lambda: shares["relay"].parts == 1, "the others have moved", timeout=5)
 
 
+def test_bytes_of_a_late_measurement_count() -> None:
+    share = UplinkShare()
+    share.parts = 1
+    for passed_s in [0.25] * 20 + [2.5]:
+        share.downloaded += int(1_000_000 * passed_s)
+        share.measure(passed_s)
+    assert share.speed == pytest.approx(1_000_000, rel=0.3)
+
+
 def test_short_silence_does_not_make_fast_uplink_look_slowest() -> None:
     share = UplinkShare()
     share.parts = 1
