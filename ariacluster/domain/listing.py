@@ -37,7 +37,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     A copy that was downloaded for another version is replaced.
     """
     is_dropped: bool = False
-    """Whether the file is no longer part of the group. It is then neither downloaded nor deleted."""
+    """Whether the file is no longer part of the group. It is then not downloaded, but keepers that have it don't delete it."""
     mirrors: tuple[str, ...] = ()
     """In a named list: further links to the same file."""
     headers: tuple[str, ...] = ()

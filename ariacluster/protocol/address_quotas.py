@@ -1,6 +1,6 @@
 """Count the use of a resource per IP address, so that one client cannot take all of it. No client is exempt.
 
-The node sets its limits in `api/server/client_limits.py`, and the web app in its `quotas.py`.
+The node sets its limits in `api/server/client_limits.py`, and the web app in its `visitor_limits.py`.
 
 The address is that of the connection: the clients of a reverse proxy, and the programs of one machine, count as one.
 """

@@ -117,6 +117,7 @@ class Standalone(Fallback):
         Start this before the other services. Until then, the replica doesn't know that it has to wait for the saved changes.
         """
         replica, now = self._replica, asyncio.get_running_loop().time
+        # This service is built on the replica, so the replica's constructor can't take it.
         replica.fallback = self
         replica.consensus.on_change(self._wake)
         async with self._lock:
