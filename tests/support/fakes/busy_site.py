@@ -156,10 +156,16 @@ class BusySite:
         settings = ClusterSettings(origin_limits={"mirror.example.org": 4}, data_cap="500 TB, lte=5 TB")
         await self.site.commit(UpdateSettings(settings))
         for first in range(0, tasks, len(STATES)):
-            commands = [one for n in range(first, min(first + len(STATES), tasks)) for one in self._task_commands(n)]
+            numbers = range(first, min(first + len(STATES), tasks))
+            commands = [command for number in numbers for command in self._task_commands(number)]
             at = self.site.clock.now() - OLDEST_MS * (tasks - first) // tasks
             proposal = Proposal(id=f"{first:x}", at=at, node=self.nodes[0].me.id, commands=tuple(commands))
-            await self.nodes[0].consensus.propose(log_codec.encode_proposal(proposal), timeout=20)
+            payload = log_codec.encode_proposal(proposal)
+            if self.nodes[-1].replica.state is self.state:
+                # The nodes share one state. Waking all of them for each of thousands of proposals would take minutes.
+                self.nodes[0].replica.apply(0, payload)
+            else:
+                await self.nodes[0].consensus.propose(payload, timeout=20)
         await until(self._is_settled, 20)
         self.site.clock.advance(1)  # so that a change by the test is newer than the start of a download
 
