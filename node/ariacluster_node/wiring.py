@@ -110,8 +110,8 @@ from ariacluster_node.tasks.sort_and_search_index import TaskIndex
 from ariacluster_node.tasks.submit import Submissions
 from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks, DecryptingOriginProbe
-from ariacluster_node.worker.collaborators import WorkerContext
 from ariacluster_node.worker.completion import Completion
+from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.download_space import DownloadSpace
 from ariacluster_node.worker.group_downloads import GroupDownloads
 from ariacluster_node.worker.handoff import HandoffSource

@@ -31,8 +31,7 @@ def check_source(source: str, module: str = "") -> list[Finding]:
     findings = list(_missing_docstrings(tree, module))
     for node in ast.walk(tree):
         findings.extend(_packed_code(node))
-        if isinstance(node, ast.Module | Definition):
-            findings.extend(_unclear_docstring(node))
+        findings.extend(_unclear_docstring(node))
     return sorted(findings)
 
 
@@ -62,17 +61,15 @@ def _bound_name(node: ast.Name | ast.arg) -> str | None:
     return node.id if isinstance(node.ctx, ast.Store) else None
 
 
-def _unclear_docstring(node: ast.Module | Definition) -> Iterator[Finding]:
-    docstring = ast.get_docstring(node)
-    if not docstring:
-        return
-    line = node.body[0].lineno
-    if _NO_SUBJECT.match(docstring):
-        yield Finding(line, "Begin with a sentence that says what this is or does.")
-    if isinstance(node, ast.ClassDef):
-        for field in _fields(node):
-            if f"`{field}`:" in docstring:
-                yield Finding(line, f"Document `{field}` at the field.")
+def _unclear_docstring(node: ast.AST) -> Iterator[Finding]:
+    match node:
+        # Any text that stands alone is a docstring, so this covers those of fields and constants, too.
+        case ast.Expr(value=ast.Constant(value=str(docstring))) if _NO_SUBJECT.match(docstring):
+            yield Finding(node.lineno, "Begin with a sentence that says what this is or does.")
+        case ast.ClassDef():
+            for field in _fields(node):
+                if f"`{field}`:" in (ast.get_docstring(node) or ""):
+                    yield Finding(node.body[0].lineno, f"Document `{field}` at the field.")
 
 
 def _fields(class_: ast.ClassDef) -> Iterator[str]:

@@ -17,6 +17,7 @@ from tests.support.plain_code import check_source
         ("def run(): pass", "Say what `run`"),
         ('class A:\n  """A thing."""\n  def run(self): pass', "Say what `A.run`"),
         ('def _run():\n  """It has if a mirror has."""', "Begin with"),
+        ('LIMIT = 3\n"""What is allowed."""', "Begin with"),
         ('class A:\n  """A copy. `job`: stays set."""\n  job: str', "`job` at the field"),
     ],
 )

@@ -27,7 +27,7 @@ UNIT_PROGRAM = "/opt/ariacluster/bin/ariacluster"
 """The path of `ariacluster` in the templates of the unit files. `install` replaces it with the real path."""
 
 SYSTEMD_RUNS = Path("/run/systemd/system")
-"""This folder exists if the machine was started with systemd; see sd_booted(3)."""
+"""A folder that exists if the machine was started with systemd; see sd_booted(3)."""
 
 USER = "ariacluster"
 """The user account that runs the system service."""

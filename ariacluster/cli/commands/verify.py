@@ -45,7 +45,7 @@ class CheckedCopy(msgspec.Struct, frozen=True):
     result: str
     """One of the keys of `MARKS`, such as `intact` or `damaged`."""
     reason: str = ""
-    """What was found, or why the copy could not be checked."""
+    """The fault that was found, or the reason why the copy could not be checked."""
     files: list[str] = []
     """The names of a group's latest files that were found missing or changed."""
 
@@ -59,7 +59,7 @@ class Report(msgspec.Struct, frozen=True):
     """Whether at least one copy could be checked, and all checked copies are intact now."""
     copies: list[CheckedCopy]
     reason: str = ""
-    """What keeps the task from having its files or its copies, if anything does."""
+    """The reason why the task lacks files or copies; empty if it lacks none."""
 
 
 def add_to(app: typer.Typer) -> None:

@@ -171,7 +171,7 @@ class Aria2Methods:
         Otherwise, other work would have to wait for a slice of each of them.
         """
         self._synced_at = float("-inf")
-        """This node has all writes that were confirmed before this time of the monotonic clock."""
+        """A time of the monotonic clock. This node has all writes that were confirmed before it."""
         self.methods: dict[str, Method] = {
             "aria2.addUri": Method(self._add_uri, (URIS, OPTIONS, POSITION)),
             "aria2.addTorrent": Method(self._add_torrent, (DOCUMENT, MORE_URIS, OPTIONS, POSITION)),

@@ -15,9 +15,9 @@ class Finding(msgspec.Struct, frozen=True):
     """The name of the check, such as `ports`."""
     state: State
     message: str
-    """What was found, in full sentences."""
+    """The result of the check, in full sentences."""
     advice: str = ""
-    """What the user can do about it, in full sentences."""
+    """The steps that the user can take against the problem, in full sentences."""
 
 
 def ok(check: str, message: str) -> Finding:

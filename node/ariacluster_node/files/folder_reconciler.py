@@ -81,7 +81,7 @@ class _Running(NamedTuple):
 
     lane: _Lane
     goal: object
-    """What the work was started for (`_goal_of`). If the task's goal changes, the work is useless and is cancelled."""
+    """The task's goal when the work started (`_goal_of`). If the goal changes, the work is useless and is cancelled."""
     work: asyncio.Task[None]
 
 

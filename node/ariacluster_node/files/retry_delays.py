@@ -2,12 +2,12 @@
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from dataclasses import dataclass, field
 
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.timing import loop_time
+from ariacluster.timing import Backoff, loop_time
 
 log = structlog.get_logger()
 
@@ -17,12 +17,13 @@ FIRST_PAUSE_S = 0.5
 MAX_PAUSE_S = 30.0
 
 
-class _Delay(NamedTuple):
+@dataclass(slots=True)
+class _Delay:
     """The delay after a task's latest failure."""
 
-    until: float
+    until: float = 0.0
     """The loop time at which the delay ends."""
-    seconds: float
+    backoff: Backoff = field(default_factory=lambda: Backoff(FIRST_PAUSE_S, MAX_PAUSE_S))
 
 
 class RetryDelays:
@@ -38,14 +39,18 @@ class RetryDelays:
 
     def postpone(self, task_id: str, error: Exception) -> None:
         """Log the failure of a task's work, and schedule its next try."""
-        before = self._delays.get(task_id)
-        seconds = min(2 * before.seconds, MAX_PAUSE_S) if before else FIRST_PAUSE_S
-        self._delays[task_id] = _Delay(loop_time() + seconds, seconds)
+        is_first_failure = task_id not in self._delays
+        delay = self._delays.setdefault(task_id, _Delay())
+        seconds = delay.backoff.next_delay()
+        delay.until = loop_time() + seconds
+        # A timer may fire slightly early, and the task would then still count as waiting.
         asyncio.get_running_loop().call_later(seconds + 0.01, self._enqueue, [task_id])
         if not isinstance(error, AriaClusterError):
             log.error("work for a task failed", task=task_id, work="copy", again_in=seconds, exc_info=error)
+        elif is_first_failure:
+            log.info("copy postponed", task=task_id, reason=error.detail)
         else:
-            (log.debug if before else log.info)("copy postponed", task=task_id, reason=error.detail)
+            log.debug("copy postponed", task=task_id, reason=error.detail)
 
     def reset(self, task_id: str) -> None:
         """Forget the failures of a task, so that it may be tried at once."""

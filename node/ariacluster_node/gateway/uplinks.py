@@ -135,11 +135,13 @@ class UplinkShare:
         self._used_s += passed_s
         self._meter.count(new_bytes)
         self.measured_bytes = self.downloaded
-        # Parts are placed from the first moment, so a window that is not full yet must not make the uplink look slow.
-        filled_s = min(max(self._used_s, BALANCE_INTERVAL_S), BALANCE_WINDOW_S)
-        average = self._meter.speed * BALANCE_WINDOW_S / filled_s
-        lowest = self.speed * MAX_DROP_PER_S**-passed_s if self._used_s > BALANCE_WINDOW_S else 0.0
-        self.speed = max(average, lowest)
+        if self._used_s <= BALANCE_WINDOW_S:
+            # Parts are placed from the first moment, so a window that is not full yet must not make the uplink look slow.
+            bytes_in_window = self._meter.speed * BALANCE_WINDOW_S
+            self.speed = bytes_in_window / max(self._used_s, BALANCE_INTERVAL_S)
+        else:
+            lowest_speed = self.speed * (1 / MAX_DROP_PER_S) ** passed_s
+            self.speed = max(self._meter.speed, lowest_speed)
 
 
 @dataclass(slots=True)

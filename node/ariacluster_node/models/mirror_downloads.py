@@ -74,7 +74,7 @@ class _Lacking(NamedTuple):
 
     numbers: set[int]
     faulty: set[int]
-    """Those of `numbers` that the node once had, and that were changed or deleted since."""
+    """The files among `numbers` that the node once had, and that were changed or deleted since."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -113,7 +113,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The bound socket on which other members connect."""
     cluster_id: str
     tls: PeerTls
-    """This node's certificate and those of the members. The caller keeps them current."""
+    """The certificates of this node and of the members. The caller keeps them current."""
     addresses: Mapping[str, str]
     """The last known Raft addresses (`host:port`) of the other members, by id."""
     bootstrap: bool

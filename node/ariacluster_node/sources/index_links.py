@@ -61,7 +61,7 @@ class Found(NamedTuple):
 
     child: Child
     rank: int
-    """Of several links to the same child, the one with the lowest rank is used."""
+    """The link's place among several links to the same child. The link with the lowest rank is used."""
     from_top: bool
     """Whether the child's name is relative to the group's folder, instead of the page's own folder."""
 

@@ -31,7 +31,7 @@ class AttachedNetwork(NamedTuple):
     It is not while the interface waits for its address or for the router's answer.
     """
     addresses: tuple[Address, ...]
-    """This machine's addresses in the network."""
+    """The addresses of this machine in the network."""
     has_router: bool
 
 

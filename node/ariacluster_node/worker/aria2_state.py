@@ -79,7 +79,7 @@ class Aria2State:
         self._crash_count = downloader.crash_count
         self._limits: Aria2Limits | None = None
         self._addresses: dict[str, str] = {}
-        """This machine's address when each active download was first seen."""
+        """The address that this machine had when each active download was first seen."""
         self._stored_metalinks: dict[str, tuple[DocumentFile, Document]] = {}
         """The Metalinks that `keep_documents` has stored, by GID, so that each is stored only once."""
         self._options: dict[str, Mapping[str, str]] = {}

@@ -32,7 +32,7 @@ from ariacluster_node.worker.attempt_results import (
     page_message,
 )
 from ariacluster_node.worker.background_checks import CheckKind
-from ariacluster_node.worker.collaborators import WorkerContext
+from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.reconcile import PublishFiles, ReportCompleted, content_hash
 
 log = structlog.get_logger()

@@ -28,8 +28,8 @@ from ariacluster_node.worker.attempt_results import (
     waits_for_room,
 )
 from ariacluster_node.worker.background_checks import CheckKind, is_up_to_date
-from ariacluster_node.worker.collaborators import WorkerContext
 from ariacluster_node.worker.completion import Completion
+from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,

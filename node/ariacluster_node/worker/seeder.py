@@ -22,7 +22,7 @@ from ariacluster_node.state.commands import Command, RecordSeeding, StopSeeding
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.worker.aria2_state import PreparedTask
-from ariacluster_node.worker.collaborators import WorkerContext
+from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.usage_meter import UsageMeter
 
 log = structlog.get_logger()

@@ -30,8 +30,8 @@ from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.worker import attempt_results, reconcile
 from ariacluster_node.worker.checkpoints import Checkpoints
-from ariacluster_node.worker.collaborators import WorkerContext
 from ariacluster_node.worker.completion import CompletionRate
+from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.plan_execution import ActionRunner, PlanResult
 from ariacluster_node.worker.reconcile import (
     Action,
