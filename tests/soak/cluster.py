@@ -1,15 +1,18 @@
 """Access to the nodes while some of them are down."""
 
 import asyncio
+import math
 import random
-from collections.abc import Container
-from contextlib import suppress
+import time
+from collections.abc import Container, Iterator
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 
+from ariacluster.domain.errors import ListingFailed
 from ariacluster.protocol.routes import IDEMPOTENCY_KEY
 from tests.lab.host import Host
 from tests.lab.lab import Lab
@@ -21,6 +24,9 @@ POLL_S = 0.3
 _FLAGS = ("--node-timeout", "6")
 """Shorter than most faults, so that other nodes take over."""
 
+_RECONNECT_S = 3.0
+"""Time for which a host may still find no route after its link is back, because its ARP requests went unanswered."""
+
 
 class Cluster:
     """The nodes of a lab. The `survivors` are never stopped, because a restart would hide a leak."""
@@ -30,6 +36,7 @@ class Cluster:
         self.hosts = lab.hosts
         self.survivors, self.mortals = lab.hosts[:2], lab.hosts[2:]
         self._headers: dict[str, str] = {}
+        self._offline_until = dict.fromkeys(lab.hosts, -math.inf)
 
     async def log_in(self) -> None:
         """Use one token from now on. The owner tokens change with each start, also while a request is on its way."""
@@ -41,6 +48,13 @@ class Cluster:
         machine = "desktop" if host is self.hosts[-1] else "server"
         module = "tests.soak.busy_node" if host is self.survivors[0] else NODE_MODULE
         await host.start(*_FLAGS, "--machine", machine, module=module, env=locked.SETTINGS)
+
+    @contextmanager
+    def offline(self, host: Host) -> Iterator[None]:
+        """Note that a host can't reach the origin during this block, so that it may fail to list a folder."""
+        self._offline_until[host] = math.inf
+        yield
+        self._offline_until[host] = time.monotonic() + _RECONNECT_S
 
     async def request(
         self,
@@ -56,6 +70,7 @@ class Cluster:
         headers = self._headers | ({IDEMPOTENCY_KEY: key} if key else {})
         while True:
             host = via or random.choice(await self.lab.running() or self.hosts)
+            sent_at = time.monotonic()
             with suppress(aiohttp.ClientError, OSError):
                 async with (
                     host.session() as session,
@@ -68,7 +83,10 @@ class Cluster:
                     return answer
                 if status in ignore:
                     return None
-                assert status in (408, 429, 503, 504), f"{host.name} answers {method} {path} with {answer}"
+                is_excused = answer.get("code") == ListingFailed.code and sent_at < self._offline_until[host]
+                assert is_excused or status in (408, 429, 503, 504), (
+                    f"{host.name} answers {method} {path} with {answer}"
+                )
             await asyncio.sleep(POLL_S)
 
     async def tasks(self, *, fresh: bool, via: Host | None = None) -> list[dict[str, Any]]:

@@ -33,10 +33,11 @@ async def stop(cluster: Cluster, host: Host) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def cut_power(cluster: Cluster, host: Host) -> AsyncIterator[None]:
-    await host.link(False)
-    async with kill(cluster, host):
-        yield
-        await host.link(True)
+    with cluster.offline(host):
+        await host.link(False)
+        async with kill(cluster, host):
+            yield
+            await host.link(True)
 
 
 @asynccontextmanager
@@ -55,17 +56,19 @@ async def freeze(_: Cluster, host: Host) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def sleep(cluster: Cluster, host: Host) -> AsyncIterator[None]:
-    async with freeze(cluster, host):
-        await host.link(False)
-        yield
-    await host.link(True)
+    with cluster.offline(host):
+        async with freeze(cluster, host):
+            await host.link(False)
+            yield
+        await host.link(True)
 
 
 @asynccontextmanager
 async def isolate(cluster: Cluster, host: Host) -> AsyncIterator[None]:
-    await cluster.lab.cut(host)
-    yield
-    await cluster.lab.heal(host)
+    with cluster.offline(host):
+        await cluster.lab.cut(host)
+        yield
+        await cluster.lab.heal(host)
 
 
 @asynccontextmanager
