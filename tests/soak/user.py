@@ -18,6 +18,8 @@ _GROUP_SIZES = {(1, 20_000): 45, (20_000, 500_000): 45, (4_200_000, 5_000_000): 
 _RATE = 1_000_000
 """Bytes per second and connection, so that faults hit running downloads."""
 
+_DELETED_ONLY_HERE = "stay, because this node can't reach the cluster"
+
 
 class User:
     """`downloads` has those that the cluster has accepted, until they are deleted."""
@@ -89,9 +91,13 @@ class User:
             await self._update(download, choice)
 
     async def delete(self, download: Download) -> None:
-        await self._synced(download)
-        # A repeated request may find the task gone.
-        await self._cluster.request("DELETE", f"/tasks/{download.id}?data=true", ignore=[404])
+        """Delete a download everywhere. If a node without a leader says that it spares other copies, ask the cluster again."""
+        while True:
+            await self._synced(download)
+            # A repeated request may find the task gone.
+            answer = await self._cluster.request("DELETE", f"/tasks/{download.id}?data=true", ignore=[404])
+            if answer is None or _DELETED_ONLY_HERE not in answer["message"]:
+                break
         self.downloads.remove(download)
 
     async def _add_file(self, number: int, choice: random.Random, fields: dict[str, Any]) -> Download:
