@@ -18,6 +18,8 @@ _GROUP_SIZES = {(1, 20_000): 45, (20_000, 500_000): 45, (4_200_000, 5_000_000): 
 _RATE = 1_000_000
 """Bytes per second and connection, so that faults hit running downloads."""
 
+_DRAINED_PAUSE_S = 5.0
+
 _DELETED_ONLY_HERE = "stay, because this node can't reach the cluster"
 
 
@@ -139,16 +141,26 @@ class User:
         await self._sync(group, {"exclude": [group.bad_file]})
 
     async def _add_keeper(self, group: Download, keeper: str) -> None:
-        """Add the link again on another host."""
-        await self._synced(group, "completed")
-        body, host = {"url": self._origin.url(group.folder)}, self._cluster.lab.host(keeper)
-        result = await self._cluster.request("POST", "/groups", body, via=host, ignore=[409])
-        if result and result["task"]["id"] == group.id:
-            group.targets.add(keeper)
+        """Add the link again on another host. A drained host names another keeper, so the user then tries again."""
+        # Without the exclusion, the request would ask for the bad file again.
+        body = {"url": self._origin.url(group.folder), "exclude": [group.bad_file] if group.bad_file else []}
+        host = self._cluster.lab.host(keeper)
+        while True:
+            await self._synced(group, "completed")
+            result = await self._cluster.request("POST", "/groups", body, via=host, ignore=[409])
+            if result is None:
+                return
+            task = result["task"]
+            if task["id"] != group.id:  # Without a leader, the host has started a download of its own.
+                self.downloads.append(twin := Download(group.name, {}, task["id"]))
+                await self.delete(twin)
+                return
+            [target] = [node["name"] for node in task["group"]["keepers"] if node["id"] == result["target"]]
+            group.targets.add(target)
             group.copies = len(group.targets)
-        elif result:  # Without a leader, the host has started a download of its own.
-            self.downloads.append(twin := Download(group.name, {}, result["task"]["id"]))
-            await self.delete(twin)
+            if target == keeper:
+                return
+            await asyncio.sleep(_DRAINED_PAUSE_S)
 
     async def _update(self, group: Download, choice: random.Random) -> None:
         """Change one file of the source and add another. The end of the round shows whether all keepers have got both."""
