@@ -94,12 +94,14 @@ class User:
 
     async def delete(self, download: Download) -> None:
         """Delete a download everywhere. If a node without a leader says that it spares other copies, ask the cluster again."""
-        while True:
-            await self._synced(download)
-            # A repeated request may find the task gone.
-            answer = await self._cluster.request("DELETE", f"/tasks/{download.id}?data=true", ignore=[404])
-            if answer is None or _DELETED_ONLY_HERE not in answer["message"]:
-                break
+        await self._synced(download)
+        path = f"/tasks/{download.id}"
+        # A repeated request may find the task gone.
+        answer = await self._cluster.request("DELETE", f"{path}?data=true", ignore=[404])
+        if answer and _DELETED_ONLY_HERE in answer["message"]:
+            while await self._cluster.request("GET", f"{path}?fresh=true", ignore=[404]):
+                await self._cluster.request("DELETE", f"{path}?data=true", ignore=[404])
+                await asyncio.sleep(POLL_S)
         self.downloads.remove(download)
 
     async def _add_file(self, number: int, choice: random.Random, fields: dict[str, Any]) -> Download:
