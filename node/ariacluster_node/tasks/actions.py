@@ -196,8 +196,9 @@ class TaskActions:
         shown = self.show(task.id)
         sizes = await self.stored_sizes([task.id] if data else [])
         folders = folders_of(self._replica.state.members)
-        spared = spared_keepers(self._replica, task, folders)
         await self._replica.change(Remove(task.id, data))
+        # The leader may be lost during the change, so only now is it known whether this node has made it alone.
+        spared = spared_keepers(self._replica, task, folders)
         if data and spared:
             return to_text(message("standalone.deleted_here", id=task.id, name=name_of(task), nodes=spared))
         sentences = [f"Removed {shown.name} from the list."]
