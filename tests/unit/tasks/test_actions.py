@@ -1,14 +1,16 @@
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition, NotFound, TaskNotFound
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FailureKind, FileEntry, Result
+from ariacluster.domain.task import Copy, FailureKind, FileEntry, Result
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate
 from ariacluster_node.peers.status_report import Progress, StatusReport
+from ariacluster_node.standalone import mode_switch
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -24,7 +26,8 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
-from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode
+from ariacluster_node.system.lifecycle import background_tasks
+from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode, until
 
 A, B, C = "aaaa" + "0" * 12, "aaaa" + "1" * 12, "c" * 16
 URL = "http://origin/file.bin"
@@ -103,6 +106,22 @@ async def test_removal_says_what_becomes_of_the_files(site: FakeSite, node: Site
     stays = f"Its files stay at {node.me.name}:{place.path}"
     assert await node.task_actions.remove(A) == f"Removed holiday.mkv from the list. {stays}"
     assert await node.task_actions.remove(B) == "Removed file.bin from the list. Its partial download is deleted."
+
+
+async def test_deletion_that_loses_its_leader_says_that_other_copies_stay(
+    site: FakeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mode_switch, "STANDALONE_AFTER_S", 0.0)
+    node, other = site.nodes["b"], site.nodes["a"]
+    result = Result(total_bytes=7, file_count=1, files=(FileEntry("holiday.mkv", 7),))
+    await site.commit(Submit(A, SPEC), Assign(A, 1, node.me.id, ""), Complete(A, 1, result))
+    task = node.task(A)
+    node.replica.state.put(replace(task, copies=(*task.copies, Copy(folder=other.replica.folder))))
+    async with background_tasks(node.standalone.run()):
+        await until(lambda: node.replica.fallback is not None and node.replica.ready)
+        site.consensus.cut(node.me.id)
+        assert not node.replica.standalone
+        assert "Those on a stay" in await node.task_actions.remove(A, data=True)
 
 
 async def test_removed_node_keeps_its_name(site: FakeSite) -> None:
