@@ -46,7 +46,8 @@ class Cluster:
     async def start(self, host: Host) -> None:
         """Start a locked node. The last host is a desktop, which loses its vote when it falls silent."""
         machine = "desktop" if host is self.hosts[-1] else "server"
-        module = "tests.soak.busy_node" if host is self.survivors[0] else NODE_MODULE
+        busy, other = self.survivors
+        module = {busy: "tests.soak.busy_node", other: "tests.soak.measured_node"}.get(host, NODE_MODULE)
         await host.start(*_FLAGS, "--machine", machine, module=module, env=locked.SETTINGS)
 
     @contextmanager
