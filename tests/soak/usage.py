@@ -10,8 +10,8 @@ import psutil
 from tests.lab.host import Host
 
 ALLOWED_GROWTH = {"megabytes": 8, "descriptors": 16, "threads": 4}
-"""From the second third of a run to the last. The history, the Raft log and the thread pools fill slowly up to their limits,
-and the number of connections that are kept for reuse varies."""
+"""From the second third of a run to the last. The history, caches and the default thread pool fill slowly up to their
+limits, and the number of connections that are kept for reuse varies."""
 
 ALLOWED_DESCRIPTORS = 4
 """From the start of a run until the nodes are idle again, and have closed those connections."""
