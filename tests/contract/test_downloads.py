@@ -8,7 +8,9 @@ from typing import Protocol
 import pytest
 
 from ariacluster.domain.errors import AriaClusterError, Unavailable
-from ariacluster.domain.task import MAX_FILES, FileEntry
+from ariacluster.domain.name_conflicts import Naming
+from ariacluster.domain.task import MAX_FILES, FileEntry, Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.storage.interface import (
     DownloadStorage,
     Listing,
@@ -261,6 +263,22 @@ async def test_discard_keeps_published_files(bench: Bench) -> None:
     await discard(bench.folders, A)
     assert await bench.folders.list_staging() == {}
     assert list(bench.published()) == ["d/a"]
+
+
+@pytest.mark.parametrize(("attempt", "added_at", "is_restored"), [(2, 50, True), (3, 50, False), (2, 60, False)])
+async def test_staging_folder_is_restored_only_for_the_attempt_that_has_published(
+    bench: Bench, attempt: int, added_at: int, is_restored: bool
+) -> None:
+    await bench.put(A, "a")
+    [receipt] = await bench.folders.publish_all([PublishRequest(A, 2, "", naming=Naming(added_at=50))])
+    await discard(bench.folders, A)
+    spec = TaskSpec(urls=("http://origin.invalid/a",))
+    tasks = [
+        Task(id=task_id, spec=spec, seq=1, attempt=attempt, created_at=added_at, updated_at=0) for task_id in (A, B)
+    ]
+    await bench.folders.restore_staging(tasks)
+    receipts = {task_id: folder.receipt for task_id, folder in (await bench.folders.list_staging()).items()}
+    assert receipts == ({A: receipt} if is_restored else {})
 
 
 async def test_edited_file_is_detected(bench: Bench) -> None:

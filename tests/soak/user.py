@@ -19,8 +19,10 @@ _RATE = 1_000_000
 """Bytes per second and connection, so that faults hit running downloads."""
 
 _DRAINED_PAUSE_S = 5.0
+"""Seconds until the user adds a link again on a host that was drained."""
 
 _DELETED_ONLY_HERE = "stay, because this node can't reach the cluster"
+"""Part of the answer of a node without a leader that has deleted only its own copy."""
 
 
 class User:

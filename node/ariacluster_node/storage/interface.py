@@ -9,7 +9,7 @@ import msgspec
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry
 from ariacluster.domain.name_conflicts import Naming
-from ariacluster.domain.task import Result
+from ariacluster.domain.task import Result, Task
 
 Reserve = Callable[[int, bool], Awaitable[None]]
 """A function that reserves disk space for a download, and raises `Unavailable` if there is too little.
@@ -333,6 +333,12 @@ class DownloadStorage(Protocol):
 
     async def adopt_staging(self, nodes: Sequence[str]) -> None:
         """Take over the staging folders of these former node ids. If this node already has one for a task, that one stays."""
+
+    async def restore_staging(self, tasks: Sequence[Task]) -> None:
+        """Create an empty staging folder for each of these tasks whose current attempt has published its files here.
+
+        `list_staging` then has the receipt again. Folders that still exist stay as they are.
+        """
 
     async def open(self, task_id: str, *, discard_existing: bool) -> Path:
         """Create the staging folder of a task if it is missing, and return the folder in it that aria2 writes to.

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from ariacluster.domain.errors import AriaClusterError, Unavailable
+from ariacluster.domain.task import Task
 from ariacluster_node.storage import partial_downloads
 from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.download_folder import SAVED_FILE, TASK_ID, DownloadFolder, in_thread
@@ -79,6 +80,20 @@ class LocalDownloadStorage(DownloadStorage):
 
     async def adopt_staging(self, nodes: Sequence[str]) -> None:
         await in_thread("storage.cannot_prepare", self._folder.adopt_staging, nodes)
+
+    async def restore_staging(self, tasks: Sequence[Task]) -> None:
+        def restore() -> None:
+            receipts = self._finished.receipts_of([task.id for task in tasks])
+            for task in tasks:
+                receipt = receipts.get(task.id)
+                if receipt is None or receipt.moves:
+                    continue
+                # A client of aria2 may give a new task the id of an old one, so the times must match, too.
+                if (receipt.attempt, receipt.naming.added_at) == (task.attempt, task.created_at):
+                    self._restore(task.id)
+
+        if tasks:
+            await in_thread("storage.cannot_prepare", restore)
 
     async def open(self, task_id: str, *, discard_existing: bool) -> Path:
         [folder] = await self.open_all([OpenRequest(task_id, discard_existing)])
@@ -264,6 +279,13 @@ class LocalDownloadStorage(DownloadStorage):
             os.mkdir(data)
         self._finished.forget(task_id)
         return data
+
+    def _restore(self, task_id: str) -> None:
+        folder = self._folder.of_task(task_id)
+        with self._task_locks.of((task_id,)):
+            if self._folder.data_of(task_id) is None:
+                for path in (folder, folder / DATA):  # Don't create the parents: their disk may have been unmounted.
+                    path.mkdir(exist_ok=True)
 
     def _existing_data(self, task_id: str) -> Path:
         data = self._folder.data_of(task_id)

@@ -6,6 +6,7 @@ from contextlib import nullcontext, suppress
 import structlog
 
 from ariacluster.domain.errors import TaskGuard, Unavailable
+from ariacluster.domain.task import Task
 from ariacluster_node.storage.interface import DownloadStorage, StagingFolder
 
 log = structlog.get_logger()
@@ -62,6 +63,16 @@ class StagingIndex:
                 log.warning("partial downloads not adopted", reason=error.detail)
             self._adopted = aliases
             self.invalidate()
+
+    async def restore_receipts(self, assigned: Sequence[Task]) -> None:
+        """Bring back the receipts of assigned tasks that this node had completed just before it crashed.
+
+        Raft writes its commit index up to a second late, and the staging folder is deleted at once. Without a leader, the
+        node would not learn that such a task is completed, and would save its files a second time.
+        """
+        # The worker must be able to plan on a full disk. If the disk is missing, the scan reports that.
+        with suppress(Unavailable):
+            await self._storage.restore_staging(assigned)
 
     async def scan(self, arriving: Iterable[str]) -> None:
         """Read the staging folders from the disk into `entries`.

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import numbered
-from ariacluster.domain.task import MAX_FILES, FileEntry, Result
+from ariacluster.domain.task import MAX_FILES, FileEntry, Result, Task
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     ListedFile,
@@ -44,6 +44,8 @@ class FakeDownloadStorage:
         self._complete: dict[str, dict[str, bytes]] = {}
         """The files that `finish_file` has kept, by task and name."""
         self._moved: dict[str, dict[str, bytes]] = {}
+        self._manifests: dict[str, tuple[Receipt, int]] = {}
+        """Each receipt with the time at which its task was added. Unlike `receipts`, they outlive the staging folders."""
         self._names: dict[str, str] = {}
         self._arriving: dict[str, MemoryIncoming] = {}
 
@@ -59,8 +61,16 @@ class FakeDownloadStorage:
             for task_id in sorted(self.staging)
         }
 
+    async def restore_staging(self, tasks: Sequence[Task]) -> None:
+        for task in tasks:
+            receipt, added_at = self._manifests.get(task.id, (None, 0))
+            if receipt and (receipt.attempt, added_at) == (task.attempt, task.created_at):
+                self.staging.setdefault(task.id, {})
+                self.receipts[task.id] = receipt
+
     async def open(self, task_id: str, *, discard_existing: bool) -> Path:
         self._refuse()
+        self._manifests.pop(task_id, None)
         self._forget(task_id)
         self._arriving.pop(task_id, None)
         if discard_existing:
@@ -179,7 +189,11 @@ class FakeDownloadStorage:
         return self.receipts[task_id]
 
     async def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
-        return [await _result_or_error(self._publish(*work)) for work in requests]
+        results = [await _result_or_error(self._publish(*work)) for work in requests]
+        for request, result in zip(requests, results, strict=True):
+            if isinstance(result, Receipt):
+                self._manifests[request.task_id] = (result, request.naming.added_at)
+        return results
 
     async def is_intact(self, task_id: str) -> bool:
         moved = self._moved.get(task_id)

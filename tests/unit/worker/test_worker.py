@@ -8,6 +8,7 @@ from structlog.testing import capture_logs
 
 from ariacluster.domain.errors import AriaClusterError, NoLeader, Unavailable
 from ariacluster.domain.member import NodeLimits
+from ariacluster.domain.name_conflicts import Naming
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings
 from ariacluster.domain.task import CopyState, FailureKind, FileEntry, Result, TaskState
 from ariacluster.domain.task_spec import Priority, TaskSpec
@@ -45,7 +46,7 @@ from tests.support import processes
 from tests.support.control_file import control_file
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
 from tests.support.models.copy_cluster import report
-from tests.support.single_calls import publish
+from tests.support.single_calls import discard, publish
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
 STALE = "Released: it was not heard."
@@ -257,6 +258,22 @@ async def test_restarted_aria2_continues_same_attempt(site: FakeSite) -> None:
         await until(lambda: node.status_of(A)() == "completed")
     assert node.task(A).attempt == 1
     assert node.task(A).failures == ()
+
+
+async def test_completion_that_a_crash_has_forgotten_is_repeated_from_receipt(site: FakeSite) -> None:
+    [node] = await site.up("a")
+    async with working(node):
+        await downloading(site, node)
+    # The node had seen the completion and deleted the staging folder, but had not written the commit index yet.
+    whole(node, A)
+    await node.storage.publish_all([PublishRequest(A, 1, "", naming=Naming(added_at=node.task(A).created_at))])
+    await discard(node.storage, A)
+    node.downloader.crash()
+    node.downloader.restart()
+    node.renewed_worker()
+    async with working(node):
+        await until(lambda: node.status_of(A)() == "completed" and not node.storage.staging)
+    assert len(node.downloader.added) == 1, "not downloaded twice"
 
 
 async def test_crash_before_commit_is_repaired_from_receipt(site: FakeSite) -> None:
