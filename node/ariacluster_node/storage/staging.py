@@ -86,9 +86,10 @@ class LocalDownloadStorage(DownloadStorage):
             receipts = self._finished.receipts_of([task.id for task in tasks])
             for task in tasks:
                 receipt = receipts.get(task.id)
+                # A receipt with moves belongs to a publication that was never finished, so its task was not completed.
                 if receipt is None or receipt.moves:
                     continue
-                # A client of aria2 may give a new task the id of an old one, so the times must match, too.
+                # A client of aria2 may give a new task the id of an old one, which only the time of adding tells apart.
                 if (receipt.attempt, receipt.naming.added_at) == (task.attempt, task.created_at):
                     self._restore(task.id)
 
@@ -271,8 +272,7 @@ class LocalDownloadStorage(DownloadStorage):
                 self._discard(task_id)
             # Delete the files that an unfinished transfer from another node may have left.
             remove(folder / _ARRIVING)
-            for path in (folder, data):  # Don't create the parents: their disk may have been unmounted.
-                path.mkdir(exist_ok=True)
+            _create_staging_folder(folder)
             _remove_unresumable_files(data)
             self._finished.remove_mark(task_id)
         else:
@@ -281,11 +281,9 @@ class LocalDownloadStorage(DownloadStorage):
         return data
 
     def _restore(self, task_id: str) -> None:
-        folder = self._folder.of_task(task_id)
         with self._task_locks.of((task_id,)):
             if self._folder.data_of(task_id) is None:
-                for path in (folder, folder / DATA):  # Don't create the parents: their disk may have been unmounted.
-                    path.mkdir(exist_ok=True)
+                _create_staging_folder(self._folder.of_task(task_id))
 
     def _existing_data(self, task_id: str) -> Path:
         data = self._folder.data_of(task_id)
@@ -323,6 +321,12 @@ def _remove_if_empty(folder: Path, data: Path) -> bool:
     except OSError:
         return False
     return True
+
+
+def _create_staging_folder(folder: Path) -> None:
+    """Create a task's staging folder with its data folder, but not their parents, whose disk may have been unmounted."""
+    folder.mkdir(exist_ok=True)
+    (folder / DATA).mkdir(exist_ok=True)
 
 
 def _remove_unresumable_files(data: Path) -> None:

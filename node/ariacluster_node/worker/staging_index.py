@@ -64,8 +64,8 @@ class StagingIndex:
             self._adopted = aliases
             self.invalidate()
 
-    async def restore_receipts(self, assigned: Sequence[Task]) -> None:
-        """Bring back the receipts of assigned tasks that this node had completed just before it crashed.
+    async def restore_staging(self, assigned: Sequence[Task]) -> None:
+        """Bring back the staging folders, and so the receipts, of tasks that this node had completed just before it crashed.
 
         Raft writes its commit index up to a second late, and the staging folder is deleted at once. Without a leader, the
         node would not learn that such a task is completed, and would save its files a second time.

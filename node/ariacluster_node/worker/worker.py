@@ -291,7 +291,7 @@ class Worker:
             return False
         await staging.adopt(self._replica.state.record_of(self._me).aliases)
         if not staging.is_scanned:
-            await staging.restore_receipts(list(self._replica.state.assigned_to(self._replica.node_id)))
+            await staging.restore_staging(list(self._replica.state.assigned_to(self._replica.node_id)))
         if staging.is_due:
             await staging.scan(self._transfers.states())
             for gid in self._aria2.forget_missing(staging.entries):
