@@ -95,12 +95,12 @@ class User:
             await self._update(download, choice)
 
     async def delete(self, download: Download) -> None:
-        """Delete a download everywhere. If a node without a leader says that it spares other copies, ask the cluster again."""
+        """Delete a download everywhere. If a node without a leader may have spared other copies, ask the cluster again."""
         await self._synced(download)
         path = f"/tasks/{download.id}"
         # A repeated request may find the task gone.
         answer = await self._cluster.request("DELETE", f"{path}?data=true", ignore=[404])
-        if answer and _DELETED_ONLY_HERE in answer["message"]:
+        if answer is None or _DELETED_ONLY_HERE in answer["message"]:
             while await self._cluster.request("GET", f"{path}?fresh=true", ignore=[404]):
                 await self._cluster.request("DELETE", f"{path}?data=true", ignore=[404])
                 await asyncio.sleep(POLL_S)

@@ -2,12 +2,21 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 
 import msgspec
 
 from ariacluster.domain.aria2_options import keeping_page
-from ariacluster.domain.errors import Conflict, InvalidTransition, NoQuorum, NotFound, StaleAttempt, TaskNotFound
+from ariacluster.domain.errors import (
+    Conflict,
+    InvalidTransition,
+    NoQuorum,
+    NotFound,
+    StaleAttempt,
+    TaskNotFound,
+    UnknownOutcome,
+)
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import FINAL, CopyJob, Task, TaskState, name_of
 from ariacluster.domain.task_spec import spec_hash
@@ -190,14 +199,14 @@ class TaskActions:
     async def remove(self, task_id: str, *, data: bool = False) -> str:
         """Stop a task and remove it from the list, and return a confirmation for the user.
 
-        With `data`, delete its files, too.
+        With `data`, delete its files, too. Raises `UnknownOutcome` if the leader is lost meanwhile and other nodes have files.
         """
         task = self.find(task_id)
         shown = self.show(task.id)
         sizes = await self.stored_sizes([task.id] if data else [])
         folders = folders_of(self._replica.state.members)
-        await self._replica.change(Remove(task.id, data))
-        # The leader may be lost during the change, so only now is it known whether this node has made it alone.
+        with self.deleting_from(sizes.keys()):
+            await self._replica.change(Remove(task.id, data))
         spared = spared_keepers(self._replica, task, folders)
         if data and spared:
             return to_text(message("standalone.deleted_here", id=task.id, name=name_of(task), nodes=spared))
@@ -214,6 +223,19 @@ class TaskActions:
             when = "" if self._node_status.is_online(node.id) else " as soon as it is back"
             sentences.append(f"{node.name} deletes its files ({bound}{format_size(sizes[node.folder])}){when}.")
         return " ".join(sentences)
+
+    @contextmanager
+    def deleting_from(self, folders: Collection[str]) -> Iterator[None]:
+        """Raise `UnknownOutcome` if this node loses its leader while the block deletes files in other download folders.
+
+        This node then deletes its own files alone. But the command may also be in the Raft log already, and the next election
+        decides whether it is committed. So nobody can tell yet whether the other nodes delete their files or keep them.
+        """
+        was_standalone = self._replica.standalone
+        yield
+        has_lost_leader = self._replica.standalone and not was_standalone
+        if has_lost_leader and any(folder != self._replica.folder for folder in folders):
+            raise UnknownOutcome("standalone.deletion_unconfirmed")
 
     async def stored_sizes(self, task_ids: Iterable[str]) -> Counter[str]:
         """Return the bytes that deleting these tasks frees at most in each download folder."""

@@ -138,7 +138,9 @@ class BulkActions:
         scheduled = set(self._replica.state.scheduled) if request.action in ("remove", "delete") else set()
         task_ids = iter(found)
         while chunk := list(islice(task_ids, CHUNK_SIZE)):
-            for task_id, refusal in zip(chunk, await run(chunk), strict=True):
+            with self._task_actions.deleting_from(sizes.keys()):
+                outcomes = await run(chunk)
+            for task_id, refusal in zip(chunk, outcomes, strict=True):
                 if refusal is None:
                     done.append(task_id)
                 else:

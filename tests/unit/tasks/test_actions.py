@@ -1,14 +1,15 @@
+from collections.abc import Awaitable
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition, NotFound, TaskNotFound
+from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition, NotFound, TaskNotFound, UnknownOutcome
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, FailureKind, FileEntry, Result
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.protocol.requests import RelinkRequest, TaskCreate
+from ariacluster.protocol.requests import BulkRequest, RelinkRequest, TaskCreate, TaskFilter
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.standalone import mode_switch
 from ariacluster_node.state.commands import (
@@ -108,8 +109,9 @@ async def test_removal_says_what_becomes_of_the_files(site: FakeSite, node: Site
     assert await node.task_actions.remove(B) == "Removed file.bin from the list. Its partial download is deleted."
 
 
-async def test_deletion_that_loses_its_leader_says_that_other_copies_stay(
-    site: FakeSite, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_bulk", [False, True], ids=["single", "bulk"])
+async def test_deletion_that_loses_its_leader_promises_nothing_about_other_copies(
+    site: FakeSite, monkeypatch: pytest.MonkeyPatch, is_bulk: bool
 ) -> None:
     monkeypatch.setattr(mode_switch, "STANDALONE_AFTER_S", 0.0)
     node, other = site.nodes["b"], site.nodes["a"]
@@ -121,7 +123,14 @@ async def test_deletion_that_loses_its_leader_says_that_other_copies_stay(
         await until(lambda: node.replica.fallback is not None and node.replica.ready)
         site.consensus.cut(node.me.id)
         assert not node.replica.standalone
-        assert "Those on a stay" in await node.task_actions.remove(A, data=True)
+        deletion: Awaitable[object]
+        if is_bulk:
+            deletion = node.services.bulk_actions.run_action(BulkRequest(action="delete", matching=TaskFilter(ids=[A])))
+        else:
+            deletion = node.task_actions.remove(A, data=True)
+        with pytest.raises(UnknownOutcome, match="may be deleted or stay"):
+            await deletion
+        assert A not in node.replica.state.tasks
 
 
 async def test_removed_node_keeps_its_name(site: FakeSite) -> None:
