@@ -327,6 +327,12 @@ async def test_guides(home: Home) -> None:
     """Each guide starts with an empty list. The lab has no systemd, so `up` stands in for `service install`."""
     await home.start_node(home.nas)
     pi_node, _ = await asyncio.gather(home.start_node(home.pi), home.start_node(home.workstation))
+
+    async def all_are_online() -> bool:
+        return [node["status"] for node in await home.workstation.get("/nodes")] == ["online"] * 3
+
+    # A node says that it is ready before its first status report has reached the others.
+    await home.lab.until(all_are_online, "the workstation sees three nodes online", within=30)
     terminal = await home.terminal(home.workstation)
     await terminal.run("source .venv/bin/activate; echo https://example.org/a.iso > list.txt")
     await terminal.run("echo --compat-options no-certifi > yt-dlp.conf")  # trust SSL_CERT_FILE

@@ -206,7 +206,9 @@ async def try_to_join(lab: Lab, stranger: Host, member: Host, early_code: str, u
     await stranger.start("--join", member.address)
 
     async def sees_cluster() -> bool:
-        return bool(await stranger.status() and (await stranger.get(routes.CLUSTER))["others"])
+        # After a restart, a node shows its status before it accepts a merge.
+        is_ready = await stranger.alive() and (await stranger.call("GET", routes.READYZ))[0] == 200
+        return is_ready and bool((await stranger.get(routes.CLUSTER))["others"])
 
     await lab.until(sees_cluster, "the stranger sees the cluster", within=30)
     for code, reason in (
