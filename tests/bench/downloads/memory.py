@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from tests.bench.dispatch.lines import Line
 from tests.bench.dispatch.parts import progress
+from tests.support import nodes, processes
 
-from .testbed import Testbed, Workload, connections
+from .testbed import TIMEOUT_S, Testbed, Workload, connections
 
 STEP_S = 0.5
 """Time between two samples."""
@@ -41,6 +42,8 @@ async def _compare(bed: Testbed, part: str, work: Workload, seconds: float, runn
         [node] = cluster.nodes
         idle = sum(map(_megabytes, bed.processes_of(node)[1]))
         run = await bed.submit(node, work)
+        await _until_connected(bed, node, work)
+        connected_s = time.time() - run.begun
         aria2c, *rest = await _sample([run.aria2c, *bed.processes_of(node)[1]], seconds, running_s)
         ours_connections = _open_connections(bed)
         _, tasks = await node.get(f"/tasks?limit={work.files}")
@@ -53,10 +56,23 @@ async def _compare(bed: Testbed, part: str, work: Workload, seconds: float, runn
         Line(part=part, what="memory of the node, idle", ours=idle, unit="MB"),
         Line(part="", what=f"  peak in the first {seconds / 2:g} s", ours=max(own[:half]), unit="MB"),
         Line(part="", what=f"  peak in the next {seconds / 2:g} s", ours=max(own[half:]), unit="MB", aim="flat"),
+        Line(part="", what="all connections open after", ours=connected_s, unit="s"),
         Line(part="", what="peak memory of aria2c", ours=max(aria2c), best=max(plain), unit="MB"),
         Line(part="", what="downloaded", ours=downloaded, unit="MB"),
         Line(part="", what="connections at the end", ours=ours_connections, best=plain_connections, unit=""),
     ]
+
+
+async def _until_connected(bed: Testbed, node: nodes.Node, work: Workload) -> None:
+    """Wait until all downloads run with all their connections. On a slow CPU, the TLS handshakes outlast the measurement."""
+
+    async def is_connected() -> bool:
+        await asyncio.sleep(STEP_S)
+        _, tasks = await node.get(f"/tasks?limit={work.files}")
+        all_run = all(task["status"] == "downloading" for task in tasks)
+        return all_run and _open_connections(bed) >= work.files * int(work.options["split"])
+
+    await processes.until(is_connected, "all downloads have their connections", timeout=TIMEOUT_S)
 
 
 async def _sample(watched: Sequence[psutil.Process], seconds: float, running_s: float) -> list[list[float]]:
