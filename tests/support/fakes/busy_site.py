@@ -166,7 +166,8 @@ class BusySite:
                 self.nodes[0].replica.apply(0, payload)
             else:
                 await self.nodes[0].consensus.propose(payload, timeout=20)
-        await until(self._is_settled, 20)
+        # Each assignment wakes all nodes in this one process, so the benchmark's 64 nodes need longer than the few of a test.
+        await until(self._is_settled, max(20, 2 * len(self.nodes)))
         self.site.clock.advance(1)  # so that a change by the test is newer than the start of a download
 
     def _task_commands(self, number: int) -> list[Command]:
