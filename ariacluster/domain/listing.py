@@ -38,6 +38,8 @@ class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     """
     is_dropped: bool = False
     """Whether the file is no longer part of the group. It is then not downloaded, but keepers that have it don't delete it."""
+    is_superseded: bool = False
+    """For a dropped entry of a model: whether the model's commit lacks the file. Keepers move it out of the model's folder."""
     mirrors: tuple[str, ...] = ()
     """In a named list: further links to the same file."""
     headers: tuple[str, ...] = ()
@@ -47,6 +49,19 @@ class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     """
     options: dict[str, str] = {}
     """In a named list: the aria2 options of the request that has added this link, stored per file like `headers`."""
+
+    def has_content_of(self, other: "Entry") -> bool:
+        """For files of a model: return whether the hub has listed both with the same size and digest.
+
+        A gated repository may hide its digests from one of the two listings. Then only the same path at the same commit counts.
+        """
+        if self.size != other.size:
+            return False
+        if self.checksum and other.checksum:
+            return self.checksum == other.checksum
+        if self.version and other.version:
+            return self.version == other.version
+        return self.url == other.url
 
 
 class SkippedEntry(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -98,6 +113,8 @@ class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_de
     """Whether the entries contain logins, tokens or secret headers, which a new proxy could read."""
     replace_asked_at: int = 0
     """When a user last asked to replace changed files, as that sync's `listed_at`; see `Naming.replace_asked_at`."""
+    is_replace_trusted: bool = False
+    """Whether that request came from an owner or `admin`; see `Naming.moves_users_files`."""
     skipped: Skipped = Skipped()
     """The files and folders of the source that the listing has left out."""
 

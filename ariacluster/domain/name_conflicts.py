@@ -26,6 +26,14 @@ NO_ORIGINAL = "group.no_original"
 TAKEN_AWAY = "failure.taken_away"
 """The message for a file of a group that keeps disappearing before the group is complete."""
 
+EARLIER_COMMIT = "group.earlier_commit"
+"""The message for a model's folder in which a removed download has left files of another commit."""
+
+USERS_COMMIT = "group.users_commit"
+"""The message for an update of a model that would have to move the user's own files, and may not."""
+
+OTHER_COMMIT = (EARLIER_COMMIT, USERS_COMMIT)
+
 
 class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The rules for naming a task's files in one download folder."""
@@ -46,6 +54,15 @@ class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     It may replace the files that it has taken over from removed groups of the same source, if those were added before that
     time.
     """
+    moves_users_files: bool = False
+    """For a model: whether files that the user has put there move aside, if they have the content of an earlier commit."""
+    keeps_older: bool = False
+    """For a group: whether this folder's file stays if another node has downloaded newer bytes for the same entry."""
+
+
+def superseded_folder(model_folder: str) -> str:
+    """Return the path of the folder beside a model's own to which an update moves the files of earlier commits."""
+    return f"{model_folder}.superseded"
 
 
 def naming_of(task: Task, *, is_destination: bool, is_temporary: bool = False) -> Naming:
@@ -61,7 +78,11 @@ def naming_of(task: Task, *, is_destination: bool, is_temporary: bool = False) -
     overwrites = spec.options.get("allow-overwrite") == "true"
     renames = spec.options.get("auto-file-renaming") != "false"
     if task.listing:
-        return replace(naming, overwrites=overwrites, renames=False, replace_asked_at=task.listing.replace_asked_at)
+        asked_at = task.listing.replace_asked_at
+        moves_users_files = task.is_model and asked_at > 0 and task.listing.is_replace_trusted
+        return replace(
+            naming, overwrites=overwrites, renames=False, replace_asked_at=asked_at, moves_users_files=moves_users_files
+        )
     # aria2's RPC method `addMetalink` makes one task per file, so these tasks must be able to share their folders.
     is_part = spec.from_rpc and spec.document is not None and spec.document.kind == "metalink"
     return replace(

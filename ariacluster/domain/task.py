@@ -70,7 +70,7 @@ class Trouble(StrEnum):
     CHOICE = "choice"
     """The task waits until the user has chosen which files to get, such as those of a torrent."""
     OUTDATED = "outdated"
-    """The task is a completed group, and its regular syncs can't bring it up to date."""
+    """The task is a group that its regular syncs can't bring up to date, or a model whose update was canceled."""
 
 
 class Transition(NamedTuple):
@@ -436,6 +436,18 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     def sync_problem(self) -> str:
         """A message that says why the regular syncs can't keep the group up to date; empty if all is well."""
         return self.sync_check.problem if self.sync_check else ""
+
+    @property
+    def is_model(self) -> bool:
+        """Whether the task is a group whose source has commits, and that a user has added: a model or a data set."""
+        return self.spec.group is not None and bool(self.spec.group.revision) and not self.is_mirrored
+
+    @property
+    def has_canceled_update(self) -> bool:
+        """Whether the task is a model that was canceled during an update, so that a keeper may have files of two commits."""
+        if self.listing is None or not self.is_model or self.state is not TaskState.CANCELED:
+            return False
+        return any(0 < copy.arrived_at < self.listing.replaced_at for copy in self.copies)
 
     @property
     def is_mirrored(self) -> bool:

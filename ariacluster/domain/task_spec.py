@@ -107,7 +107,7 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     earlier: tuple[Selection, ...] = ()
     """The patterns of earlier requests, if they select further files and can't be merged with `include` and `exclude`."""
     revision: str = ""
-    """The commit of the latest listing, if the source has commits."""
+    """For a model: the commit to which all files of the listing belong."""
     listing: StoredListing = StoredListing()
     tree: str = ""
     """For a model: the digest of a stored page that lists all files of `revision`, selected or not.
@@ -119,10 +119,6 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     """Whether the Hugging Face mirror has added the group. It then has the files of one commit that programs asked for."""
     refs: tuple[str, ...] = ()
     """For a mirrored group: the branches and tags under which programs have asked for its commit."""
-    gone: tuple[int, ...] = ()
-    """The numbers of the files that stay in the folder, although `revision` no longer has them."""
-    is_mixed: bool = False
-    """Whether the group's files differ from those of `revision`, even apart from the ones in `gone`."""
 
 
 MIN_SYNC_INTERVAL_S = MINUTE
@@ -143,6 +139,8 @@ class SyncSchedule(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     interval_s: int
     replaces: bool = False
     """Whether the syncs download changed files again."""
+    spares_users_files: bool = False
+    """Whether somebody other than an owner or `admin` has set `replaces`; see `Naming.moves_users_files`."""
 
 
 class SyncCheck(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):

@@ -95,14 +95,16 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True):
     changed: Paths = Paths()
     """The files that have changed at the source. They are downloaded again only with `replace`."""
     gone: Paths = Paths()
-    """The files that the source no longer has. They stay in the folder."""
+    """The files that the source no longer has. They stay in the folder, unless there is a `superseded_folder`."""
     renamed: Paths = Paths()
     """The new files whose path at the source can't be used, listed by the path that they get."""
     unchanged_count: int = 0
     unverified_count: int = 0
     """The number of unchanged files for which the server gave no checksum, date or ETag to compare."""
-    mixed_count: int = 0
-    """The number of files that come from the latest commit of a model, while its changed files keep an older one."""
+    newer_commit: str = ""
+    """A model's latest commit, if the model stays at its own one, because taking `changed` and `gone` needs `replace`."""
+    superseded_folder: str = ""
+    """For a model with `replace`: where old files go that are not overwritten, relative to the download folder."""
     dropped: Paths = Paths()
     """The files that were not downloaded and no longer will be, because they are excluded or gone from the source."""
     skipped: SkippedResource = SkippedResource()

@@ -40,6 +40,11 @@ class Origin:
         self.commit = 0
         self.versions: dict[str, int] = {}
         """By path, the commit that has changed each file last."""
+        self.models: dict[str, dict[str, bytes]] = {}
+        """The model's files by commit id, and then by a path like `model/config`."""
+        self._rolled_back: set[tuple[str, int]] = set()
+        """The paths and commits that have brought the content of the first commit back."""
+        self._first_commits: dict[tuple[str, bytes], int] = {}
         self.bad: set[str] = set()
         """The paths that are listed, but not served."""
         self._links: dict[str, tuple[str, bytes]] = {}
@@ -78,6 +83,16 @@ class Origin:
             self.lister.listings[link_of(name)] = FakeListing("http", name, entries, revision)
         self.set_bad(self.bad)
 
+    def roll_back(self) -> None:
+        """Make a commit with exactly the files of the first one."""
+        paths = list(SIZES)[:FIRST_FILES]
+        self._rolled_back |= {(path, self.commit + 1) for path in paths}
+        self.change(paths, gone=list(SIZES)[FIRST_FILES:])
+
+    def is_older(self, path: str, content: bytes, other: bytes) -> bool:
+        """Return whether the source has had these bytes at the path only before the `other` ones."""
+        return self.commit_of(path, content) < self._first_commits.get((path, other), 0)
+
     def set_bad(self, paths: set[str]) -> None:
         self.bad = paths
         self.small_files.clear()
@@ -104,14 +119,18 @@ class Origin:
         """Return whether the bytes are those of the entry. An index may have got newer ones since it was listed."""
         if entry.checksum:
             return content is not None and entry.checksum == f"sha-256={hashlib.sha256(content).hexdigest()}"
-        return self.commit_of(path, content) >= int(entry.version)
+        # An entry has no version after a canceled replacement, when it stands for the file on the disk.
+        return self.commit_of(path, content) >= int(entry.version or 1)
 
     def _publish(self, name: str, path: str) -> Entry:
         version, size = self.versions[path], SIZES[path]
-        content = "".join(f"{version}{name[0]}{path}{at}." for at in range(size)).encode()[:size]
+        label = 1 if (path, version) in self._rolled_back else version
+        content = "".join(f"{label}{name[0]}{path}{at}." for at in range(size)).encode()[:size]
         self._commits[f"{name}/{path}", content] = version
+        self._first_commits.setdefault((f"{name}/{path}", content), version)
         url = f"{link_of(name)}{self.commit}/{path}" if name == MODEL else f"{link_of(name)}{path}"
         self._links[url] = path, content
         if name == MODEL:
+            self.models.setdefault(f"{self.commit:040}", {})[f"{name}/{path}"] = content
             return Entry(path=path, url=url, size=size, checksum=f"sha-256={hashlib.sha256(content).hexdigest()}")
         return Entry(path=path, url=url, size=size, version=str(version))

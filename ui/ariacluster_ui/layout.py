@@ -25,6 +25,9 @@ Undo = Callable[[], Awaitable[object]]
 WARNING_S = 20
 """How long a toast stays if it asks the user to decide something."""
 
+HINT_S = 20
+"""How long a toast with a hint stays: long enough to read it and to copy its command."""
+
 
 def warn_of_exposed_secret() -> None:
     """Warn in the current tab that anybody who reaches the open cluster can read the secret just entered. Offer the lock."""

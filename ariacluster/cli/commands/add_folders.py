@@ -20,6 +20,7 @@ from ariacluster.cli.views.group_view import (
     listing_spinner,
     note_odd_entries,
     preview_lines,
+    superseded_note,
 )
 from ariacluster.client.address import URL_VARIABLE
 from ariacluster.client.client import NodeClient
@@ -191,6 +192,8 @@ class GroupAdder:
             self.targets[result.task.id] = result.target
         if output.for_people and not result.created:
             output.lines(change_lines(result.changes, replace=request.replace, new_keepers=result.new_keepers))
+        elif output.for_people and result.changes.superseded_folder:
+            output.say(superseded_note(result.changes))
         if self.verbose and output.for_people:
             print_result(output, result.task)
         elif self.verbose and output.format == "ndjson":

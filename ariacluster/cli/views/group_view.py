@@ -10,6 +10,7 @@ from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import TASK_ICONS, Icon
 from ariacluster.domain.path_patterns import exclude_options
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.groups import Changes, GroupPreview, TreeEntry
 from ariacluster.protocol.task_resources import SkippedResource, TaskFileResource
 from ariacluster.units import format_count, format_size, plural
@@ -126,6 +127,11 @@ def change_lines(changes: Changes, *, replace: bool, new_keepers: Sequence[str] 
     return [*lines, Text(f"{', '.join(totals)}.", style="bold"), *map(Text, notes)]
 
 
+def superseded_note(changes: Changes) -> str:
+    """Return the sentence that names the folder to which an update of a model moves old files."""
+    return plain(to_text(message("folder.superseded", folder=changes.superseded_folder)))
+
+
 def _change_notes(changes: Changes, *, replace: bool, new_keepers: Sequence[str]) -> Iterator[str]:
     """Yield a sentence for each effect of a sync that the user may not expect."""
     if new_keepers:
@@ -133,10 +139,12 @@ def _change_notes(changes: Changes, *, replace: bool, new_keepers: Sequence[str]
     if changes.unverified_count:
         unverified = plural(changes.unverified_count, "file")
         yield f"The server gives no checksum or date for {unverified}, so a change may go unnoticed."
+    if changes.newer_commit:
+        yield "The model stays at its commit. Use --replace to update it."
+        return
     if changes.changed.count and not replace:
         yield "Changed files keep their old content. Use --replace to download them again."
-    if changes.mixed_count:
-        mixed = plural(changes.mixed_count, "file")
-        yield f"Warning: you get {mixed} from a newer commit. The model may not work without --replace."
-    if changes.gone.count:
+    if changes.superseded_folder:
+        yield superseded_note(changes)
+    elif changes.gone.count:
         yield "Files that are gone from the source stay in your folder."

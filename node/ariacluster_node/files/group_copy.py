@@ -9,6 +9,7 @@ from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import CHANGED, NO_ORIGINAL, OTHER_CONTENT
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
+from ariacluster_node.files import model_folder
 from ariacluster_node.files.copy_placement import SOURCE_ERROR
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.peers.status_report import Progress
@@ -22,8 +23,8 @@ from ariacluster_node.storage.transfer import FOLLOW_S
 class NeedsRun(Conflict):
     """The error that a copy of a group can only be completed if the group runs again, because of one file.
 
-    The code `OTHER_CONTENT` means that this keeper has the first download of the file. While the keeper was away, another
-    node has downloaded the file again, and has failed or got other bytes.
+    The code `OTHER_CONTENT` means that this keeper has a file that the group's last attempt could not download, or has
+    newer bytes of it than the result.
     The code `NO_ORIGINAL` means that this keeper lacks the file, and the other nodes have only the user's edited version.
     """
 
@@ -47,8 +48,6 @@ class GroupCopy:
         self._context = context
         self._present_bytes = 0
         """The size of the files that this folder was found to have already."""
-        copy = group.copy_in(context.files.folder)
-        self._has_arrived_before = copy is not None and bool(copy.arrived_at)
 
     def progress(self) -> Progress:
         """Return how many of the group's bytes this folder has, and the current speed."""
@@ -77,6 +76,7 @@ class GroupCopy:
             if attempt <= group.outdated_attempt or not downloader:
                 return
             if not has_space:
+                await model_folder.check_updatable(self._context, self._group)
                 await self.transfer.space.reserve(self._read_page)
                 has_space = True
             senders = Senders(group.id, downloader, self._upstream)
@@ -123,6 +123,7 @@ class GroupCopy:
         assert result is not None
         if not (members := self._senders(group)):
             return False
+        await model_folder.check_updatable(self._context, group)
         await self.transfer.space.reserve(self._read_page)
         senders = Senders(group.id, members, self._upstream)
         first_error: AriaClusterError | None = None
@@ -146,11 +147,13 @@ class GroupCopy:
             first, last = first + PAGE_ENTRIES, max(last, page.last)
         if (count, total_bytes) != (result.file_count, result.total_bytes):
             raise NotFound("failure.copy")
-        if extra:  # These files have left the group, and stay on the disk as the user's.
-            await self._check_result()
-            await self._files.change_rows(self.transfer.head, extra, as_removed)
         if first_error:
             raise first_error
+        if extra or group.is_model:
+            await self._check_result()
+            await model_folder.move_superseded(self._context, group)
+            # These files have left the group, and stay on the disk as the user's.
+            await self._files.change_rows(self.transfer.head, extra, as_removed)
         return True
 
     async def _match_page(
@@ -171,7 +174,7 @@ class GroupCopy:
             elif fault:
                 offers[number] = offer
             elif not await self._has_same_bytes(senders, offer, row):
-                if self._has_arrived_before and row.precedes(file):
+                if file.precedes(row):
                     raise NeedsRun(OTHER_CONTENT, row)
                 offers[number] = offer
             else:

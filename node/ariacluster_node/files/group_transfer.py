@@ -120,6 +120,9 @@ def head_of(group: Task, folder: str) -> Manifest:
     copy = group.copy_in(folder)
     is_keeper = copy is not None and not copy.surplus
     naming = naming_of(group, is_destination=is_keeper, is_temporary=not is_keeper)
+    if copy and is_keeper:
+        # A request to replace files is used up once the folder has had all files.
+        naming = replace(naming, keeps_older=copy.arrived_at > naming.replace_asked_at)
     # Store only a hash of the link: it may contain a token, and other users may be able to read the manifest.
     source = short_hash([normalize_url(url).rstrip("/") for url in group.spec.urls])
     return Manifest(id=group.id, task=group.id, dir=group.spec.dir, naming=naming, source=source)

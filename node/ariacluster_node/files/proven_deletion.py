@@ -352,12 +352,12 @@ def current_task(replica: Replica, task_id: str) -> Task:
 def _supersedes(winner: ManifestFile, row: ManifestFile) -> bool:
     """Return whether the file `winner` of a group's result allows deleting `row`, another version of the same file.
 
-    It does if a keeper would replace that version, too: a user has asked for the newer one, or two attempts have fetched a
-    file that has changed in between.
+    It does if a keeper would replace that version, too: a user has asked for the newer one, or a later attempt has fetched
+    the file after it had changed.
     """
     if winner.name != row.name or winner.changed_at < row.changed_at:
         return False
-    return winner.changed_at > row.changed_at or winner.attempt != row.attempt
+    return winner.changed_at > row.changed_at or winner.attempt > row.attempt
 
 
 def _digests_of(files: Mapping[int, ManifestFile]) -> set[bytes]:

@@ -315,19 +315,31 @@ class TaskFiles:
         etag = f'"{group.id}-{entry.changed_at}-{group.attempt}"'
         return FileContent(entry.name.rsplit("/", 1)[-1], entry.length, 0, etag, file, running)
 
-    async def read(self, task: Task, index: int, node: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes from `start` to `stop` of a file on this node or another one. Errors as for `open`."""
+    async def read(
+        self, task: Task, index: int, changed_at: int, node: str, span: range
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield a range of bytes of a group's file on this node or another one. Errors as for `open`.
+
+        Raises `NotReady` unless the file has the version `changed_at`, because a sync may have just replaced it.
+        """
+
+        def check_version(etag: str) -> None:
+            if not etag.startswith(f'"{task.id}-{changed_at}-'):
+                raise NotReady("file_error.outdated")
+
         if node == self._replica.node_id:
             content = await self.open(task, index)
             with closing(content.file):
-                async with aclosing(content.read(start, stop)) as blocks:
+                check_version(content.etag)
+                async with aclosing(content.read(span.start, span.stop)) as blocks:
                     async for block in blocks:
                         yield block
             return
         path = routes.TASK_FILE.format(id=task.id, index=index)
-        async with self.request_file(node, "GET", path, {"Range": f"bytes={start}-{stop - 1}"}) as response:
+        async with self.request_file(node, "GET", path, {"Range": f"bytes={span.start}-{span.stop - 1}"}) as response:
             if response.status != 206:
                 raise await response.read_error()
+            check_version(response.headers.get("ETag", ""))
             async for block in response.blocks():
                 yield block
 

@@ -8,5 +8,6 @@ Entry point: `add_and_sync.py`. `sync_timer.py` synchronizes groups at their int
 Invariants:
 - Nothing is added until the whole listing is known and every file of it is valid. Then one command changes the group.
 - Synchronizing deletes nothing, takes no keeper away, and replaces a downloaded file only on request.
+- A model takes a commit as a whole, or not at all (`model_commits.py`).
 - At most a page of a listing is in memory.
 """

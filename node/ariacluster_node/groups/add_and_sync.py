@@ -30,6 +30,7 @@ from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.folder_sync_planning import FolderPlanner
 from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.groups.list_planning import ListPlanner, shared_options
+from ariacluster_node.groups.model_commits import files_of_commit
 from ariacluster_node.groups.plan import Draft, Plan
 from ariacluster_node.groups.preview import Tree, holders_of
 from ariacluster_node.scheduler import decisions
@@ -44,6 +45,7 @@ from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_locations import Folders, folders_of, is_wanted_in, keeping_folders, named_folders
 from ariacluster_node.state.handlers.file_handlers import request_of
 from ariacluster_node.state.keepers import refuse_taken_folder
+from ariacluster_node.state.proposals import IS_TRUSTED
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
@@ -180,7 +182,9 @@ class Groups:
         path_patterns.check(GroupSpec(exclude=tuple(request.exclude)))
         spec = self.credentials.decrypt(group.spec)
         with closing(Draft(group.listing, self.clock.now())) as draft:
-            plan = Plan(id=group.id, known=group, spec=spec, draft=draft, replaces=request.replace)
+            plan = Plan(
+                id=group.id, known=group, spec=spec, draft=draft, replaces=request.replace, is_trusted=IS_TRUSTED.get()
+            )
             if spec.urls:
                 self._absorb_twins(plan, group)
                 await self._plan_sync(plan, group, request.exclude)
@@ -203,15 +207,20 @@ class Groups:
         """
         assert group.listing is not None
         assert group.spec.sync_schedule is not None
-        spec, replaces = self.credentials.decrypt(group.spec), group.spec.sync_schedule.replaces
+        spec, schedule = self.credentials.decrypt(group.spec), group.spec.sync_schedule
         with closing(Draft(group.listing, self.clock.now())) as draft:
-            plan = Plan(id=group.id, known=group, spec=spec, draft=draft, replaces=replaces)
+            plan = Plan(
+                id=group.id,
+                known=group,
+                spec=spec,
+                draft=draft,
+                replaces=schedule.replaces,
+                is_trusted=not schedule.spares_users_files,
+            )
             await self._plan_sync(plan, group, [])
             problem = message("sync.changed", n=plan.outdated_count, id=group.id) if plan.outdated_count else ""
             record = RecordSyncCheck(group.id, spec_hash(group.spec), problem)
-            # A model with files of two commits may not load, and nobody is there to read a warning.
-            mixes_commits = plan.group.revision and plan.outdated_count and (plan.new.count or plan.mixed_count)
-            if mixes_commits or not plan.is_worth_a_scheduled_run:
+            if not plan.is_worth_a_scheduled_run:
                 return [record]
             await self._check_space(plan, force=False)
             await self._store_tree(plan)
@@ -241,6 +250,7 @@ class Groups:
                 draft=draft,
                 target=target,
                 replaces=request.replace,
+                is_trusted=IS_TRUSTED.get(),
                 tree=tree,
             )
             if known:
@@ -299,6 +309,8 @@ class Groups:
             if tag in quantizations.missing:
                 raise quantizations.missing[tag]
         await self._compare(plan, listing, requested, quantizations)
+        if plan.newer_commit:
+            await _check_available(plan, listing, requested, quantizations)
 
     async def _plan_sync(self, plan: Plan, group: Task, exclude: list[str]) -> None:
         """Fill in the plan for synchronizing `group` with a new listing of its source, leaving out the `exclude` patterns."""
@@ -319,13 +331,42 @@ class Groups:
         self, plan: Plan, listing: Listing, requested: GroupSpec, quantizations: gguf.Quantizations
     ) -> None:
         """Name and validate the planned group, and compare the source's listing with the files that the group has."""
+        if await self._holds_back(plan, listing):
+            plan.newer_commit = listing.revision
+            files = await files_of_commit(self.listings, plan.group)
+            listing = replace(listing, entries=files, file_count=files.next_number, revision=plan.group.revision)
+            quantizations = await _quantizations_in(listing, plan.group)
+        else:
+            plan.repository_files = listing.tree
         plan.listing = listing
         plan.spec = replace(plan.spec, out=plan.spec.out or self._free_name(plan.spec, listing))
         plan.group = replace(plan.group, source=listing.source, revision=listing.revision)
         self._check_group(plan)
         await FolderPlanner(plan, listing, requested, quantizations, self.origin_probe).run(self.downloaded)
-        if plan.group.revision == listing.revision:
-            plan.repository_files = listing.tree
+        if plan.newer_commit:  # The planner has compared the files with the model's own commit.
+            plan.unchanged_count = max(0, plan.unchanged_count - plan.outdated_count)
+
+    async def _holds_back(self, plan: Plan, listing: Listing) -> bool:
+        """Return whether a model stays at its commit, because the listed one would need `replace`. Count the files in the way.
+
+        Raises `Conflict` if an update was canceled, because the model can then neither stay nor go on without `replace`.
+        """
+        if plan.known is None or not plan.known.is_model or plan.replaces:
+            return False
+        if plan.known.has_canceled_update:
+            raise Conflict("sync.canceled_update", id=plan.id)
+        if listing.revision == plan.group.revision:
+            return False
+        async for page in self.downloaded.pages(plan.known):
+            async for file in in_turns(page):
+                is_lacking_everywhere = file.needs_retry and not file.may_exist
+                if file.entry.is_dropped or is_lacking_everywhere:
+                    continue
+                if (found := listing.entries.find(file.entry.path)) is None:
+                    plan.gone.add(file.entry)
+                elif not file.entry.has_content_of(found.entry):
+                    plan.changed.add(found.entry)
+        return bool(plan.changed.count or plan.gone.count)
 
     def _free_name(self, spec: TaskSpec, listing: Listing) -> str:
         """Return the folder name for a new group.
@@ -585,6 +626,20 @@ async def _quantizations_in(listing: Listing, group: GroupSpec) -> gguf.Quantiza
     return await finish_in_thread(gguf.Quantizations, group, paths)
 
 
+async def _check_available(
+    plan: Plan, latest: Listing, requested: GroupSpec, quantizations: gguf.Quantizations
+) -> None:
+    """Raise `Conflict` if a request with new patterns asks for a file that only a model's `latest` commit is known to have."""
+    assert plan.known is not None
+    assert plan.listing is not None
+    if _has_same_selection(plan.known.spec, replace(plan.spec, group=requested)):
+        return
+    is_requested = quantizations.selector(requested)
+    async for _, entry in in_turns(latest.entries):
+        if is_requested(entry.path) and not plan.listing.entries.find(entry.path):
+            raise Conflict("group.needs_update", path=entry.path)
+
+
 def _patch_of(request: GroupCreate, requested: TaskSpec) -> TaskPatch:
     """Return the edit that a request makes to an existing group: the fields that the request sets.
 
@@ -634,4 +689,6 @@ def _user_of(group: TaskSpec) -> str:
 
 def _covers(listed: TaskSpec, wanted: TaskSpec) -> bool:
     """Return whether a listing that was made for the request `listed` has all files, with sizes, that `wanted` selects."""
+    if _group_of(listed).listing != _group_of(wanted).listing:
+        return False  # The group has been synced since, so this listing could bring older files back.
     return path_patterns.covers(_group_of(listed), _group_of(wanted)) and request_of(listed) == request_of(wanted)

@@ -45,6 +45,8 @@ class KnownFile(NamedTuple):
     """Whether a user has deleted or moved the downloaded file everywhere. A request for other files must not bring it back."""
     is_restored: bool = False
     """Whether `entry` has been reset to the version on the disk, because the download of a newer version was canceled."""
+    is_borrowed: bool = False
+    """Whether a node uses an identical file that was already in its folder (`ManifestFile.is_borrowed`)."""
 
 
 class _PageEvidence(NamedTuple):
@@ -141,6 +143,7 @@ def _judge_file(group: Task, number: int, entry: Entry, evidence: _PageEvidence)
     if not evidence.answers:
         return _file_without_answers(group, entry, may_exist=bool(evidence.unasked))
     found = [rows[number] for rows in evidence.answers if number in rows]
+    found.sort(key=lambda row: (row.file.changed_at, row.file.attempt), reverse=True)
     if stored := next((row for row in found if _has_file(row, entry)), None):
         is_lacking = not all(_has_file(rows.get(number), entry) for rows in evidence.settled)
         return KnownFile(
@@ -150,8 +153,11 @@ def _judge_file(group: Task, number: int, entry: Entry, evidence: _PageEvidence)
             needs_retry=is_lacking,
             size=stored.file.size,
             validator=stored.file.validator,
+            is_borrowed=any(row.file.is_borrowed and not row.fault for row in found),
         )
-    if group.state is TaskState.CANCELED and (older := next((row for row in found if _is_older(row, entry)), None)):
+    # A model can't go back, because its other files may be replaced already. A node that is off may have the newer file.
+    may_go_back = group.state is TaskState.CANCELED and not group.is_model and not evidence.unasked
+    if may_go_back and (older := next((row for row in found if _is_older(row, entry)), None)):
         # The user has canceled the replacement of this file, so the entry goes back to the version on the disk. Replacing the
         # file needs `--replace` again.
         file = older.file

@@ -8,8 +8,9 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_message
 from ariacluster.domain import path_patterns, task_validation
-from ariacluster.domain.errors import InvalidInput, ListingFailed
+from ariacluster.domain.errors import Conflict, InvalidInput, ListingFailed
 from ariacluster.domain.listing import Entry, SkippedEntry
+from ariacluster.domain.name_conflicts import USERS_COMMIT, superseded_folder
 from ariacluster.domain.task import TaskState
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster.domain.url_parser import split
@@ -19,6 +20,7 @@ from ariacluster.timing import loop_time
 from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER, OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
+from ariacluster_node.groups.model_commits import at_commit
 from ariacluster_node.groups.plan import Plan
 from ariacluster_node.sources.gguf import Quantizations
 from ariacluster_node.sources.interface import Listing
@@ -27,17 +29,12 @@ from ariacluster_node.sources.walk import MAX_REASON_CHARS
 from ariacluster_node.system.concurrency import in_turns, run_all
 from ariacluster_node.tasks.listings import file_spec
 
-MAX_GONE_FILES = 500
-"""Maximum number of files in `GroupSpec.gone`: files that a model keeps although its latest commit lacks them.
-
-Their numbers must fit into the task. A model with more is marked as `is_mixed` instead.
-"""
-
 
 class FolderPlanner:
     """Fills in a plan by comparing the source's listing with the group's files.
 
-    `requested` has the file patterns of this request. Only the files that match them are checked for changes.
+    `requested` has the file patterns of this request. Only the files that match them are checked for changes,
+    except in a model, which moves to the listed commit as a whole.
     """
 
     def __init__(
@@ -57,17 +54,14 @@ class FolderPlanner:
         self._is_accepted = path_patterns.acceptor(plan.group)
         self._is_known = bytearray()
         """For each entry of the source's listing, by number, whether the group has an entry with the same path."""
-        self._relinked_count = 0
-        """The number of unfinished files whose entries have been switched to the source's current link."""
-        self._number = 0
-        """The number of the group's file that was planned last."""
-        self._gone: list[int] = []
-        self._is_mixed = False
         self._valid_folder: str | None = None
         self._probe_deadline = loop_time() + LISTING_TIMEOUT_S
 
     async def run(self, downloaded: DownloadedFiles) -> None:
-        """Plan the group's existing files, and then the files that are new at the source. Raises `ListingFailed`."""
+        """Plan the group's existing files, and then the files that are new at the source.
+
+        Raises `ListingFailed`, and `Conflict` if the request may not move the user's files out of a model's folder.
+        """
         plan = self._plan
         if namesakes := self._listing.namesakes:
             async for entry in downloaded.entries(plan.known):
@@ -89,12 +83,6 @@ class FolderPlanner:
             if self._is_requested(listed.path):
                 plan.select(listed)
         plan.excluded_count = self._listing.file_count - plan.selected.count - unusable_count
-        if plan.changed.count and not plan.replaces and plan.known and (old := plan.known.spec.group):
-            plan.group = replace(plan.group, revision=old.revision)
-            plan.mixed_count = plan.new.count + self._relinked_count if old.revision else 0
-            plan.group = replace(plan.group, is_mixed=old.is_mixed or bool(plan.mixed_count))
-        elif plan.group.revision:
-            plan.group = replace(plan.group, gone=tuple(self._gone), is_mixed=self._is_mixed)
 
     def _skip(self, entry: SkippedEntry) -> None:
         """Count an entry of the source that can't be read or saved, unless the group's patterns exclude it anyway."""
@@ -107,25 +95,48 @@ class FolderPlanner:
         pairs = [(file, self._find(file.entry.path)) async for file in in_turns(page)]
         differences = await self._compare(pairs)
         async for file, listed in in_turns(pairs):
-            if listed:
+            if (updated := self._at_commit(file.entry)) != file.entry:
+                entry = self._plan_update(file, updated)
+            elif listed:
                 entry = self._plan_listed_file(file, listed, differences.get(listed.path))
             else:
                 entry = self._plan_unlisted_file(file)
             self._plan.draft.append(entry, is_changed=file.is_restored or entry != file.entry)
-            self._compare_with_commit(entry, listed)
 
-    def _compare_with_commit(self, entry: Entry, listed: Entry | None) -> None:
-        """Record if the listed commit of a model lacks the entry's file, or has another version of it.
+    def _at_commit(self, entry: Entry) -> Entry:
+        """Return the entry as the listed commit of a model has it. In any other folder, it stays as it is."""
+        if not self._listing.revision:
+            return entry
+        return _without_login(at_commit(entry, self._listing.entries, self._plan.draft.listed_at))
 
-        This can't be told from the entry's link later, because the link of an unchanged file keeps naming an older commit.
+    def _plan_update(self, file: KnownFile, updated: Entry) -> Entry:
+        """Count a file of a model that differs in the listed commit, and return its entry for the next listing.
+
+        The request's own patterns can't hold a file back, because a model takes a commit as a whole.
         """
-        self._number += 1
-        if entry.is_dropped:
-            return
-        if listed is None and len(self._gone) < MAX_GONE_FILES:
-            self._gone.append(self._number)
-        elif listed is None or (entry.checksum or entry.version) != (listed.checksum or listed.version):
-            self._is_mixed = True
+        plan, old = self._plan, file.entry
+        if file.is_borrowed and not plan.is_trusted:
+            raise Conflict(USERS_COMMIT, id=plan.id, folder=superseded_folder(plan.spec.path))
+        plan.has_gaps = True
+        is_unwanted = (old.is_dropped and not old.is_superseded) or self._is_given_up(file)
+        is_wanted = self._is_selected(old.path) and (self._is_requested(old.path) or not is_unwanted)
+        if updated.is_superseded or not is_wanted:
+            if not old.is_dropped:
+                (plan.gone if updated.is_superseded and plan.replaces else plan.dropped).add(old)
+            return replace(updated, is_dropped=True)
+        if old.is_dropped:
+            plan.count_new(updated)
+        elif plan.replaces:
+            plan.count_changed(updated, file.size)
+        else:
+            plan.retried.add(updated)
+        return replace(updated, is_dropped=False)
+
+    def _is_given_up(self, file: KnownFile) -> bool:
+        """Return whether the user has taken the file away, or has canceled its first download."""
+        known = self._plan.known
+        is_canceled = known is not None and known.state is TaskState.CANCELED and not known.has_canceled_update
+        return file.is_taken_away or (is_canceled and not file.is_downloaded)
 
     def _find(self, path: str) -> Entry | None:
         """Return the source's entry for a path that the group has; None if the path is gone or no longer selected."""
@@ -173,17 +184,14 @@ class FolderPlanner:
         if old.is_dropped:
             plan.count_new(listed)
             return replace(old, is_dropped=False) if file.is_downloaded else self._current(old, listed)
-        is_canceled = plan.known is not None and plan.known.state is TaskState.CANCELED and not file.is_downloaded
-        if (file.is_taken_away or is_canceled) and not self._is_requested(old.path):
+        if self._is_given_up(file) and not self._is_requested(old.path):
             plan.dropped.add(old)
             return replace(old, is_dropped=True)
         if not (file.is_downloaded or plan.group.revision) and old.url != (url := _without_login(listed).url):
             # The access key in the old link may have expired. A link with another key still leads to the same file.
             old = replace(old, url=url)
             plan.has_gaps = True
-        # A link to a commit stays valid. Switching only the unfinished files would mix the parts of two models.
-        is_pinned = bool(plan.group.revision) and not file.needs_retry
-        if is_changed and (file.may_exist or is_pinned):
+        if is_changed and file.may_exist:
             if not self._is_requested(old.path):
                 return old
             plan.count_changed(listed, file.size)
@@ -191,9 +199,7 @@ class FolderPlanner:
             return replace(_without_login(listed), changed_at=plan.draft.listed_at) if plan.replaces else old
         if is_changed or file.needs_retry:
             plan.retried.add(listed)
-            entry = old if file.may_exist else self._current(old, listed)
-            self._relinked_count += entry != old
-            return entry
+            return old if file.may_exist else self._current(old, listed)
         if self._is_requested(old.path):
             plan.unchanged_count += 1
             plan.unverified_count += is_changed is None and file.is_downloaded
@@ -231,9 +237,7 @@ class FolderPlanner:
             return False
         # A keeper that can't be asked now may have the only copy.
         is_kept = file.is_downloaded or (is_selected and file.may_exist)
-        # A file of a model that is not downloaded yet may still be in the commit that its link names.
-        is_expected = is_selected and bool(self._plan.group.revision) and not file.needs_retry
-        return (is_kept or is_expected) and not self._is_in_the_way(file.entry.path)
+        return is_kept and not self._is_in_the_way(file.entry.path)
 
     def _unread_place_of(self, path: str) -> SkippedEntry | None:
         """Return the folder above `path`, or `path` itself, that could not be listed completely; None if there is none.

@@ -10,6 +10,7 @@ from ariacluster.credential_detection import redact_url, secret_fields
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_types import type_of
 from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry, Skipped, SkippedEntry, StoredListing
+from ariacluster.domain.name_conflicts import OTHER_COMMIT, superseded_folder
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Changes, Paths
@@ -88,6 +89,7 @@ class Draft:
         self.files = Tally()
         """Counts the entries that are not dropped."""
         self.replace_asked_at = old.replace_asked_at
+        self.is_replace_trusted = old.is_replace_trusted
         self.skipped = SkippedTally()
         self._replaced_at = old.replaced_at
         self._has_secrets = False
@@ -156,6 +158,7 @@ class Draft:
             replaced_at=self._replaced_at,
             has_secrets=self._has_secrets,
             replace_asked_at=self.replace_asked_at,
+            is_replace_trusted=self.is_replace_trusted,
             skipped=self.skipped.for_log(),
         )
 
@@ -200,6 +203,8 @@ class Plan:
     """Whether the cluster is locked now, and a stranger may have added or edited the existing group, and chosen its proxy."""
     replaces: bool = False
     """Whether files that have changed at the source are downloaded again."""
+    is_trusted: bool = False
+    """Whether the request comes from an owner or `admin`."""
     local_servers: tuple[str, ...] = ()
     """The servers on this machine (`host:port`) that the group may use."""
     listing: Listing | None = None
@@ -214,7 +219,7 @@ class Plan:
     """The `selected` files by folder; only a preview needs them."""
     excluded_count: int = 0
     has_gaps: bool = False
-    """Whether a keeper lacks a file that it will only get if the group runs again."""
+    """Whether a keeper lacks a file, or must move one aside, and will only do so if the group runs again."""
     new: Tally = field(default_factory=Tally)
     renamed: Tally = field(default_factory=Tally)
     retried: Tally = field(default_factory=Tally)
@@ -223,7 +228,7 @@ class Plan:
     dropped: Tally = field(default_factory=Tally)
     unchanged_count: int = 0
     unverified_count: int = 0
-    mixed_count: int = 0
+    newer_commit: str = ""
     replaced_bytes: int = 0
     """The disk space in bytes that the `changed` files take over from their old versions."""
     largest_replaced: int = 0
@@ -232,6 +237,7 @@ class Plan:
     def __post_init__(self) -> None:
         if self.replaces:
             self.draft.replace_asked_at = self.draft.listed_at
+            self.draft.is_replace_trusted = self.is_trusted
         # By canceling the group, the user has withdrawn any earlier request to replace changed files.
         elif self.known and self.known.state is TaskState.CANCELED:
             self.draft.replace_asked_at = 0
@@ -271,9 +277,7 @@ class Plan:
         """The number of files that stay at an older version, because the request doesn't ask to replace them."""
         if self.replaces:
             return 0
-        # The new files of a model may take the place of those that are gone, as when its weights are split differently.
-        is_rearranged = self.group.revision and self.new.count
-        return self.changed.count + (self.gone.count if is_rearranged else 0)
+        return self.changed.count + (self.gone.count if self.newer_commit else 0)
 
     @property
     def is_worth_a_scheduled_run(self) -> bool:
@@ -302,7 +306,7 @@ class Plan:
         if self.known is None:
             return False
         is_unreported = self.known.state is not TaskState.COMPLETED and not self.draft.old.replace_asked_at
-        return is_unreported or any(copy.kept for copy in self.known.copies)
+        return is_unreported or any(copy.kept or copy.error.startswith(OTHER_COMMIT) for copy in self.known.copies)
 
     def select(self, entry: Entry) -> None:
         """Count a file that the request asks for."""
@@ -325,6 +329,7 @@ class Plan:
 
     def changes(self) -> Changes:
         """Return the planned changes in the form of the API."""
+        is_update = bool(self.group.revision) and self.replaces and self.changes_files
         return Changes(
             new=self.new.paths(),
             retried=self.retried.paths(),
@@ -335,5 +340,6 @@ class Plan:
             skipped=SkippedResource.of(self.draft.skipped.result()),
             unchanged_count=self.unchanged_count,
             unverified_count=self.unverified_count,
-            mixed_count=self.mixed_count,
+            newer_commit=self.newer_commit,
+            superseded_folder=superseded_folder(self.spec.path) if is_update else "",
         )

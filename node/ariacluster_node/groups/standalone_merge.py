@@ -10,6 +10,7 @@ from ariacluster.domain import path_patterns
 from ariacluster.domain.file_names import numbered
 from ariacluster.domain.listing import Entry, StoredListing
 from ariacluster.domain.task_spec import GroupSpec
+from ariacluster_node.groups.model_commits import at_commit, files_of_commit
 from ariacluster_node.groups.plan import Draft
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.listings import Listings
@@ -26,6 +27,13 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
     was_selected, is_selected = path_patterns.group_selector(base), path_patterns.group_selector(patterns)
     unmatched = await _entries_with_other_numbers(listings, known, own)
     namesakes: list[Entry] = []
+    listed_at = later.listing.listed_at + 1
+    # A later sync may have left a model at its commit, so the side that has last replaced files has the newer one.
+    updated = max((later, earlier), key=lambda group: (group.listing.replaced_at, group.revision != base.revision))
+    commit = await files_of_commit(listings, updated) if known.revision != own.revision else None
+
+    def at_one_commit(entry: Entry) -> Entry:
+        return at_commit(entry, commit, listed_at) if commit else entry
 
     def merge(entry: Entry, other: Entry) -> Entry:
         # In a named list, two links with the same path are two different files.
@@ -39,31 +47,28 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
             return replace(entry, is_dropped=is_excluded or (entry.is_dropped and other.is_dropped))
         return _choose(entry, known.listing, other, own.listing)
 
-    with closing(Draft(known.listing, later.listing.listed_at + 1)) as draft:
+    with closing(Draft(known.listing, listed_at)) as draft:
         for index in range(len(known.listing.pages)):
             own_page = await _page(listings, own, index)
             async for number, entry in in_turns((await _page(listings, known, index)).items()):
                 other = own_page.get(number)
                 if other is None or other.path != entry.path:
                     other = unmatched.pop(entry.path, entry)
-                chosen = merge(entry, other)
+                chosen = at_one_commit(merge(entry, other))
                 draft.append(chosen, is_changed=chosen != entry)
         renamed = await _rename_namesakes(listings, namesakes, known, unmatched) if namesakes else []
         async for entry in in_turns([*unmatched.values(), *renamed]):
-            draft.append(entry, is_changed=True)
+            draft.append(at_one_commit(entry), is_changed=True)
         listing = await draft.store(listings)
-    updated = max((later, earlier), key=lambda group: group.listing.replaced_at)
+    asking = max((known.listing, own.listing), key=lambda listing: listing.replace_asked_at)
     listing = replace(
         listing,
-        replaced_at=updated.listing.replaced_at,
-        replace_asked_at=max(known.listing.replace_asked_at, own.listing.replace_asked_at),
+        replaced_at=max(listing.replaced_at, own.listing.replaced_at),
+        replace_asked_at=asking.replace_asked_at,
+        is_replace_trusted=asking.is_replace_trusted,
         skipped=later.listing.skipped,
     )
-    # Only the next sync can tell which of the files of two commits belong together.
-    is_mixed = known.is_mixed or own.is_mixed or known.revision != own.revision
-    return replace(
-        patterns, listing=listing, revision=updated.revision, tree=updated.tree, gone=known.gone, is_mixed=is_mixed
-    )
+    return replace(patterns, listing=listing, revision=updated.revision, tree=updated.tree)
 
 
 def _choose(known: Entry, known_listing: StoredListing, own: Entry, own_listing: StoredListing) -> Entry:
@@ -74,15 +79,7 @@ def _choose(known: Entry, known_listing: StoredListing, own: Entry, own_listing:
     is_described = bool(known.checksum or known.version)
     if is_described and (known.size, known.checksum, known.version) == (own.size, own.checksum, own.version):
         return own if known.is_dropped else known  # The cluster needn't download the same file again.
-
-    def rank(entry: Entry, listing: StoredListing) -> tuple[bool, int]:
-        """Return a key by which an explicit update of a file beats a mere addition, and then the newer entry wins.
-
-        If an added file replaced an updated one, two versions of a model would be mixed.
-        """
-        return entry.changed_at <= max(listing.replaced_at, listing.replace_asked_at), entry.changed_at
-
-    return own if rank(own, own_listing) > rank(known, known_listing) else known
+    return own if own.changed_at > known.changed_at else known
 
 
 async def _entries_with_other_numbers(listings: Listings, known: GroupSpec, own: GroupSpec) -> dict[str, Entry]:

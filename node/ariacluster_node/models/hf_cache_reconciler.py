@@ -20,14 +20,15 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailabl
 from ariacluster.domain.file_names import split_path
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, numbers_of_page
-from ariacluster.domain.task import CopyState, Task
+from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster.messages import message
 from ariacluster.node_settings import Settings
 from ariacluster_node.files.folder_reconciler import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S
 from ariacluster_node.models.hf_cache_links import CacheLinks, Link, Snapshot
-from ariacluster_node.models.known_models import oid_of
-from ariacluster_node.models.provenance import genuine_repository
+from ariacluster_node.models.known_models import by_path, oid_of
+from ariacluster_node.models.provenance import genuine_repository, is_file_of_commit
+from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.download_folder import in_thread
@@ -219,7 +220,9 @@ class HfCacheReconciler:
             if is_whole or self._needs_links(task_id, status):
                 self._linked[task_id] = status._replace(working_links=await self._link(group, repository))
         elif old:
-            await self._remove_faulty(group)
+            status = await self._remove_faulty(group)
+            if _is_left_incomplete(old, group, status.working_links):
+                await self._remove(task_id)
         if snapshot := self._snapshots.get(task_id):
             await self._on_disk(self._links.write_refs, snapshot.repository)
 
@@ -287,7 +290,7 @@ class HfCacheReconciler:
         spec = group.spec.group
         assert spec is not None
         assert self._cache is not None
-        if spec.is_mixed or not _OID.fullmatch(spec.revision):
+        if not _OID.fullmatch(spec.revision):
             return 0
         folder = self._cache / f"{repository.kind}--{repository.id.replace('/', '--')}"
         snapshot = Snapshot(
@@ -297,6 +300,7 @@ class HfCacheReconciler:
             ref=_ref_of(repository.revision, spec.revision),
             is_part=bool(repository.path or spec.include),
         )
+        tree = await by_path(await self._listings.read_page(spec.tree), repository.hub) if spec.tree else {}
         pins_by_dir: dict[str, Path] = {}
         self._snapshots[group.id] = snapshot
         count = 0
@@ -305,9 +309,11 @@ class HfCacheReconciler:
             links = []
             async for number, file in in_turns((await self._intact_files(group.id, numbers_of_page(index))).items()):
                 entry = entries.get(number)
-                if entry is None or entry.is_dropped or number in spec.gone or not file.is_for(entry):
+                if entry is None or entry.is_dropped:
                     continue
-                if (path := _path_of(entry, repository)) and _OID.fullmatch(oid := oid_of(entry)):
+                path = _path_of(entry, repository)
+                listed = tree.get(path) if spec.tree else entry
+                if path and listed and is_file_of_commit(file, entry, listed) and _OID.fullmatch(oid := oid_of(entry)):
                     if (dir := file.path.rpartition("/")[0]) not in pins_by_dir:
                         pins_by_dir[dir] = await self._on_disk(self._files.pins.prepare, group.id, dir)
                     paths = f"{snapshot.folder}/{path}", f"{folder}/blobs/{oid}", f"{pins_by_dir[dir]}/{number}-{oid}"
@@ -346,6 +352,17 @@ def _prepare(cache: Path) -> None:
     cache.mkdir(parents=True, exist_ok=True)
     if not os.access(cache, os.W_OK | os.X_OK):
         raise OSError(errno.EACCES, os.strerror(errno.EACCES), str(cache))
+
+
+def _is_left_incomplete(snapshot: Snapshot, group: Task, working_links: int) -> bool:
+    """Return whether an update of the group has stopped after replacing files of the snapshot.
+
+    Offline, a client would take the remaining links for the whole model.
+    """
+    linked, wanted = snapshot.group.listing, group.listing
+    if linked is None or wanted is None or group.state not in (*INACTIVE, TaskState.PAUSED):
+        return False
+    return wanted.replaced_at > linked.listed_at and working_links < linked.file_count
 
 
 def _is_from_hub(task: Task) -> bool:

@@ -95,12 +95,13 @@ class KnownModels:
         return sorted(found, key=lambda pair: -_spec_of(pair[0]).listing.listed_at)
 
     async def places_of(self, repository: HubFolder, file: Entry) -> list[Place]:
-        """Return where the repository's groups list a file with this URL or content. They may not have downloaded it yet."""
+        """Return where the repository's groups list a file with this content. They may not have downloaded it yet."""
         places = []
         for group, _ in self.groups_of(repository):
             for index, digest in enumerate(_spec_of(group).listing.pages):
                 page = await self._page(digest)
-                if found := page.get(file.url) or page.get(oid_of(file)):
+                found = page.get(oid_of(file)) or page.get(file.url)
+                if found and found.entry.has_content_of(file):
                     places.append(Place(group, numbers_of_page(index)[found.offset], found.entry))
         return places
 
@@ -129,10 +130,9 @@ class KnownModels:
 
     async def _selected_entries(self, spec: GroupSpec) -> list[Entry]:
         """Return the entries on the first page of a group's listing that are still files of its commit."""
-        if spec.is_mixed or not spec.listing.pages:
+        if not spec.listing.pages:
             return []
-        entries = enumerate(await self._entries(spec.listing.pages[0]), 1)
-        return [entry for number, entry in entries if not entry.is_dropped and number not in spec.gone]
+        return [entry for entry in await self._entries(spec.listing.pages[0]) if not entry.is_dropped]
 
     async def _page(self, digest: str) -> dict[str, _Listed]:
         """Return the entries of a listing's page by URL and by oid, from the cache if possible."""

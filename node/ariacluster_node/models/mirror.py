@@ -19,6 +19,7 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.models.known_models import Commit, KnownModels, Place
 from ariacluster_node.models.mirror_downloads import MirrorDownloads, UntrustedHub
+from ariacluster_node.models.provenance import is_file_of_commit
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import NO_FILE, FileRow
@@ -224,7 +225,8 @@ class _Reading:
         """Read from a node if its `row` shows the wanted version of the file, or if it may be downloading the file."""
         has_intact_file = bool(row.file.path) and not row.fault
         # A node that has an older version sends that one, even while it downloads the new one.
-        may_have_bytes = row.file.is_for(place.entry) if has_intact_file else node == place.group.assigned_to
+        is_wanted_file = is_file_of_commit(row.file, place.entry, self._request.file)
+        may_have_bytes = is_wanted_file if has_intact_file else node == place.group.assigned_to
         if not may_have_bytes:
             return
         self._is_intact = has_intact_file
@@ -235,7 +237,9 @@ class _Reading:
             await race(self._copy(place, node), self._until_unreachable(node))
 
     async def _copy(self, place: Place, node: str) -> None:
-        source = self._mirror.task_files.read(place.group, place.number, node, self._offset, self._request.span.stop)
+        source = self._mirror.task_files.read(
+            place.group, place.number, place.entry.changed_at, node, range(self._offset, self._request.span.stop)
+        )
         async with aclosing(source) as blocks:
             async for block in blocks:
                 self._offset += len(block)

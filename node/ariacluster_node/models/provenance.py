@@ -3,10 +3,12 @@
 from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, HubFolder, normalize_hub, parse_address
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import Task
 from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.handlers.lock_handlers import unowned_settings
+from ariacluster_node.storage.interface import ManifestFile
 
 
 def genuine_repository(group: Task, state: ClusterState, default_hub: str) -> HubFolder | None:
@@ -19,12 +21,21 @@ def genuine_repository(group: Task, state: ClusterState, default_hub: str) -> Hu
     return repository if repository and not _distrust(group, repository, state, default_hub) else None
 
 
+def is_file_of_commit(row: ManifestFile, entry: Entry, listed: Entry) -> bool:
+    """Return whether a program may get the file of an intact manifest row as the file `listed` of a commit.
+
+    It may only if the file was verified with the digest that the commit lists. `entry` is the row's entry in its group, which
+    has that digest even if a gated repository hides it from `listed`.
+    """
+    is_verified = row.is_for(entry) and row.checksum == (entry.checksum or "")
+    return is_verified and entry.has_content_of(listed)
+
+
 def why_unlinked(group: Task, state: ClusterState, default_hub: str) -> str:
     """Return a message that says why a model's files are not linked into the cache of Hugging Face; empty if they are."""
     if group.spec.group is None or (repository := _repository_of(group)) is None:
         return ""
-    mixed = message("hf_cache.mixed", id=group.id) if group.spec.group.is_mixed else ""
-    return _distrust(group, repository, state, default_hub) or mixed
+    return _distrust(group, repository, state, default_hub)
 
 
 def _repository_of(group: Task) -> HubFolder | None:

@@ -67,6 +67,8 @@ class Concern(NamedTuple):
 
 def concern_of(task: Task) -> Concern | None:
     """Return the facts that decide whether the task needs attention; None if it can't need any in its present state."""
+    if task.has_canceled_update:
+        return Concern(Trouble.OUTDATED)
     if task.hidden or task.state is TaskState.CANCELED or task.is_dry_run:
         return None
     if task.state is TaskState.FAILED:
@@ -187,12 +189,17 @@ def _removed_names(state: ClusterState) -> dict[str, str]:
     return {reference: node.name for node in state.removed_members.values() for reference in node.references}
 
 
+def why_outdated(task: Task) -> str:
+    """Return the message that explains the task's `Trouble.OUTDATED`, with the command that solves it."""
+    return message("sync.canceled_update", id=task.id) if task.has_canceled_update else task.sync_problem
+
+
 def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
     """Return the message that tells the user which CLI command solves the task's trouble. This is not for `RETRY_HELPS`."""
     if trouble is Trouble.NO_TARGET and (node := _removed_names(state).get(task.spec.deliver_to or "")):
         return message("attention.advice.removed_target", name=name_of(task), node=node, argument=shlex.quote(node))
     if trouble is Trouble.OUTDATED:
-        return message("attention.advice.outdated", name=name_of(task), problem=task.sync_problem)
+        return message("attention.advice.outdated", name=name_of(task), problem=why_outdated(task))
     values = {"id": task.id, "name": name_of(task)}
     if trouble is Trouble.NO_TARGET:
         values["node"] = state.name_of(task.spec.deliver_to or "")

@@ -45,7 +45,8 @@ class Walk:
         self.pages = pages
         group = spec.group or GroupSpec()
         # A group with quantization tags keeps all files for now, because the right ones can be chosen only among all of them.
-        self._is_selected = path_patterns.group_selector(GroupSpec() if tags_of(group) else group)
+        # So does a model that is synced, because an excluded file that it still has must be compared with the new commit.
+        self._is_selected = path_patterns.group_selector(GroupSpec() if tags_of(group) or group.revision else group)
         self._exclusions = [
             path_patterns.matcher(selection.exclude) for selection in path_patterns.selections_of(group)
         ]

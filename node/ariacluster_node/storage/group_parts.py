@@ -44,6 +44,7 @@ from ariacluster_node.storage.safe_paths import (
     set_owner,
     sync_path,
 )
+from ariacluster_node.storage.superseded_files import SupersededFiles
 from ariacluster_node.storage.transfer import set_time
 
 SYNC_THREADS = 8
@@ -85,6 +86,7 @@ class PartPublisher:
         self._manifests = manifests
         self._publisher = publisher
         self._incoming = incoming
+        self._superseded = SupersededFiles(folder.root, manifests, publisher)
 
     def publish(self, head: Manifest, files: Mapping[int, NewFile]) -> dict[int, Unavailable]:
         """Publish files by number, and return the errors of single ones, which their rows record, too.
@@ -256,11 +258,22 @@ class PartPublisher:
         if old and old.replaces and old.replaces == fingerprint_of(os.lstat(target)):
             return replace(row, replaces=old.replaces)  # A crash has interrupted the file's replacement.
         if replaces := self._publisher.replaceable(row.path, head, own_name=row.name):
+            if is_own and head.naming.keeps_older and owners[0].file.has_entry_of(row):
+                return self._yield_to_older(head, file, owners[0])
             return replace(row, replaces=replaces)
-        # A removed task's file may have been deleted just now, which has freed the name.
+        if head.naming.moves_users_files:
+            self._superseded.move_aside(head, [row.path])
+        # The name is free if its file has just moved aside, or has been deleted with a removed task.
         if not os.path.lexists(target):
             return row
         return self._displace(head, file, owners)
+
+    def _yield_to_older(self, head: Manifest, file: _Staged, older: Owner) -> ManifestFile:
+        """Return the row for storing a file in `ORIGINALS`, because the group's earlier download of it keeps the name."""
+        if older.fate is Fate.LISTED:
+            # The new row takes the number of the older one, which a later `--replace` needs to recognize the file.
+            self._manifests.set_aside(head, [older.file])
+        return replace(self._displace(head, file, []), yields_to_older=True)
 
     def _displace(self, head: Manifest, file: _Staged, owners: list[Owner]) -> ManifestFile:
         """Return the row for storing a file in `ORIGINALS`, because another file keeps its name.

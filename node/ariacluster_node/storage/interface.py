@@ -155,7 +155,7 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     The file's extended attribute (`safe_paths.set_owner`) still has that id.
     """
     yields_to_older: bool = False
-    """For a displaced file: whether its name is occupied by an older version that a removed group has left."""
+    """For a displaced file: whether its name is occupied by an older version, from this group or a removed one."""
 
     @property
     def is_hashed(self) -> bool:
@@ -185,8 +185,8 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     def precedes(self, other: "ManifestFile") -> bool:
         """Return whether this row is from an earlier download of the same entry of a group than `other`.
 
-        If their bytes differ, the server has changed the file in between. Nobody has asked to replace it, so a keeper's
-        earlier download is the one that counts.
+        If their bytes differ, the server has changed the file in between. The later download then counts, but
+        a keeper's earlier one keeps its path until a user asks to replace it (`Naming.keeps_older`).
         """
         return bool(self.path and other.path) and self.has_entry_of(other) and self.attempt < other.attempt
 

@@ -160,9 +160,13 @@ class Owner(NamedTuple):
         """
         return self.fate is Fate.GONE and heir.has_parts and heir.is_kept and self.head.source == heir.source
 
+    def belongs_to(self, group: Manifest) -> bool:
+        """Return whether the group has recorded this file, even if its row was removed or set aside."""
+        return group.has_parts and self.head.id.startswith(group.id)
+
     def is_version_of(self, group: Manifest, name: str) -> bool:
         """Return whether this file is a version of the group's file `name`, even if its row was removed or set aside."""
-        return group.has_parts and self.head.id.startswith(group.id) and self.file.name in ("", name)
+        return self.belongs_to(group) and self.file.name in ("", name)
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -347,7 +351,7 @@ class Manifests:
             self.save([replace(head, numbers=tuple(files), files=tuple(files.values()))])
 
     def set_aside(self, group: Manifest, files: Sequence[ManifestFile]) -> None:
-        """Move rows of a group to a retired manifest, because their numbers go to other files.
+        """Move rows of a group to a retired manifest, because their numbers go to other files or versions.
 
         The group can then still recognize these files as its own when they get new numbers.
         """

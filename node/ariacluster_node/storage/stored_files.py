@@ -6,7 +6,7 @@ so it could name any of the user's files. Checking and reading is in `checked_fi
 
 import os
 import posixpath
-from collections.abc import Callable, Collection, Container, Mapping
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -31,7 +31,7 @@ from ariacluster_node.storage.interface import (
     Rows,
     RowsRequest,
 )
-from ariacluster_node.storage.manifests import Manifest, Manifests
+from ariacluster_node.storage.manifests import Manifest, Manifests, Owner
 from ariacluster_node.storage.pins import PINS, Pins
 from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.storage.safe_paths import (
@@ -39,6 +39,7 @@ from ariacluster_node.storage.safe_paths import (
     read_all,
     remove,
 )
+from ariacluster_node.storage.superseded_files import SupersededFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
 
 ROWS_PER_SAMPLE = 100
@@ -61,6 +62,7 @@ class StoredFiles(CheckedFiles):
         self._publisher = publisher
         self._deleter = FileDeleter(folder.root, manifests, publisher, self.open_now)
         self._parts = PartPublisher(folder, manifests, publisher, self._make_incoming)
+        self._superseded = SupersededFiles(folder.root, manifests, publisher)
 
     # -- delete ---------------------------------------------------------------------------------------------------
 
@@ -268,7 +270,7 @@ class StoredFiles(CheckedFiles):
 
     async def publish_part(self, head: Manifest, files: Mapping[int, NewFile]) -> dict[int, Unavailable]:
         """Publish files of a group by number, and return the errors of single ones. Raises `Unavailable` if the disk fails."""
-        may_replace_others = head.naming.overwrites or await self._has_predecessor(head)
+        may_replace_others = head.naming.overwrites or await self.predecessors(head)
         replaced = files if may_replace_others else await read_in_thread(self._manifests.files_of, head.id, files)
         if replaced:
             await self.check_in_the_way(head.dir, [files[number].row.name for number in replaced])
@@ -276,7 +278,7 @@ class StoredFiles(CheckedFiles):
 
     async def inherit(self, head: Manifest, wanted: Mapping[int, ManifestFile]) -> dict[int, ManifestFile]:
         """Take over the `wanted` files that a removed group has left with the same content. Return their new rows by number."""
-        if not (wanted and await self._has_predecessor(head)):
+        if not (wanted and await self.predecessors(head)):
             return {}
         await self.check_in_the_way(head.dir, [row.name for row in wanted.values()])
         return await in_thread("storage.cannot_write", self._parts.inherit, head, wanted)
@@ -301,9 +303,28 @@ class StoredFiles(CheckedFiles):
         is_missing = bool(missing_folders(self._root, path))
         return 0 if is_missing else allocated_bytes(self._root / path)
 
-    async def _has_predecessor(self, head: Manifest) -> bool:
-        """Return whether a removed group with the same source has left files in this folder."""
-        return any(gone.source == head.source for gone in await read_in_thread(self._manifests.gone_groups))
+    async def predecessors(self, head: Manifest) -> list[str]:
+        """Return the ids of the removed groups with the same source that have left files in this folder."""
+        return [gone.id for gone in await read_in_thread(self._manifests.gone_groups) if gone.source == head.source]
+
+    async def placed_rows(self, group_id: str, numbers: range) -> list[ManifestFile]:
+        """Return the group's rows among these numbers that own their paths, even if their files have left the group."""
+        rows = await read_in_thread(lambda: self._manifests.files_of(group_id, numbers, with_removed=True))
+        return [row for row in rows.values() if row.claim]
+
+    async def unchanged_at(self, head: Manifest, paths: Sequence[str]) -> list[Owner]:
+        """Check the files at these paths, and return the rows that `SupersededFiles.unchanged_at` finds."""
+        if not paths:
+            return []
+        await self.check_in_the_way("", paths)
+        found = await read_in_thread(lambda: [self._superseded.unchanged_at(head, path) for path in paths])
+        return [owner for owner in found if owner]
+
+    async def move_aside(self, head: Manifest, paths: Sequence[str]) -> None:
+        """Check the files at these paths, and move them out of a model's folder (`SupersededFiles.move_aside`)."""
+        if paths:
+            await self.check_in_the_way("", paths)
+            await in_thread("storage.cannot_publish", self._superseded.move_aside, head, paths)
 
     async def release(self, head: Manifest, *, is_deleted: bool) -> None:
         """Pass a manifest's files to the groups that have borrowed them, before it is forgotten (`Manifests.hand_over`)."""

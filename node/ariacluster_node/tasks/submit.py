@@ -544,7 +544,11 @@ def patched_schedule(spec: TaskSpec, patch: TaskPatch) -> SyncSchedule | None:
         raise InvalidInput("sync.mirrored", field="sync_every")
     if not MIN_SYNC_INTERVAL_S <= interval_s <= MAX_SYNC_INTERVAL_S:
         raise InvalidInput("sync.bad_interval", field="sync_every")
-    return SyncSchedule(interval_s, old.replaces if patch.sync_replaces is UNSET else patch.sync_replaces)
+    if patch.sync_replaces is UNSET:
+        return SyncSchedule(interval_s, old.replaces, old.spares_users_files)
+    return SyncSchedule(
+        interval_s, patch.sync_replaces, spares_users_files=patch.sync_replaces and not IS_TRUSTED.get()
+    )
 
 
 def _check_group_edit(old: TaskSpec, new: TaskSpec) -> None:

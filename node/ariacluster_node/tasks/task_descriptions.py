@@ -24,7 +24,7 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.location_resources import LocationResources
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler import decisions, placement
-from ariacluster_node.scheduler.attention import Judge
+from ariacluster_node.scheduler.attention import Judge, why_outdated
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
 from ariacluster_node.state.api_resources import task_resource
 from ariacluster_node.state.file_locations import (
@@ -90,7 +90,7 @@ class TaskResources:
         if trouble is Trouble.NO_TARGET:
             reason = message("file_error.no_target", node=self._state.name_of(task.spec.deliver_to or ""))
         if trouble is Trouble.OUTDATED:
-            reason = task.sync_problem
+            reason = why_outdated(task)
         reason = reason or self._reason(task, progress)
         if task.state is TaskState.QUEUED and reason.startswith(SERVER_WAITS):
             # While a node only tests whether the server is back, users see the task as still pending.

@@ -39,20 +39,23 @@ class GroupPeers:
         self._silent_nodes: set[str] = set()
         """The ids of the nodes that have failed to answer. They are not asked again in this attempt."""
 
-    async def take_originals(self, index: int) -> None:
-        """Replace this node's files of one listing page if a keeper has an earlier download of them with other content.
+    async def take_newer(self, index: int) -> None:
+        """Fetch the files of one listing page that another node has downloaded later than this one, with other content.
 
-        The server has then changed the file, and nobody has asked for the new version; see `ManifestFile.precedes`. A keeper
-        that doesn't answer now asks for another run of the group later, if it has such a file.
+        The server has then changed the file in between; see `ManifestFile.precedes`. A keeper that doesn't answer now asks for
+        another run of the group later, if it has such a file.
         """
-        numbers = numbers_of_page(index)
-        own = await self._files.from_manifests(lambda manifests: manifests.files_of(self._group.id, numbers))
+        own = await self._own_rows(index)
         if not own:
             return
-        keepers = {copy.folder for copy in self._group.copies if copy.arrived_at}
         for member in self._senders(self._group):
-            if member.folder in keepers:
-                await self._fetch(self._group.id, member, index, partial(_originals, own))
+            if await self._fetch(self._group.id, member, index, partial(_newer, own)):
+                own = await self._own_rows(index)
+
+    async def _own_rows(self, index: int) -> dict[int, ManifestFile]:
+        return await self._files.from_manifests(
+            lambda manifests: manifests.files_of(self._group.id, numbers_of_page(index))
+        )
 
     async def take_lacking(self, index: int, lacking: dict[int, Entry]) -> None:
         """Copy the `lacking` files of one listing page that the cluster has already, and remove them from `lacking`."""
@@ -140,13 +143,13 @@ class GroupPeers:
         return arrived
 
 
-def _originals(own: Mapping[int, ManifestFile], theirs: Mapping[int, ManifestFile]) -> dict[int, Offer]:
-    """Return the other node's files that were downloaded earlier than this node's, and have other content."""
+def _newer(own: Mapping[int, ManifestFile], theirs: Mapping[int, ManifestFile]) -> dict[int, Offer]:
+    """Return the other node's files that were downloaded later than this node's, and have other content."""
     offers = {}
     for number in own.keys() & theirs.keys():
         row, file = own[number], theirs[number]
         has_other_digests = file.is_hashed and row.is_hashed and file.digests != row.digests
-        if file.precedes(row) and (file.size != row.size or has_other_digests):
+        if row.precedes(file) and (file.size != row.size or has_other_digests):
             offers[number] = Offer(number, file)
     return offers
 

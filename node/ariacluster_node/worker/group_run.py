@@ -12,12 +12,13 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns
-from ariacluster.domain.errors import AriaClusterError, Unavailable, explain
+from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable, explain
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
 from ariacluster.domain.name_conflicts import TAKEN_AWAY
 from ariacluster.domain.task import FailureKind, Result
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download, Job
+from ariacluster_node.files import model_folder
 from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
@@ -91,6 +92,7 @@ class GroupRun:
         self.origin = GroupOrigin(origins, job, self._reserve_file)
         self._group = group
         self._listing = group.listing
+        self._context = context
         self._replica = context.replica
         self._files = context.files
         self._before_report = context.before_report
@@ -112,6 +114,8 @@ class GroupRun:
         """The files that were given up, by number, each with its manifest row and its error. The next batch records them."""
         self._edited: set[int] = set()
         """The numbers of the files that the user has edited here, and that are fetched only for the other keepers."""
+        self._dropped: set[int] = set()
+        """For a model: the numbers of the manifest rows whose files have left the group."""
         self._paths_in_error: list[str] = []
         self._failed_files = 0
         self._first_error: GatewayError | None = None
@@ -183,6 +187,10 @@ class GroupRun:
         One pass is not enough, because the user may delete the first files while the last ones are downloaded.
         """
         await self._space.reserve(self._page)
+        try:
+            await model_folder.check_updatable(self._context, self._group)
+        except Conflict as error:
+            raise GatewayError(retry.UNKNOWN_ERROR, self._on_this_node(error.message), kind=FailureKind.LINK) from None
         for number in range(1, MAX_PASSES + 1):
             found = self._present if number == 1 else _Totals()
             self._is_fetching = True
@@ -197,6 +205,8 @@ class GroupRun:
                 break
         if self._listing.skipped.blocking_count:
             raise self._incomplete_listing()
+        await model_folder.move_superseded(self._context, self._group)
+        await self._files.change_rows(self._transfer.head, self._dropped, as_removed)
         if self._before_report:
             await self._before_report(self._group, True)
         return Result(
@@ -248,7 +258,7 @@ class GroupRun:
             async with asyncio.TaskGroup() as downloads:
                 for index in range(len(self._listing.pages)):
                     if found is self._present:
-                        await self._peers.take_originals(index)
+                        await self._peers.take_newer(index)
                     lacking, failed_before = await self._lacking(index, found)
                     if not may_fetch:
                         for number, entry in lacking.items():
@@ -319,7 +329,13 @@ class GroupRun:
         await delete_dropped_files(self._files, self._replica.state.tasks.get(self._group.id, self._group), entries)
         files, faults, _ = findings = await self._files.check_page(self._transfer.head, numbers_of_page(index))
         wanted = {number: entry for number, entry in entries.items() if not entry.is_dropped}
-        await self._files.change_rows(self._transfer.head, files.keys() - wanted.keys(), as_removed)
+        dropped = files.keys() - wanted.keys()
+        if (
+            self._group.is_model
+        ):  # The rows stay until the end, because they prove that a file is unchanged and may move.
+            self._dropped |= dropped
+        else:
+            await self._files.change_rows(self._transfer.head, dropped, as_removed)
         found.kept += (files[number] for number in findings.kept if number in wanted)
         edited, lacking = findings.edited, {}
         fetches_edited = found is self._present and self._has_other_keepers()

@@ -3,11 +3,14 @@
 from collections.abc import Iterator
 
 from ariacluster.domain.file_names import STAGING
+from ariacluster.domain.path_patterns import group_selector
 from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task_spec import GroupSpec
 from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.retry import details_of
 from tests.file_simulation.cluster import Cluster
 from tests.file_simulation.disks import Folder
+from tests.file_simulation.origin import MODEL
 
 from .disks import GroupDisks, usual_path
 
@@ -21,6 +24,8 @@ class GroupChecks:
         self._markers: dict[str, Folder] = {}
         self._dropped: set[tuple[str, str]] = set()
         """The files that have ever left a group, with its id. They stay on the disks until it is deleted."""
+        self._adopted: set[tuple[str, Folder, str]] = set()
+        """The group, folder and path of each file of the user that has been part of a completed model."""
         self._listed: dict[str, set[str]] = {}
 
     def on_changed(self, group: Task) -> None:
@@ -73,11 +78,17 @@ class GroupChecks:
                 continue
             if group.state is not TaskState.COMPLETED:
                 yield f"a group does not complete: {group}"
+            if group.spec.group and group.is_model and not self._has_latest_commit(group.spec.group):
+                yield f"a model is not at the latest commit: {group}"
             yield from self._incomplete(group, keepers, "is finished, but")
             copies = [copy for copy in group.copies if self._markers[copy.folder] in self._running()]
             for copy in copies:
                 folder = self._markers[copy.folder]
-                users = {path for path in self._origin.entries(group) if _is_users(folder, path)}
+                entries = self._origin.entries(group).items()
+                differing = (
+                    path for path, entry in entries if not self._origin.is_right(path, entry, _content(folder, path))
+                )
+                users = {path for path in differing if _is_users(folder, path)}
                 if not copy.surplus and users != set(copy.kept.paths if copy.kept else ()):
                     yield f"the kept files are not those of the user: {users} in {folder.name} of {group}"
             if any(copy.job for copy in copies):
@@ -114,6 +125,12 @@ class GroupChecks:
         claimed = [copy for copy in copies if not copy.surplus] or copies
         return self._disks.keepers(group.id) | {self._markers[copy.folder] for copy in claimed}
 
+    def _has_latest_commit(self, model: GroupSpec) -> bool:
+        """Return whether the model is at the latest commit, or that commit has no file for it."""
+        latest, is_selected = max(self._origin.models), group_selector(model)
+        paths = (path.removeprefix(f"{MODEL}/") for path in self._origin.models[latest])
+        return model.revision == latest or not any(map(is_selected, paths))
+
     def _running(self) -> set[Folder]:
         return {machine.folder for machine in self._cluster.machines.values() if machine.node}
 
@@ -133,10 +150,38 @@ class GroupChecks:
         for folder in sorted(keepers, key=lambda folder: folder.name):
             if lacking := self._lacks(group, folder):
                 yield f"{group.id} {when} a keeper lacks files: {lacking} in {folder.name}"
+            if group.is_model and (foreign := self._of_other_commits(group, folder)):
+                yield f"{group.id} {when} a model has files of two commits: {foreign} in {folder.name}"
         for path in self._origin.entries(group):
-            untouched = (one for one in keepers if (one, path) not in self._disks.touched_at)
+            silent = (one for one in keepers if not self._reports_older(group, one, path))
+            untouched = (one for one in silent if (one, path) not in self._disks.touched_at)
             if len({_content(folder, path) for folder in untouched if not self._is_shared(folder)}) > 1:
                 yield f"{group.id} {when} its keepers have two versions of {path}"
+
+    def _reports_older(self, group: Task, folder: Folder, path: str) -> bool:
+        """Return whether the table says that the folder has kept an older version of the file."""
+        reports = (copy.kept for copy in group.copies if self._markers[copy.folder] is folder)
+        return any(kept and kept.has_older and path in kept.paths for kept in reports)
+
+    def _of_other_commits(self, model: Task, folder: Folder) -> list[str]:
+        """Return the files in a model's folder that are its concern, and that the source doesn't have at the model's commit."""
+        spec = model.spec.group
+        assert spec is not None
+        if self._meets_other_group(model):
+            return []
+        commit, is_selected, foreign = self._origin.models[spec.revision], group_selector(spec), []
+        for path, file in folder.files.items():
+            if not path.startswith(f"{MODEL}/") or file.may_stay:
+                continue
+            if file.content == commit.get(path):
+                if not file.task and path in self._listed[model.id]:
+                    self._adopted.add((model.id, folder, path))
+                continue
+            is_inherited = file.task in self._disks.removed and is_selected(path.removeprefix(f"{MODEL}/"))
+            is_adopted = (model.id, folder, path) in self._adopted and self._origin.commit_of(path, file.content)
+            if file.task == model.id or is_inherited or is_adopted:
+                foreign.append(path)
+        return foreign
 
     def _meets_other_group(self, group: Task) -> bool:
         """Return whether another group has had a copy in one of its folders. Each may keep its version of a file."""

@@ -8,7 +8,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.file_simulation.disks import BLOCK_BYTES, CHECK_S, TASK_ID, Disks, File, Folder, Wish
-from tests.file_simulation.origin import Origin
+from tests.file_simulation.origin import MODEL, Origin
+
+SUPERSEDED = f"{MODEL}.superseded/"
 
 
 class GroupDisks(Disks):
@@ -26,6 +28,8 @@ class GroupDisks(Disks):
         """By group, the folders that a request of the user may have taken it from."""
         self.visitors: dict[Folder, set[str]] = defaultdict(set)
         """The groups that have ever had a copy in each folder."""
+        self._leaving: set[tuple[Folder, str, bytes]] = set()
+        """The files that have got a name beside the model's folder, and are about to lose their old one."""
         self.removed: set[str] = set()
         self.touched_at: dict[tuple[Folder, str], float] = {}
         """When the user has last written or deleted the file at a path."""
@@ -44,6 +48,9 @@ class GroupDisks(Disks):
     def _on_moved(self, source: str, target: Path) -> None:
         if (place := self._place_of(target)) is None:
             return
+        if place[1].startswith(SUPERSEDED):
+            self._on_moved_aside(*place, Path(source))
+            return
         (folder, path), group_id, content = place, TASK_ID.findall(source)[-1], target.read_bytes()
         self._note(f"publishes {folder.name}/{path} of {group_id}: {content[:8]!r}")
         self.on_event()
@@ -55,10 +62,22 @@ class GroupDisks(Disks):
                 self._fail(f"a file of the user was overwritten: {folder.name}/{path}")
             elif is_of_other_keeper and old.content != content:
                 self._fail(f"a file of another group was overwritten: {folder.name}/{path} of {old.task}")
+            elif self.origin.is_older(usual_path(path), content, old.content):
+                self._fail(f"older content has replaced newer: {folder.name}/{path} of {group_id}")
         folder.files[path] = File(content, group_id, time.time())
         if (left := self._place_of(Path(source))) and not os.path.lexists(source):
             del folder.files[left[1]]
         self.arrivals[folder.name, group_id, content] += 1
+
+    def _on_moved_aside(self, folder: Folder, path: str, source: Path) -> None:
+        """A file that has left the model's folder is the user's from now on."""
+        name = str(source.relative_to(folder.root))
+        content = folder.files[name].content
+        self._note(f"moves {folder.name}/{name} aside")
+        if path in folder.files or not self.origin.commit_of(name, content):
+            self._fail(f"a file of the user was moved or overwritten: {folder.name}/{name}")
+        folder.files[path] = File(content)
+        self._leaving.add((folder, name, content))
 
     def _on_deleted(self, path: Path) -> None:
         if (place := self._place_of(path)) is None:
@@ -66,7 +85,9 @@ class GroupDisks(Disks):
         folder, name = place
         file = folder.files.pop(name)
         self._note(f"deletes {folder.name}/{name} of {file.task}")
-        if not file.task:
+        if (folder, name, file.content) in self._leaving:
+            self._leaving.remove((folder, name, file.content))
+        elif not file.task:
             self._fail(f"a file of the user was deleted: {folder.name}/{name}")
         elif self.wishes[file.task].is_deleted or self._is_inherited(folder, file):
             return

@@ -3,11 +3,13 @@
 from ariacluster_node.files.group_copy import GroupCopy
 from ariacluster_node.files.group_transfer import GroupTransfer
 from ariacluster_node.files.proven_deletion import ProvenDeletion
+from ariacluster_node.groups.folder_sync_planning import FolderPlanner
 from ariacluster_node.state import file_locations, keepers
 from ariacluster_node.state.handlers import file_handlers
 from ariacluster_node.storage.group_parts import PartPublisher
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.storage.superseded_files import SupersededFiles
 from ariacluster_node.worker.group_run import GroupRun
 from tests.file_simulation.mutations import Mutation
 
@@ -39,6 +41,27 @@ MUTATIONS = {
         "return True",
         "a keeper lacks files|two versions",
         "add add rest kill update rest",
+    ),
+    "superseded-files-leave": Mutation(
+        SupersededFiles.move_aside,
+        "owner and may_supersede(head, owner)",
+        "False",
+        "a model has files of two commits",
+        "add rest interrupted_update rest roll_back sync rest",
+    ),
+    "whole-commits": Mutation(
+        FolderPlanner._at_commit,
+        "not self._listing.revision",
+        "True",
+        "a model has files of two commits",
+        "add rest interrupted_update rest sync rest",
+    ),
+    "newer-files-stay": Mutation(
+        ManifestFile.precedes,
+        "self.attempt < other.attempt",
+        "self.attempt > other.attempt",
+        "older content has replaced newer",
+        "add rest sleep commit add wait wait",
     ),
     "batch-digests": Mutation(
         GroupTransfer._fetch_batch,

@@ -17,8 +17,9 @@ from tests.file_simulation.steps import FAULTS, WAITS, Steps
 from .disks import GroupDisks
 
 REQUESTS = {"add": 2, "sync": 3, "update": 3, "exclude": 0.5, "edit": 1, "copy": 2, "move": 3, "verify": 1}
-REQUESTS |= {"pause": 1, "resume": 2, "retry": 2, "cancel": 1, "remove": 1, "read": 1}
+REQUESTS |= {"pause": 1, "resume": 2, "retry": 2, "cancel": 1, "remove": 1, "read": 1, "interrupted_update": 3}
 CHANGES = {"commit": 2, "spoil": 1, "change_file": 1.5, "delete_file": 2, "create_file": 0.5, "unmount": 1}
+CHANGES |= {"roll_back": 0.5, "supply_model": 0.5}
 
 MAX_GROUPS = 2
 
@@ -62,6 +63,21 @@ class GroupSteps(Steps):
     def update(self) -> None:
         self.commit()
         self._sync(SyncRequest(replace=True, force=True))
+
+    async def interrupted_update(self) -> None:
+        """Update a group. After the first file, the user cancels, a file fails, or a machine sleeps."""
+        self.update()
+        await self.arrival()
+        self._rng.choice((self.cancel, self.spoil, self.sleep))()
+
+    def sleep(self) -> None:
+        """Stop the disk and the network of a node, which later goes on with what it knew before."""
+        node = self._victim()
+        if node.machine.is_cut:
+            return
+        node.process.hangs_until = time.monotonic() + self._rng.choice((2, 20))
+        node.machine.set_cut(True)
+        self._for_a_while(f"{node.me.name} sleeps", lambda: node.machine.set_cut(False))
 
     def exclude(self) -> None:
         self._sync(SyncRequest(exclude=sorted(self._origin.bad) or ["q4"], force=True))
@@ -111,6 +127,19 @@ class GroupSteps(Steps):
         gone = [paths.pop()] if self._rng.random() < 0.2 else []
         self._origin.change(paths, gone)
         self._note(f"commit {self._origin.commit} writes {paths} and deletes {gone}")
+
+    def roll_back(self) -> None:
+        self._origin.roll_back()
+        self._note(f"commit {self._origin.commit} brings the first one back")
+
+    def supply_model(self) -> None:
+        """Put the latest commit of the model into an empty folder, as a user who has got it in another way."""
+        folder = self._rng.choice([one for one in self._disks.folders if one.away is None and not one.files])
+        self._note(f"the user puts the model into {folder.name}")
+        for path, content in self._origin.models[max(self._origin.models)].items():
+            self._disks.touched_at[folder, path] = time.time()
+            (folder.root / path).parent.mkdir(parents=True, exist_ok=True)
+            self._write(folder, path, content, time.time_ns())
 
     def spoil(self) -> None:
         """Break a file of the source, or repair the one that is broken."""

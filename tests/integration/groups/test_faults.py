@@ -242,7 +242,7 @@ async def test_another_keeper_takes_over_with_what_it_has_followed(cluster: Clus
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["other bytes", "gone"])
-async def test_keeper_that_was_off_keeps_its_version_and_passes_it_on(
+async def test_keeper_that_was_off_keeps_its_version_and_replaces_no_newer_one(
     cluster: Cluster, source: Source, change: str
 ) -> None:
     a, b, _ = cluster.nodes
@@ -256,8 +256,15 @@ async def test_keeper_that_was_off_keeps_its_version_and_passes_it_on(
         await (failed if change == "gone" else completed)(a, group)
     finally:
         await restart(cluster, b)
-    await task_when(a, group, lambda found: len(found["locations"]) == 2, "both nodes have the folder")
-    assert [files_in(source.on(node)) for node in (a, b)] == [original] * 2
+    found = await task_when(a, group, lambda found: len(found["locations"]) == 2, "both nodes have the folder")
+    if change == "gone":
+        assert [files_in(source.on(node)) for node in (a, b)] == [original] * 2
+        return
+    assert [files_in(source.on(node)) for node in (a, b)] == [source.files, original]
+    assert found["reason_code"] == "copy.kept_older"
+    await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
+    assert not any(place["kept_files"] for place in (await completed(a, group))["locations"])
+    assert [files_in(source.on(node)) for node in (a, b)] == [source.files] * 2
 
 
 async def test_name_that_is_taken_on_the_way_fails_nothing(cluster: Cluster, source: Source) -> None:

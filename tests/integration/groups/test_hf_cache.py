@@ -245,10 +245,9 @@ async def test_links_follow_a_sync_and_never_mix_two_commits(node: Node) -> None
         newer = {"config.json": b"{ }", "model.bin": WEIGHTS, "new.txt": b"new"}
         served.commit(newer)
         await completed(node, f"/groups/{group}/sync", {})
-        assert (node.downloads / "synced" / "new.txt").exists()
+        assert files_in(node.downloads / "synced") == MODEL
         assert by_name(node, served) == MODEL
         assert os.listdir(folder_of(node, served) / "snapshots") == [first]
-        assert await cache_problem(node, group) == "hf_cache.mixed"
 
         await completed(node, f"/groups/{group}/sync", {"replace": True})
         assert by_name(node, served) == newer
@@ -258,8 +257,27 @@ async def test_links_follow_a_sync_and_never_mix_two_commits(node: Node) -> None
 
         newer = {path: content for path, content in newer.items() if path != "new.txt"}
         served.commit(newer)
-        await completed(node, f"/groups/{group}/sync", {})
-        await eventually(lambda: by_name(node, served) == newer, "the file that is gone has no link")
+        await completed(node, f"/groups/{group}/sync", {"replace": True})
+        assert by_name(node, served) == newer
+
+
+async def test_canceled_update_needs_attention_and_gives_programs_no_mixed_model(node: Node, tmp_path: Path) -> None:
+    async with trusted_hub(node, "org/halfway") as served:
+        group, folder = await add(node, "hf://org/halfway"), node.downloads / "halfway"
+        served.commit(newer := MODEL | {"config.json": b"[]", "model.bin": WEIGHTS * 4})
+        with served.holding(100_000):
+            await node.post(f"/groups/{group}/sync", {"replace": True})
+            await eventually(lambda: files_in(folder)["config.json"] == b"[]", "the first file is replaced")
+            await node.post(f"/tasks/{group}/cancel")
+            await eventually(lambda: not by_name(node, served), "the cache offers no part of a model")
+        assert (await node.post(f"/groups/{group}/sync", {}))[0] == 409
+        _, task = await node.get(f"/tasks/{group}")
+        assert (task["attention"], task["reason_code"]) == ("outdated", "sync.canceled_update")
+        client = HubClient(tmp_path, f"http://{node.address}/hf", node.token)
+        assert files_in(await client.snapshot_download("org/halfway")) == newer
+
+        await completed(node, f"/groups/{group}/sync", {"replace": True})
+        assert files_in(folder) == by_name(node, served) == newer
 
 
 async def test_selections_share_a_snapshot_and_a_commit_gets_no_ref(node: Node) -> None:

@@ -10,10 +10,11 @@ from ariacluster_node.storage.interface import ORIGINALS
 from tests.integration.files.steps import ask, gone, restart, task_when
 from tests.support import nodes
 from tests.support.cli import ariacluster
+from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.hub import Hub
 
-from .test_keepers import MODEL, add, cluster, completed, model, stored
+from .test_keepers import CONFIG, MODEL, Q4, Q8, add, cluster, completed, model, request_for, stored
 
 __all__ = ["cluster", "model"]
 
@@ -21,6 +22,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 EVERYWHERE = {"deliver_to": "all"}
 LATER = MODEL | {"config.json": b'{"version": 2}'}
+SHARDED = {"config.json": LATER["config.json"], "shard-1": b"1", "shard-2": b"2"}
 EDIT = {"config.json": b"[]"}
 """It has the size of the original, so only its bytes give it away."""
 
@@ -29,9 +31,19 @@ def folder(node: Node, model: Hub) -> Path:
     return node.downloads / model.repository.removeprefix("org/")
 
 
-def edit(node: Node, model: Hub) -> None:
+def put(node: Node, model: Hub, files: dict[str, bytes]) -> None:
     folder(node, model).mkdir(exist_ok=True)
-    (folder(node, model) / "config.json").write_bytes(EDIT["config.json"])
+    for path, content in files.items():
+        (folder(node, model) / path).write_bytes(content)
+
+
+def edit(node: Node, model: Hub) -> None:
+    put(node, model, EDIT)
+
+
+def superseded(node: Node, result: dict[str, Any]) -> dict[str, bytes]:
+    """Return the files in the folder that the result of an update names."""
+    return files_in(node.downloads / result["changes"]["superseded_folder"])
 
 
 def keeping(result: dict[str, Any]) -> list[str]:
@@ -60,12 +72,52 @@ async def test_older_versions_stay_until_the_printed_advice_is_followed(cluster:
     nas, laptop = cluster.nodes
     first = await add(nas, model, defaults=EVERYWHERE)
     await ask(nas, "DELETE", f"/tasks/{first['task']['id']}")
-    model.commit(LATER)
-    second = await add(nas, model, defaults=EVERYWHERE)
-    assert (second["task"]["reason_code"], keeping(second)) == ("copy.kept_older", [nas.name, laptop.name])
+    model.commit(SHARDED)
+    second = await ask(nas, "POST", "/groups", request_for(model, defaults=EVERYWHERE))
+    [failed] = await cluster.finished([second["task"]["id"]])
+    assert (failed["status"], failed["reason_values"]["error"]["code"]) == ("failed", "group.earlier_commit")
     assert [stored(nas, model), stored(laptop, model)] == [MODEL, MODEL]
-    third = await completed(nas, f"/groups/{second['task']['id']}/sync", {"replace": True})
-    assert (keeping(third), stored(nas, model), stored(laptop, model)) == ([], LATER, LATER)
+    third = await completed(nas, f"/groups/{failed['id']}/sync", {"replace": True})
+    assert (keeping(third), stored(nas, model), stored(laptop, model)) == ([], SHARDED, SHARDED)
+    assert [superseded(node, third) for node in cluster.nodes] == [Q4 | Q8] * 2
+
+
+async def test_update_moves_only_our_unchanged_files_aside_and_a_rollback_syncs(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    sync = f"/groups/{(await add(nas, model, defaults=EVERYWHERE))['task']['id']}/sync"
+    users = {"Q4.gguf": b"edited", "notes": b"added"}
+    put(laptop, model, users)
+    model.commit(SHARDED)
+    result = await completed(nas, sync, {"replace": True})
+    assert [stored(nas, model), stored(laptop, model)] == [SHARDED, SHARDED | users]
+    assert [superseded(nas, result), superseded(laptop, result)] == [Q4 | Q8, Q8]
+    model.commit(MODEL)
+    await completed(nas, sync, {"replace": True})
+    assert [stored(nas, model), stored(laptop, model)] == [MODEL, MODEL | users]
+
+
+async def test_further_files_come_from_the_commit_that_the_model_has(cluster: Cluster, model: Hub) -> None:
+    nas = cluster.nodes[0]
+    await add(nas, model, include=["*.json"])
+    model.commit(LATER | {"Q4.gguf": b"later"})
+    await add(nas, model, include=["*.gguf"])
+    assert stored(nas, model) == MODEL
+
+
+@pytest.mark.own_access
+async def test_only_an_owner_updates_a_model_that_the_user_has_put_there(cluster: Cluster, model: Hub) -> None:
+    nas = cluster.nodes[0]
+    put(nas, model, MODEL)
+    group = (await add(nas, model))["task"]["id"]
+    model.commit(SHARDED | Q4)
+    status, _ = await nas.post(f"/groups/{group}/sync", {"replace": True})
+    assert (status, stored(nas, model)) == (409, MODEL)
+    _, result = await nas.post(f"/groups/{group}/sync", {"replace": True}, Authorization=f"Bearer {nas.token}")
+    await Cluster([nas]).finished([group])
+    assert stored(nas, model) == SHARDED | Q4
+    await ask(nas, "DELETE", f"/tasks/{group}?data=true")
+    await gone(*(folder(nas, model) / path for path in SHARDED))
+    assert (stored(nas, model), superseded(nas, result)) == (Q4, CONFIG | Q8)
 
 
 @pytest.mark.parametrize("editor", [0, 1], ids=["downloader", "further keeper"])

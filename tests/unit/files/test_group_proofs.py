@@ -13,7 +13,8 @@ OWN = ManifestFile(name="set/a", size=1, modified=0, changed_at=5, attempt=2)
     ("winner", "expected"),
     [
         pytest.param(replace(OWN, changed_at=6), True, id="newer version"),
-        pytest.param(replace(OWN, attempt=3), True, id="other download"),
+        pytest.param(replace(OWN, attempt=3), True, id="later download"),
+        pytest.param(replace(OWN, attempt=1), False, id="earlier download"),
         pytest.param(OWN, False, id="same download"),
         pytest.param(replace(OWN, changed_at=4, attempt=3), False, id="older version"),
         pytest.param(replace(OWN, name="set/b", changed_at=6), False, id="other file"),

@@ -322,7 +322,7 @@ async def test_sync_fails_while_a_quantization_is_gone(home: Home) -> None:
     assert "--exclude :Q4_K_M" in home.shown.problem
     assert home.group.spec.group
     assert home.group.spec.group.revision == "first"
-    await home.add("hf://o/d:Q8_0", hub=HUB)
+    await home.add("hf://o/d:Q8_0", hub=HUB, replace=True)
     await home.node.groups.sync("d", SyncRequest(exclude=[":Q4_K_M"]))
     assert "m-Q8_0.gguf" in await home.files()
 

@@ -7,11 +7,13 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, HubFolder
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task_spec import TaskSpec, spec_hash
-from ariacluster_node.models.provenance import genuine_repository
+from ariacluster_node.models.provenance import genuine_repository, is_file_of_commit
 from ariacluster_node.state import commands as c
 from ariacluster_node.state.state_machine import apply
+from ariacluster_node.storage.interface import ManifestFile
 from tests.support.models.copy_cluster import CopyCluster
 from tests.support.models.group_cluster import GROUP, listed
 from tests.unit.lock.test_restarts import lock
@@ -80,3 +82,22 @@ def test_anonymous_model_is_not_trusted_after_the_lock() -> None:
     assert repository_of(cluster)
     lock(cluster)
     assert repository_of(cluster) is None
+
+
+@pytest.mark.parametrize(
+    ("verified", "in_group", "in_commit", "expected"),
+    [
+        ("new", "new", "new", True),
+        ("old", "new", "new", False),
+        ("old", "old", "new", False),
+        ("", "new", "new", False),
+        pytest.param("new", "new", None, True, id="gated"),
+        pytest.param("old", "new", None, False, id="gated and old"),
+    ],
+)
+def test_link_of_a_commit_does_not_stand_in_for_its_digest(
+    verified: str, in_group: str, in_commit: str | None, expected: bool
+) -> None:
+    entry = Entry(path="weights", url=f"{DEFAULT_HUB}/org/name/resolve/new/weights", size=1, checksum=in_group)
+    row = ManifestFile(name="name/weights", path="name/weights", size=1, modified=0, checksum=verified)
+    assert is_file_of_commit(row, entry, replace(entry, checksum=in_commit)) is expected

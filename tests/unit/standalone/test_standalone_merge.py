@@ -27,22 +27,39 @@ def entry(path: str, changed_at: int = 0) -> Entry:
     return Entry(path=path, url=f"http://origin/{changed_at}/{path}", size=1, changed_at=changed_at)
 
 
-async def test_merge_has_the_patterns_of_both_and_the_updated_version_of_each_file() -> None:
+async def test_merge_has_the_patterns_of_both_and_the_newer_version_of_each_file() -> None:
     listings = Listings(cast(Documents, Pages()))
 
     async def group(entries: Sequence[Entry], include: str, **times: int) -> GroupSpec:
         listing = replace(StoredListing(pages=(await listings.store_page(entries),)), **times)
-        return GroupSpec(source="index", include=("config", "both", include), revision=include, listing=listing)
+        return GroupSpec(source="index", include=("config", "both", include), listing=listing)
 
     updated = await group([entry("config", 5), entry("q4", 5), entry("both", 5)], "q4", listed_at=5, replaced_at=5)
     later = await group([entry("config"), entry("both", 9), entry("q5", 9)], "q5", listed_at=9)
     for known, own, order in ((updated, later, "config q4 both q5"), (later, updated, "config both q5 q4")):
         merged = await merge_listings(listings, GroupSpec(), known, own)
-        versions = {"config": 5, "q4": 5, "both": 5, "q5": 9}
+        versions = {"config": 5, "q4": 5, "both": 9, "q5": 9}
         entries = list((await listings.page(merged.listing, 0)).values())
         assert entries == [entry(path, versions[path]) for path in order.split()]
         assert all(map(path_patterns.group_selector(merged), versions))
-        assert (merged.listing.file_count, merged.listing.listed_at, merged.revision) == (4, 10, "q4")
+        assert (merged.listing.file_count, merged.listing.listed_at) == (4, 10)
+
+
+async def test_merge_of_two_commits_has_only_files_of_the_updated_one() -> None:
+    listings = Listings(cast(Documents, Pages()))
+
+    async def model(commit: str, selected: list[Entry], others: list[Entry], **times: int) -> GroupSpec:
+        listing = replace(StoredListing(pages=(await listings.store_page(selected),)), **times)
+        tree = await listings.store_page(selected + others)
+        return GroupSpec(source="huggingface", revision=commit, listing=listing, tree=tree)
+
+    updated = await model("new", [entry("config", 5)], [entry("q4", 5)], listed_at=5, replaced_at=5)
+    extended = await model("old", [entry("config"), entry("q4", 9), entry("q5", 9)], [], listed_at=9)
+    for sides in ((updated, extended), (extended, updated)):
+        merged = await merge_listings(listings, GroupSpec(revision="old"), *sides)
+        config, q4, q5 = (await listings.page(merged.listing, 0)).values()
+        assert (merged.revision, config, q4.url) == ("new", entry("config", 5), entry("q4", 5).url)
+        assert (q5.is_dropped, q5.is_superseded) == (True, True)
 
 
 async def test_merge_keeps_an_exclusion_of_the_earlier_side_and_the_clusters_entry_for_the_same_file() -> None:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ariacluster.domain.errors import Duplicate, InvalidInput, Unavailable
+from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry
 from ariacluster.domain.task import Checkpoint, Task
 from ariacluster.domain.task_spec import Priority, TaskSpec
@@ -140,10 +140,32 @@ async def test_file_on_an_unreachable_keeper_is_replaced_only_on_request(
     assert [entry.size for entry in await entries(node)] == [1, 2]
 
 
-@pytest.mark.parametrize(("replace", "count"), [(False, 1), (True, 0)])
-async def test_files_of_two_commits_are_reported(node: SiteNode, replace: bool, count: int) -> None:
+@pytest.mark.parametrize("names", ["xy", "y"], ids=["changed", "gone"])
+async def test_model_takes_no_file_of_a_commit_that_needs_replace(node: SiteNode, names: str) -> None:
     await add(node, names="x", commit="1")
-    assert (await add(node, commit="2", replace=replace)).changes.mixed_count == count
+    before = group(node)
+    assert (await add(node, names=names, commit="2")).changes.newer_commit == "2"
+    with pytest.raises(Conflict, match="--replace"):
+        await add(node, names=names, commit="2", include=["y"])
+    assert group(node) == before
+
+
+@pytest.mark.parametrize(("patterns", "left"), [({"include": ["y"]}, "xy"), ({"exclude": ["x"]}, "y")])
+async def test_patterns_hold_no_file_of_a_model_back(
+    node: SiteNode, rows: Rows, patterns: dict[str, Any], left: str
+) -> None:
+    await add(node, commit="1")
+    rows |= downloaded("x", "y")
+    await add(node, commit="2", replace=True, **patterns)
+    assert ([entry.version for entry in await entries(node)], await paths(node)) == (["2", "2"], list(left))
+
+
+async def test_preview_from_before_an_update_does_not_undo_it(node: SiteNode) -> None:
+    await add(node, commit="1")
+    preview = await node.groups.preview(GroupCreate(url=LINK), by_owner=False)
+    await add(node, commit="2", replace=True)
+    await add(node, commit="2", replace=True, listing=preview.listing)
+    assert [entry.version for entry in await entries(node)] == ["2", "2"]
 
 
 async def test_canceled_files_leave_unless_they_are_selected(node: SiteNode) -> None:

@@ -22,7 +22,7 @@ from ariacluster.protocol.task_resources import BatchItem
 from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags
 from ariacluster_ui.components import AddDownloads
 from ariacluster_ui.i18n import t, translate
-from ariacluster_ui.layout import Layout
+from ariacluster_ui.layout import HINT_S, Layout
 from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, preview_row, result_text
 from ariacluster_ui.presenters.link_check import MAX_TEXT, check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.task_limits import LIMITS, parse_limits
@@ -37,9 +37,6 @@ SETTINGS_TIMEOUT_S = 1.0
 
 The user waits for the check, which needs them only to recognize links to a Hugging Face mirror, and to show the default target.
 """
-
-HINT_S = 20
-"""How long a toast with a hint stays: long enough to read it and to copy its command."""
 
 
 class AddDialog:
@@ -181,6 +178,8 @@ class AddDialog:
             tone="ok",
             undo=(lambda: client.remove(result.task.id)) if result.created else None,
         )
+        if superseded := result.changes.superseded_folder:
+            self._layout.toast(t("folder.superseded", folder=superseded), seconds=HINT_S)
         if result.suggests_hf_cache:
             self._layout.toast(t("hf_cache.hint"), seconds=HINT_S)
         if problem := cache_problem(result.task):

@@ -32,7 +32,7 @@ from ariacluster_ui.form_dialog import (
     text_field,
 )
 from ariacluster_ui.i18n import t, translate
-from ariacluster_ui.layout import Layout
+from ariacluster_ui.layout import HINT_S, Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, MAX_EXCLUDED_FILES
 from ariacluster_ui.presenters.groups import change_rows, interval_options, path_in_group, replace_action, result_text
 from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_text, parse_limits
@@ -121,6 +121,8 @@ class TaskDialogs(TaskActions):
         with self._layout.client.content:  # The dialog belongs to the tab, because the user may have left the page.
             if replace:
                 self._layout.toast(t("folder.replacing", name=task.name), tone="ok")
+                if folder := result.changes.superseded_folder:
+                    self._layout.toast(t("folder.superseded", folder=folder), seconds=HINT_S)
             else:
                 open_dialog(
                     heading,

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple, Self
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.name_conflicts import OTHER_COMMIT
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult
 from ariacluster.protocol.task_resources import FILE_STATES, TaskFileResource, TaskResource
@@ -166,6 +167,8 @@ def result_text(result: GroupResult, *, replace: bool = False) -> str:
         count += changes.changed.count
     if count:
         return t("folder.added", name=name, n=count)
+    if changes.newer_commit:
+        return t("folder.newer_commit", name=name)
     if changes.dropped.count:
         return t("folder.dropped", name=name, n=changes.dropped.count)
     return t("folder.nothing_new", name=name)
@@ -173,21 +176,28 @@ def result_text(result: GroupResult, *, replace: bool = False) -> str:
 
 def replace_action(group: TaskResource, changes: Changes) -> str:
     """Return the label of the button that replaces files after a sync; empty if there are none to replace."""
+    if changes.newer_commit:
+        return t("folder.update_model")
     if changes.changed.count:
         return t("folder.replace", n=changes.changed.count)
     reasons = {group.reason_code, *(place.reason_code for place in group.locations)}
     reasons |= {transfer.reason_code for transfer in group.transfers}
-    return t("folder.replace_older") if reasons & {"copy.kept_older", "storage.no_room_beside_older"} else ""
+    return (
+        t("folder.replace_older")
+        if reasons & {"copy.kept_older", "storage.no_room_beside_older", *OTHER_COMMIT}
+        else ""
+    )
 
 
 def change_rows(changes: Changes) -> list[dict[str, Any]]:
     """Return how a group differs from its source, as one row per kind of change, for `controls/group_changes.js`."""
-    named = {"new": changes.new, "retried": changes.retried, "changed": changes.changed, "gone": changes.gone}
+    named = {"new": changes.new, "retried": changes.retried, "changed": changes.changed}
+    is_model = changes.newer_commit or changes.superseded_folder
+    named["superseded" if is_model else "gone"] = changes.gone
     named |= {"dropped": changes.dropped, "renamed": changes.renamed}
     rows = [(kind, files.count, files.total_bytes, files.paths) for kind, files in named.items()]
     rows.append(("unchanged", changes.unchanged_count - changes.unverified_count, 0, []))
     rows.append(("unverified", changes.unverified_count, 0, []))
-    rows.append(("mixed", changes.mixed_count, 0, []))
     found = [{"kind": kind, "count": count, "size": size, "paths": paths} for kind, count, size, paths in rows if count]
     return [*skipped_rows(changes.skipped), *found]
 

@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, NO_ORIGINAL, TAKEN_AWAY
+from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, NO_ORIGINAL, OTHER_COMMIT, TAKEN_AWAY
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
     FINAL,
@@ -389,7 +389,9 @@ def _final_error(state: ClusterState, task: Task, copy: Copy, error: str) -> str
     It fails if its delivery depends on the copy, and only the user can help, for example because the file name is taken.
     """
     folders = folders_of(state.members)
-    if task.state is not TaskState.DELIVERING or not error.startswith((NAME_TAKEN, NO_ORIGINAL, TAKEN_AWAY)):
+    if task.state is not TaskState.DELIVERING or not error.startswith(
+        (NAME_TAKEN, NO_ORIGINAL, TAKEN_AWAY, *OTHER_COMMIT)
+    ):
         return ""
     if task.listing is None:
         return error if target_folders(task, folders) == [copy.folder] else ""

@@ -1,0 +1,43 @@
+"""Keep the listing of a model at one commit.
+
+Every entry of a model describes its path in the commit `GroupSpec.revision`. That includes dropped entries, so that a keeper
+can tell whether a file that it still has belongs to that commit (`files/model_folder.py`).
+"""
+
+from msgspec.structs import replace
+
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.task_spec import GroupSpec
+from ariacluster_node.sources.entry_table import EntryTable
+from ariacluster_node.sources.paths import clean_path
+from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.tasks.listings import Listings
+
+
+async def files_of_commit(listings: Listings, model: GroupSpec) -> EntryTable:
+    """Return the files of the model's commit that the cluster knows. Raises `Unavailable` if a page can't be read.
+
+    Without a `GroupSpec.tree`, these are only the files that the model has ever selected.
+    """
+    files = EntryTable()
+    async for page in listings.pages(model.listing):
+        async for entry in in_turns(page.values()):
+            if not entry.is_superseded:
+                files.add(replace(entry, is_dropped=False))
+    if model.tree:
+        async for entry in in_turns(await listings.read_page(model.tree)):
+            path = clean_path(entry.path)
+            files.add(replace(entry, path=path, is_renamed=path != entry.path))
+    return files
+
+
+def at_commit(entry: Entry, commit: EntryTable, listed_at: int) -> Entry:
+    """Return the entry as the files of `commit` have it. If that changes it, `listed_at` becomes its `changed_at`."""
+    found = commit.find(entry.path)
+    if found is None:
+        if entry.is_superseded:
+            return entry
+        return replace(entry, is_dropped=True, is_superseded=True, changed_at=listed_at)
+    if entry.has_content_of(found.entry) and not entry.is_superseded:
+        return entry
+    return replace(found.entry, is_dropped=entry.is_dropped, changed_at=listed_at)

@@ -1,0 +1,75 @@
+"""Move the files of a model's earlier commit out of its folder. Blocking.
+
+They are not deleted, because a publisher may withdraw a model, and because some are the user's.
+"""
+
+import functools
+import itertools
+import os
+from collections.abc import Iterable
+from pathlib import Path, PurePosixPath
+
+from ariacluster.domain.file_names import numbered
+from ariacluster.domain.name_conflicts import superseded_folder
+from ariacluster_node.storage.cross_device import rename_or_copy
+from ariacluster_node.storage.manifests import Manifest, Manifests, Owner
+from ariacluster_node.storage.publisher import Publisher, checked, is_used_by_others, move_to_free_name
+from ariacluster_node.storage.safe_paths import fingerprint_of, missing_folders, remove_empty, sync_path
+
+
+class SupersededFiles:
+    """Finds and moves such files below the download folder `root`. The methods raise `OSError` and `Unavailable`.
+
+    `head` is the head of the model's manifest, and paths are relative to `root`. A file counts as unchanged if it has the
+    fingerprint of its last check; see `StoredFiles.check_in_the_way`.
+    """
+
+    def __init__(self, root: Path, manifests: Manifests, publisher: Publisher) -> None:
+        self._root = root
+        self._manifests = manifests
+        self._publisher = publisher
+
+    def unchanged_at(self, head: Manifest, path: str) -> Owner | None:
+        """Return the row of the file at `path`, if it is unchanged and only this model or a removed download of it has it."""
+        with self._manifests.current():
+            owners = self._manifests.owners_of(path)
+            try:
+                fingerprint = fingerprint_of(os.lstat(self._root / checked(path)))
+            except (FileNotFoundError, NotADirectoryError):
+                return None
+        if is_used_by_others(head, owners):
+            return None
+        related = (owner for owner in owners if owner.belongs_to(head) or owner.is_left_to(head))
+        return next((owner for owner in related if owner.file.fingerprint == fingerprint), None)
+
+    def move_aside(self, head: Manifest, paths: Iterable[str]) -> None:
+        """Move the files at these paths to the model's `superseded_folder`, if they are unchanged and the model may do so."""
+        for path in paths:
+            owner = self.unchanged_at(head, path)
+            if owner and may_supersede(head, owner):
+                with self._publisher.folders_lock:
+                    self._move(PurePosixPath(path), depth=len(PurePosixPath(head.dir).parts) + 1)
+
+    def _move(self, path: PurePosixPath, depth: int) -> None:
+        """Move one file, whose first `depth` parts are the model's folder. It gets a number if its new name is taken."""
+        missing_folders(self._root, str(path.parent))  # This rejects a symlink that leads out of the download folder.
+        folder = "/".join((superseded_folder("/".join(path.parts[:depth])), *path.parts[depth:-1]))
+        changed: set[Path] = set()
+        self._publisher.prepare(changed, checked(folder), is_for_group=False)
+        for number in itertools.count():
+            target = self._root / folder / (numbered(path.name, number) if number else path.name)
+            rename = functools.partial(move_to_free_name, target=target, reserved=False)
+            if rename_or_copy(self._root / path, target, rename):
+                break
+        left = path.parent
+        while len(left.parts) > depth and remove_empty(self._root, left):
+            left = left.parent
+        for touched in (*changed, self._root / left):
+            sync_path(touched)
+
+
+def may_supersede(head: Manifest, owner: Owner) -> bool:
+    """Return whether the model may take the place of a file that `SupersededFiles.unchanged_at` has found."""
+    if owner.file.is_borrowed and not head.naming.moves_users_files:
+        return False
+    return owner.belongs_to(head) or owner.head.naming.added_at < head.naming.replace_asked_at
