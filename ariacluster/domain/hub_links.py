@@ -132,6 +132,12 @@ def is_file_link(link: str, hub: str = "") -> bool:
     return bool(page and page["view"] in _FILE_VIEWS and page["path"])
 
 
+def may_be_hub_file(link: str, hub: str = "") -> bool:
+    """Return whether the link may name one file on a hub. Only the hub knows that for `hf://ORG/NAME/PATH`."""
+    short = _SHORT.fullmatch(link)
+    return bool(short and short["path"]) or is_file_link(link, hub)
+
+
 def is_bare_name(text: str) -> bool:
     """Return whether the text looks like `ORG/NAME`, and not like `example.org/file`."""
     first, slash, _ = text.partition("/")

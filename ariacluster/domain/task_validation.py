@@ -365,11 +365,6 @@ def has_document_link(spec: TaskSpec) -> bool:
     return spec.listed is None and any(map(is_document, spec.urls))
 
 
-def is_plain_file(link: str, out: str | None, checksum: str | None) -> bool:
-    """Return whether a file on Hugging Face is meant as an ordinary download. Otherwise, it becomes a group."""
-    return bool(out or checksum or is_document(link))
-
-
 def is_document(url: str) -> bool:
     """Return whether the URL is a torrent, magnet link or Metalink. Its size is then not that of the download."""
     parts = split(url)
@@ -387,7 +382,9 @@ def _checksum(checksum: str, urls: Sequence[str], options: Mapping[str, Any], li
     """Return `TYPE=DIGEST` in lower case. `sha256` is accepted as `sha-256`."""
     kind, _, digest = checksum.strip().lower().partition("=")
     kind = re.sub(r"^sha(\d)", r"sha-\1", kind)
-    is_blob = kind == GIT_BLOB and listed and listed.size is not None and listed.size <= MAX_BLOB_BYTES
+    # The size of a single download is unknown here, so its node checks the limit once it has the file.
+    may_be_small = listed is None or (listed.size is not None and listed.size <= MAX_BLOB_BYTES)
+    is_blob = kind == GIT_BLOB and may_be_small
     if DIGESTS.get("sha-1" if is_blob else kind) != len(digest) or not re.fullmatch(r"[0-9a-f]+", digest):
         raise InvalidInput("input.checksum", types=", ".join(DIGESTS), field="checksum")
     if not listed and any(is_followed(url, options) for url in urls):

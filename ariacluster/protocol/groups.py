@@ -50,7 +50,10 @@ class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     listing: str = ""
     """The `listing` of a preview, to use the same list of files if the node still has it."""
     detect: bool = False
-    """Whether to fail with `not_a_folder` unless the server's first response clearly lists a folder."""
+    """Whether to fail with `not_a_folder` unless the server's first response clearly lists a folder.
+
+    The preview of a file on Hugging Face has `single_files` instead, and its `defaults` may have `out` and `checksum`.
+    """
     sync_every: int | None = None
     """The seconds between later syncs; 0 ends them, and null changes nothing. `replace` turns on replacing for them, too."""
 
@@ -122,6 +125,23 @@ class TreeEntry(msgspec.Struct, frozen=True, kw_only=True):
     """The number of files whose size is unknown, and so is missing from `total_bytes`."""
 
 
+class SingleFile(msgspec.Struct, frozen=True, kw_only=True):
+    """A file on Hugging Face as an ordinary download: the fields to send to `POST /tasks`, along with your `defaults`."""
+
+    url: str
+    out: str | None = None
+    checksum: str | None = None
+    """The checksum that the hub lists, unless you have given one."""
+    deliver_to: str | None = None
+    """The target, chosen as for a folder, so that all parts of a model end up on the same node."""
+    force: bool = False
+    """Whether to skip the check for duplicates. That is also so if the list has the file only under another path."""
+
+    def to_task(self, defaults: TaskCreate) -> TaskCreate:
+        """Return the request for this download. `defaults` are those of the preview."""
+        return msgspec.structs.replace(defaults, **msgspec.structs.asdict(self))
+
+
 class GroupPreview(msgspec.Struct, frozen=True, kw_only=True):
     """The files that a request selects, and where they would go: the response to `POST /groups/preview`."""
 
@@ -151,6 +171,8 @@ class GroupPreview(msgspec.Struct, frozen=True, kw_only=True):
     group: str | None = None
     """The id of the download, if the folder was added before."""
     changes: Changes
+    single_files: list[SingleFile] = []
+    """With `detect`, for a link to a file on Hugging Face: that file and its other parts. Add them instead of a group."""
 
 
 class GroupResult(msgspec.Struct, frozen=True, kw_only=True):

@@ -155,7 +155,7 @@ async def test_gated_model_is_added_with_a_token(watched: Watched, node: Node) -
         await expect(page.locator(".ac-status-completed", has_text="llama")).to_contain_text("1 file")
 
 
-async def test_quantization_and_page_of_a_file_are_added_as_models(watched: Watched, node: Node) -> None:
+async def test_quantization_becomes_a_folder_and_page_of_a_file_one_file(watched: Watched, node: Node) -> None:
     files = {"m-Q4_0.gguf": b"4", "m-Q8_0.gguf": b"8", "mmproj-F16.gguf": b"p", "vae.bin": b"v"}
     async with hub("org/vision", files) as served:
         await node.call(
@@ -169,10 +169,14 @@ async def test_quantization_and_page_of_a_file_are_added_as_models(watched: Watc
 
         await watched.open("/downloads?add=")
         await page.locator("[name=text]").fill(f"{served.site.url}/org/vision/blob/main/vae.bin")
+        await page.locator("[name=dir]").fill("D")
         await page.get_by_role("button", name="More options").click()
-        await expect(page.get_by_label("Access token")).to_be_visible()
-        await button(page, "Add folder").click()
-        await expect(page.locator(".ac-status-completed", has_text="vision-vae")).to_contain_text("1 file")
+        await page.get_by_label("Access token").fill(TOKEN.removeprefix("Bearer "))
+        await expect(page.locator("[name=out]")).to_be_visible()
+        await page.locator("dialog [type=submit]").click()
+        await expect(page.locator(".ac-status-completed", has_text="vae.bin")).to_be_visible()
+    assert (node.downloads / "D/vae.bin").read_bytes() == b"v"
+    assert served.site.requests[-1].headers["Authorization"] == TOKEN
     assert served.resolved == ["m-Q4_0.gguf", "vae.bin"]
 
 

@@ -364,8 +364,11 @@ async def add(
             requests = []
         is_discovered = client.url != locate(invocation.url_option, os.environ)
         await groups.prepare(client, [item.task for item in requests], is_discovered=is_discovered)
-        requests = [item for item in requests if not await groups.take_folder(client, item.task, item.source)]
-        requests = [item._replace(task=groups.as_file(item.task)) for item in requests]
+        requests = [
+            item._replace(task=task)
+            for item in requests
+            for task in await groups.take_folder(client, item.task, item.source)
+        ]
         if sum(not (item.task.torrent or item.task.metalink) for item in requests) >= LONG_LIST:
             output.note("Each link becomes its own download. To add a long list as one, use --as-folder NAME.")
         return_tasks = watch or output.format == "json"

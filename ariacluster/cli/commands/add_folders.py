@@ -29,7 +29,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotAFolder
 from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.hub_links import is_hub_link
 from ariacluster.messages import to_text
-from ariacluster.protocol.groups import GroupCreate, GroupPreview
+from ariacluster.protocol.groups import GroupCreate, GroupPreview, SingleFile
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.task_resources import TaskResource
 
@@ -58,6 +58,8 @@ class GroupAdder:
     previews: list[GroupPreview] = field(default_factory=list)
     code: int = ExitCode.DONE
     """The exit code so far."""
+    _hub_files: set[tuple[str, SingleFile]] = field(default_factory=set)
+    """The single files on the hub that earlier links have brought, each with its folder."""
 
     def has_token_for(self, task: TaskCreate) -> bool:
         """Return whether a Hugging Face token would be sent along with this task."""
@@ -78,10 +80,6 @@ class GroupAdder:
             else:
                 self.hub.saved_token = token
 
-    def as_file(self, task: TaskCreate) -> TaskCreate:
-        """Return the request for a link that is not a folder. A file on Hugging Face gets its direct URL and the token."""
-        return self.hub.as_file(_link_of(task), task)
-
     async def add_list(self, client: NodeClient, name: str, text: str, defaults: TaskCreate) -> None:
         """Add the links in `text` as one group with this name, for `--as-folder`. Print the error if that fails."""
         try:
@@ -90,29 +88,31 @@ class GroupAdder:
             self.output.problem(error, arguments=ARGUMENTS | {"name": "--as-folder", "out": "--as-folder"})
             self.code = exit_code(error)
 
-    async def take_folder(self, client: NodeClient, task: TaskCreate, source: str) -> bool:
-        """Add the link of `task` as a group if it is a folder or model. Return False if it is an ordinary download.
+    async def take_folder(self, client: NodeClient, task: TaskCreate, source: str) -> list[TaskCreate]:
+        """Add the link of `task` as a group if it is a folder or model. Otherwise, return the ordinary downloads for it.
 
         If only the server's answer shows that the link is a folder, the user is asked first. An error is printed under the
-        label `source`, and also returns True, because the link has been dealt with.
+        label `source`, and leaves nothing to download.
         """
         link = _link_of(task)
         is_folder = self.recursive or self.dry_run or folder_links.is_folder(link) or self.hub.is_on_hub(link)
         # With `--out` or `--checksum`, the user wants a single file. Entries of an input file (they use `urls`) are too many to
         # ask the server about each.
         if not is_folder and (task.urls or task.out or task.checksum or not folder_links.may_be_folder(link)):
-            return False
+            return [task]
         request = replace(self.common, url=link, name=task.out, defaults=replace(task, url=None, urls=None, out=None))
         try:
             if not link:
                 raise InvalidInput("A folder needs one link, without mirrors.")
-            if not self.recursive and await self._is_plain_hub_file(client, request, link, task):
-                if self.dry_run:
-                    raise InvalidInput("`--dry-run` is for folders and models, but this is added as a single file.")
-                return False
+            if not self.recursive and self.hub.may_be_file(link):
+                as_file = replace(request, name=None, detect=True, defaults=replace(request.defaults, out=task.out))
+                found, downloads = await self._with_token(partial(self._find_hub_files, client), as_file, link)
+                if found.single_files:
+                    return downloads
+                request = replace(request, listing=found.listing)
             if not is_folder:
                 if (preview := await self._detect(client, request)) is None:
-                    return False
+                    return [task]
                 self._offer(preview)
                 request = replace(request, listing=preview.listing)
             if task.options.get(PAUSE_METADATA) == "true":
@@ -125,18 +125,20 @@ class GroupAdder:
             problem = InvalidInput("sync.no_folder", field="sync_every") if is_single_file else error
             self.output.problem(problem, about={"url": source}, arguments=_ARGUMENTS)
             self.code = ExitCode.FAILED
-        return True
+        return []
 
-    async def _is_plain_hub_file(self, client: NodeClient, request: GroupCreate, link: str, task: TaskCreate) -> bool:
-        """Return whether the link names one file on the hub, and the user wants it as an ordinary download."""
-        if self.hub.is_plain_file(link, task):
-            return True
-        if not (self.hub.is_on_hub(link) and (task.out or task.checksum) and (path := self.hub.path_of(link))):
-            return False
-        # Only the hub knows whether `hf://ORG/NAME/PATH` is a file or a folder.
-        unnamed = replace(request, name=None, defaults=replace(request.defaults, checksum=None))
-        preview = await self._with_token(client.preview_group, unnamed, link)
-        return any(entry.path == path.rpartition("/")[2] and not entry.is_folder for entry in preview.tree)
+    async def _find_hub_files(self, client: NodeClient, request: GroupCreate) -> tuple[GroupPreview, list[TaskCreate]]:
+        """Return the preview of a link that may name a file on the hub, and the downloads to add. A dry run adds none."""
+        with listing_spinner(self.output):
+            preview = await client.preview_group(request)
+        # Each part of a split file brings all parts, and the user may have given several of them.
+        folder = request.defaults.dir
+        new_files = [file for file in preview.single_files if (folder, file) not in self._hub_files]
+        self._hub_files.update((folder, file) for file in new_files)
+        if self.dry_run and new_files:
+            await self._report_preview(client, request, preview)
+            return preview, []
+        return preview, [file.to_task(request.defaults) for file in new_files]
 
     async def _with_token(self, send: Callable[[GroupCreate], Awaitable[T]], request: GroupCreate, link: str) -> T:
         """Call `send` with the user's Hugging Face token in the request.

@@ -1,17 +1,14 @@
-"""The part of `add` for Hugging Face: which links become groups, and which get the user's token."""
+"""The part of `add` for Hugging Face: which links lead there, and which get the user's token."""
 
 import os
 import re
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.hub_links import is_file_link, is_hub_link, parse_link
-from ariacluster.domain.task_validation import is_plain_file
+from ariacluster.domain.hub_links import is_hub_link, may_be_hub_file
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.routes import HUB_MIRROR
@@ -47,25 +44,9 @@ class HubLinks:
         """Return whether the link leads to Hugging Face, or to the mirror that the node uses."""
         return is_hub_link(link, self._hub)
 
-    def is_plain_file(self, link: str, task: TaskCreate) -> bool:
-        """Return whether the link plainly names one file on the hub, and the user wants that as an ordinary download."""
-        return is_file_link(link, self._hub) and is_plain_file(link, task.out, task.checksum)
-
-    def path_of(self, link: str) -> str:
-        """Return the path inside the model's repository that the link names. Raises `InvalidInput`."""
-        return parse_link(link, self._hub).path
-
-    def as_file(self, link: str, task: TaskCreate) -> TaskCreate:
-        """Return the request for an ordinary download. A file on the hub gets its direct URL and the user's token."""
-        if not self.is_on_hub(link):
-            return task
-        task = self.with_token(link, task)
-        # A token or login is only for the server that the user has named, which may not be the cluster's mirror.
-        may_have_secrets = bool(task.headers or task.options)
-        server = self.mirror if may_have_secrets and is_hub_link(link, self.mirror) else self._hub
-        with suppress(InvalidInput):  # An invalid link is sent as it is, and the node reports the error.
-            task = replace(task, url=parse_link(link, server).link("resolve"), urls=None)
-        return task
+    def may_be_file(self, link: str) -> bool:
+        """Return whether the link may name one file on the hub."""
+        return may_be_hub_file(link, self._hub)
 
     def token_for(self, link: str, task: TaskCreate) -> str:
         """Return the Hugging Face token to send with this link, or an empty string.

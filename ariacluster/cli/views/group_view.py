@@ -36,12 +36,14 @@ def preview_lines(preview: GroupPreview) -> list[Text]:
 
     No name is shortened, because users write their `--include` and `--exclude` patterns from these names.
     """
-    lines = [Text(plain(f"{'':>8}  {preview.name}/"), style="bold"), *_tree_lines(preview.tree)]
+    folder = preview.folder or "."
+    root = folder if preview.single_files else preview.name
+    lines = [Text(plain(f"{'':>8}  {root}/"), style="bold"), *_tree_lines(preview.tree)]
     if hidden := preview.file_count - sum(not entry.is_folder for entry in preview.tree):
         lines.append(Text(f"{'':>8}  … and {plural(hidden, 'more file')}", style="dim"))
     excluded = f" ({format_count(preview.excluded_count)} left out)" if preview.excluded_count else ""
     nodes = "all nodes" if preview.deliver_to_name == "all" else ", ".join(preview.keepers)
-    target = f"Folder: {preview.folder} on {nodes}."
+    target = f"Folder: {folder} on {nodes}."
     if preview.free_bytes is not None and not preview.space_problem:
         fits = "" if preview.unsized_count else "The files fit: "
         target += f" {fits}{format_size(preview.free_bytes)} free."

@@ -6,7 +6,15 @@ from contextlib import asynccontextmanager
 from aiohttp import web
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import Conflict, Duplicate, ListingFailed, NotAFolder, NotEnoughSpace, TooManyTasks
+from ariacluster.domain.errors import (
+    Conflict,
+    Duplicate,
+    InvalidInput,
+    ListingFailed,
+    NotAFolder,
+    NotEnoughSpace,
+    TooManyTasks,
+)
 from ariacluster.domain.hub_links import is_hub_link
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, HubResource, SyncRequest
@@ -37,8 +45,13 @@ EXAMPLE = {"text": "https://example.com/a.iso\nhttps://example.com/b.iso\n", "na
 async def preview_group(request: web.Request) -> web.Response:
     """List a folder or model, and return which files a request would add, without changing anything."""
     body = await _parse_create(request)
+    safe_body = _without_cluster_credentials(request, body)
     async with _groups(request) as groups:
-        return json_response(await groups.preview(body, by_owner=has_owner_header(request)))
+        preview = await groups.preview(safe_body, by_owner=has_owner_header(request))
+    # The client adds single files with its own headers, so the hub would get the credential after all.
+    if preview.single_files and safe_body != body:
+        raise InvalidInput("group.cluster_token")
+    return json_response(preview)
 
 
 @routes.operation(
@@ -54,7 +67,7 @@ async def preview_group(request: web.Request) -> web.Response:
 )
 async def add_group(request: web.Request) -> web.Response:
     """List a folder, model or list of links, and add it as a group. If the group exists, sync it."""
-    body = await _parse_create(request)
+    body = _without_cluster_credentials(request, await _parse_create(request))
     async with _groups(request) as groups:
         result = await groups.add(body, by_owner=has_owner_header(request))
         return json_response(result, status=202 if result.task.unsynced else 200)
@@ -95,14 +108,19 @@ async def show_hub(request: web.Request) -> web.Response:
 
 
 async def _parse_create(request: web.Request) -> GroupCreate:
-    """Parse the body of a preview or add. For a hub link, drop the headers that have a credential of this cluster."""
+    """Parse the body of a preview or add."""
     async with parse_batch(request, GroupCreate, max_bytes=MAX_BATCH_BYTES) as body:
-        if not is_hub_link((body.url or "").strip(), body.hub):
-            return body
-        # Users of a locked cluster's mirror have its token in `HF_TOKEN`. No hub may get that.
-        is_credential = request.app[SERVICES].authenticator.is_credential
-        headers = [line for line in body.defaults.headers if not is_credential(line.strip().rpartition(" ")[2])]
-        return replace(body, defaults=replace(body.defaults, headers=headers))
+        return body
+
+
+def _without_cluster_credentials(request: web.Request, body: GroupCreate) -> GroupCreate:
+    """Return the body without the headers that have a credential of this cluster, if its link leads to a hub."""
+    if not is_hub_link((body.url or "").strip(), body.hub):
+        return body
+    # Users of a locked cluster's mirror have its token in `HF_TOKEN`. No hub may get that.
+    is_credential = request.app[SERVICES].authenticator.is_credential
+    headers = [line for line in body.defaults.headers if not is_credential(line.strip().rpartition(" ")[2])]
+    return replace(body, defaults=replace(body.defaults, headers=headers))
 
 
 @asynccontextmanager

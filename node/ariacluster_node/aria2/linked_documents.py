@@ -17,7 +17,7 @@ import msgspec
 import structlog
 
 from ariacluster.credential_detection import is_trusted, redact_tracker, with_login, without_login
-from ariacluster.domain.checksums import for_aria2
+from ariacluster.domain.checksums import MAX_BLOB_BYTES, for_aria2
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.domain.file_selection import SELECT_FILE
 from ariacluster.domain.task import FileEntry
@@ -130,7 +130,9 @@ def _compare_with_listing(job: Aria2Job, path: Path) -> Fault | None:
         size = path.stat().st_size
         if job.listed.size not in (None, size):
             return Fault(WRONG_CHECKSUM, message("failure.listed_size", listed=job.listed.size, sent=size))
-    if job.checksum and not for_aria2(job.checksum) and not has_checksum(path, job.checksum):
+    if not job.checksum or for_aria2(job.checksum):
+        return None
+    if path.stat().st_size > MAX_BLOB_BYTES or not has_checksum(path, job.checksum):
         return Fault(WRONG_CHECKSUM, "failure.checksum")
     return None
 

@@ -29,6 +29,7 @@ from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.folder_sync_planning import FolderPlanner
 from ariacluster_node.groups.hub_choice import HubChoice
+from ariacluster_node.groups.hub_files import HubFiles
 from ariacluster_node.groups.list_planning import ListPlanner, shared_options
 from ariacluster_node.groups.model_commits import files_of_commit
 from ariacluster_node.groups.plan import Draft, Plan
@@ -112,11 +113,12 @@ class Groups:
     """A lock for each named list that a request is adding links to, by name."""
 
     async def preview(self, request: GroupCreate, *, by_owner: bool) -> GroupPreview:
-        """Return what `add` would do with this request, without changing anything."""
-        async with self._planned(request, by_owner, tree := Tree()) as plan:
+        """Return what `add` would do with this request, without changing anything. For a link to a file, see `HubFiles`."""
+        hub_files = HubFiles(request, self.hub_choice.address(request.hub), self.replica, self.submissions)
+        async with self._planned(hub_files.listing_request(), by_owner, tree := Tree()) as plan:
             space = await self._estimate_space(plan)
             is_everywhere = plan.spec.copies == ALL
-            return GroupPreview(
+            as_folder = GroupPreview(
                 name=plan.spec.out or "",
                 folder=plan.spec.path,
                 source=plan.group.source,
@@ -134,6 +136,7 @@ class Groups:
                 group=plan.id if plan.known else None,
                 changes=plan.changes(),
             )
+            return await hub_files.preview(plan, as_folder)
 
     async def add(self, request: GroupCreate, *, by_owner: bool) -> GroupResult:
         """Add a group, or synchronize the existing group that has the same link. Raises `NotEnoughSpace`.

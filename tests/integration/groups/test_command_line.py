@@ -247,8 +247,8 @@ async def test_links_of_files_get_the_saved_token(site: Site, tmp_path: Path) ->
         served.is_gated = True
         environ = {"HF_TOKEN_PATH": str(tmp_path / "token"), "HF_ENDPOINT": served.site.url}
         page = "https://huggingface.co/org/files/blob/main"
-        await site.run("add", "--watch", f"{page}/a/one.bin", code=0, stdin="", **environ)
-        assert (site.node.downloads / "files-a-one/one.bin").read_bytes() == b"1"
+        await site.run("add", "--watch", "--dir", "D", f"{page}/a/one.bin", code=0, stdin="", **environ)
+        assert content(site.node.downloads / "D") == {"one.bin": "1"}
         links = f"{page}/two.bin\nhf.co/org/files/resolve/main/three.bin\n"
         await site.run("add", "--watch", "--node", site.node.name, "-i", "-", code=0, stdin=links, **environ)
         await site.run(
@@ -264,19 +264,20 @@ async def test_links_of_files_get_the_saved_token(site: Site, tmp_path: Path) ->
             **environ,
         )
         await site.run("add", "--watch", "hf://org/files/a", "-O", "named", code=0, stdin="", **environ)
-        ran = await site.run("add", "--dry-run", f"{page}/two.bin", "-O", "2.bin", code=1, **environ)
-        assert "single file" in ran.err
-    paths = ["files-two/two.bin", "files-three/three.bin", "2.bin", "named/one.bin"]
+        ran = await site.run("add", "--dry-run", f"{page}/two.bin", "-O", "dry.bin", code=0, stdin="", **environ)
+        assert "dry.bin" in ran.out and (await site.node.get("/tasks?name=dry.bin"))[1] == []
+    paths = ["two.bin", "three.bin", "2.bin", "named/one.bin"]
     assert [(site.node.downloads / path).read_bytes() for path in paths] == [b"2", b"3", b"2", b"1"]
 
 
-async def test_links_of_one_model_are_added_as_if_each_were_alone(site: Site) -> None:
+async def test_parts_of_a_split_file_are_added_once_and_land_in_one_folder(site: Site) -> None:
     parts = {f"m-0000{number}-of-00003.gguf": b"%d" % number for number in (1, 2, 3)}
     async with fake_hub("org/parts", parts | {"mmproj.gguf": b"p"}) as served:
         links = [f"hf.co/org/parts/resolve/main/{name}" for name in [*list(parts)[:2], "mmproj.gguf"]]
-        ran = await site.run("add", "-o", "json", *links, HF_ENDPOINT=served.site.url)
-    found = [(task["name"], task["group"]["file_count"]) for task in json.loads(ran.out)]
-    assert found == [("parts-m", 3), ("parts-mmproj", 1)]
+        ran = await site.run("add", "-o", "json", "--dir", "parts", *links, HF_ENDPOINT=served.site.url)
+        assert [task["name"] for task in json.loads(ran.out)] == [*parts, "mmproj.gguf"]
+        await site.run("add", "--watch", "--dir", "parts", *links, HF_ENDPOINT=served.site.url)
+    assert content(site.node.downloads / "parts") == dict(zip([*parts, "mmproj.gguf"], "123p", strict=True))
 
 
 async def test_named_list_refuses_a_token_that_it_would_ignore(site: Site) -> None:
@@ -291,10 +292,10 @@ async def test_mirror_of_the_cluster_is_recognized_but_gets_no_saved_token(site:
         page = f"{served.site.url}/org/public/blob/main/a.bin"
         try:
             await site.run("add", "--watch", "hf://org/public", page, HF_TOKEN_PATH=str(tmp_path / "token"))
-            _, task = await site.node.post("/tasks", {"url": page, "paused": True})
+            _, task = await site.node.post("/tasks", {"url": page, "paused": True, "force": True})
         finally:
             await site.run("settings", "hf_endpoint=")
-    assert all((site.node.downloads / name / "a.bin").exists() for name in ("public", "public-a"))
+    assert all((site.node.downloads / path).exists() for path in ("public/a.bin", "a.bin"))
     assert task["urls"] == [page.replace("/blob/", "/resolve/")]
     assert not any("Authorization" in request.headers for request in served.site.requests)
 

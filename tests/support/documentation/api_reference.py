@@ -99,6 +99,8 @@ id are enough if no other task has them, except in the URLs of files and archive
    `after` until it is `null`.
 5. `POST /groups/ID/sync` fetches what is new later, and returns the `changes`. With `exclude`, it leaves out failed files.
 
+For one file on Hugging Face, preview with `detect`, and send each of the `single_files` to `POST /tasks`.
+
 ## Finished files
 
 A task is `delivering` until its files are on the nodes that `deliver_to` names. Only then is it `completed`, and only then does

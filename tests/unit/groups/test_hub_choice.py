@@ -178,7 +178,7 @@ async def test_command_line_sends_a_cluster_token_only_to_another_cluster(
     async def download_with(mirror: str) -> TaskCreate:
         links = HubLinks(mirror=mirror, token="")
         await links.read(owner, [link])
-        return links.as_file(link, TaskCreate(url=link))
+        return links.with_token(link, TaskCreate(url=link.replace(DEFAULT_HUB, await owner.hub(mirror))))
 
     assert await download_with(OWN) == await download_with(DEFAULT_HUB) == TaskCreate(url=link)
     expected = TaskCreate(url=link.replace(DEFAULT_HUB, other), headers=[f"Authorization: Bearer {token}"])

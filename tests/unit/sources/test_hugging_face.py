@@ -205,8 +205,8 @@ async def test_bad_page_fails_the_whole_listing(second: Response, code: str) -> 
     assert raised.value.message.startswith(f"listing.{code}")
 
 
-@pytest.mark.parametrize("file", [None, Listed(), Listed(size=2**30)])
-def test_checksum_of_git_is_only_for_small_listed_files(file: Listed | None) -> None:
+@pytest.mark.parametrize("file", [Listed(), Listed(size=2**30)])
+def test_checksum_of_git_is_refused_for_a_listed_file_that_may_be_large(file: Listed) -> None:
     with pytest.raises(InvalidInput):
         validate_task(urls=["https://a.example/b"], checksum=f"git-sha-1={SHA}", listed=file)
 

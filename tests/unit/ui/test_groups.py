@@ -10,7 +10,6 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.path_patterns import selector
 from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult, Paths
-from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.task_resources import (
     BulkResult,
     GroupResource,
@@ -21,7 +20,6 @@ from ariacluster.protocol.task_resources import (
 from ariacluster_node.groups.preview import Tree
 from ariacluster_ui.actions import save_to
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks
-from ariacluster_ui.actions.submit_downloads import add_hub_files
 from ariacluster_ui.pages.group_files import GroupFiles
 from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, replace_action, result_text
 from ariacluster_ui.presenters.link_check import check_text
@@ -139,19 +137,8 @@ def test_file_on_the_hub_is_a_model_only_if_it_is_alone() -> None:
     link = check_text(page, "https://mirror.example")["only_link"]
     assert (link["is_model"], link["may_be_folder"], link["is_folder"]) == (True, True, False)
     assert check_text("hf.co/org/model:Q4_K_M")["only_link"]["is_folder"]
-    several = check_text("hf.co/org/model/blob/main/a\nhttps://hf.co/org/model/resolve/main/b")
-    assert (several["links"], several["invalid"]) == (2, 0)
-
-
-async def test_files_on_the_hub_become_groups_among_other_links() -> None:
-    page, client = "hf.co/org/model/blob/main", AsyncMock()
-    client.add_group.side_effect = [GroupResult(task=task(1), created=True, changes=Changes()), InvalidInput("No.")]
-    text = f"{page}/a\n  dir=x\nhttp://a.example/b\n{page}/c\n  out=d\n{page}/e"
-    results, rest = await add_hub_files(client, text, TaskCreate(), hub="")
-    requests = [call.args[0] for call in client.add_group.call_args_list]
-    assert [(request.url, request.defaults.dir) for request in requests] == [(f"{page}/a", "x"), (f"{page}/e", "")]
-    assert [(item.line, item.id) for item in results] == [(1, task(1).id), (6, None)]
-    assert rest == f"\n\nhttp://a.example/b\n{page}/c\n  out=d\n"
+    several = check_text("hf.co/org/model/blob/main/a\nhttps://hf.co/org/model/resolve/main/b\nhf://org/model/c")
+    assert (several["links"], several["invalid"]) == (3, 0)
 
 
 async def test_files_of_a_quantization_are_left_out_by_exclude() -> None:

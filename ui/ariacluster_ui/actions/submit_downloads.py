@@ -11,12 +11,11 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
-from ariacluster.domain.hub_links import is_file_link, quantization_of
+from ariacluster.domain.hub_links import may_be_hub_file, quantization_of
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY
-from ariacluster.domain.task_validation import is_plain_file
 from ariacluster.protocol import input_file
 from ariacluster.protocol.error_documents import problem_of
-from ariacluster.protocol.groups import GroupCreate
+from ariacluster.protocol.groups import GroupCreate, SingleFile
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
 from ariacluster.protocol.task_resources import BatchItem
 from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags
@@ -106,6 +105,9 @@ class AddDialog:
             raise InvalidInput("add.too_long", field="text")
         if not text.strip() and not tokens:
             raise InvalidInput("add.nothing", field="text")
+        if (form.get("folder") or {}).get("is_file"):
+            await self._add_hub_file(form)
+            return
         if form.get("folder") or form.get("values", {}).get("name"):
             await self._add_group(form)
             return
@@ -118,7 +120,7 @@ class AddDialog:
         pause = {PAUSE_METADATA: "true"} if form.get("values", {}).get("choose_files") else {}
         if text.strip():
             for_links = msgspec.structs.replace(options, options=options.options | pause)
-            results, rest = await add_hub_files(client, text, options, self._hub)
+            results, rest = await add_hub_files(client, text, for_links, self._hub)
             if rest.strip():
                 results += (await client.submit_list(rest, for_links, key=key and f"{key}-list")).results
             added += [item.id for item in results if item.id]
@@ -146,6 +148,17 @@ class AddDialog:
         await self._report(added, rejected, remaining)
         if pause and added and not rejected:
             ui.navigate.to(f"/downloads/{added[0]}" if len(added) == 1 else "/downloads")
+
+    async def _add_hub_file(self, form: dict[str, Any]) -> None:
+        """Add the file on Hugging Face that the dialog has previewed, with its checked parts, and report the result."""
+        client, request = self._layout.store.client, parse_group(form)
+        wanted = set(form["folder"].get("wanted", []))
+        unchecked = {choice.path for choice in self._choices if choice.number not in wanted}
+        files = [file for file in await _find_hub_files(client, request) if file.out not in unchecked]
+        tasks = [file.to_task(request.defaults) for file in files]
+        results = (await client.submit_all(tasks, key=str(form.get("key", "")) or None)).results
+        rejected = {file.url: item for file, item in zip(files, results, strict=True) if item.problem}
+        await self._report([item.id for item in results if item.id], rejected, form["text"])
 
     async def _add_group(self, form: dict[str, Any]) -> None:
         """Add the form's folder, or its links under one name, as a single download, and report the result."""
@@ -214,29 +227,42 @@ class AddDialog:
 
 
 async def add_hub_files(client: NodeClient, text: str, defaults: TaskCreate, hub: str) -> tuple[list[BatchItem], str]:
-    """Add each link to a single file on Hugging Face as a group of its own, as if the user had entered only that link.
+    """Add each link to a single file on Hugging Face with its checksum and its other parts.
 
-    Return the results, and the text with the lines of those links left empty. The result for a group that existed before has
-    no `id`, so that Undo doesn't remove that group.
+    Return a result for each download, and the text with the lines of those links left empty.
     """
-    lines, results = text.split("\n"), []
+    lines = text.split("\n")
+    results: list[BatchItem] = []
+    seen: set[tuple[str, str | None, str]] = set()
     entries, errors = input_file.read(text)
     invalid_lines = {error.line for error in errors}
     invalid_entries = {error.entry for error in errors}
     ends = [*(entry.line - 1 for entry in entries[1:]), len(lines)]
     for entry, end in zip(entries, ends, strict=False):
-        link, task = entry.urls[0], entry.to_task(defaults)
-        is_hub_file = len(entry.urls) == 1 and is_file_link(link, hub)
-        if not is_hub_file or is_plain_file(link, task.out, task.checksum) or entry.line in invalid_entries:
+        link, task = entry.urls[0], msgspec.structs.replace(entry.to_task(defaults), urls=None)
+        is_hub_file = len(entry.urls) == 1 and may_be_hub_file(link, hub)
+        if not is_hub_file or entry.line in invalid_entries:
             continue
         try:
-            result = await client.add_group(GroupCreate(url=link, defaults=msgspec.structs.replace(task, urls=None)))
-            results.append(BatchItem(id=result.task.id if result.created else None, line=entry.line))
+            files = await _find_hub_files(client, GroupCreate(url=link, defaults=task))
+            # Each part of a split file brings all parts, and the user may have given several of them.
+            new_files = [file for file in files if (task.dir, file.out, file.url) not in seen]
+            batch = await client.submit_all([file.to_task(task) for file in new_files])
+            seen.update((task.dir, file.out, file.url) for file in new_files)
+            results += [msgspec.structs.replace(item, line=entry.line) for item in batch.results]
         except AriaClusterError as error:
             results.append(BatchItem(problem=problem_of(error), line=entry.line))
         for number in set(range(entry.line, end + 1)) - invalid_lines:
             lines[number - 1] = ""
     return results, "\n".join(lines)
+
+
+async def _find_hub_files(client: NodeClient, request: GroupCreate) -> list[SingleFile]:
+    """Return the file on Hugging Face that the request names, and its other parts. Raises `InvalidInput` for a folder."""
+    preview = await client.preview_group(msgspec.structs.replace(request, detect=True))
+    if not preview.single_files:
+        raise InvalidInput("folder.not_alone", field="text")
+    return preview.single_files
 
 
 def _out_of_reach_fields() -> dict[str, str]:
@@ -257,12 +283,12 @@ def parse_group(form: dict[str, Any]) -> GroupCreate:
 
     Raises `InvalidInput` with the wrong field.
     """
-    values = form.get("values", {}) | {
-        "out": ""
-    }  # A file name is ignored, because the files of a group keep their names.
+    values, folder = form.get("values", {}), form.get("folder") or {}
+    if not folder.get("is_file"):
+        values = values | {"out": "", "checksum": ""}  # The files of a group have their own names and checksums.
     name = str(values.get("name", "")).strip() or None
     defaults = parse_options(values, force=bool(form.get("force")))
-    if not (folder := form.get("folder")):
+    if not folder:
         return GroupCreate(text=str(form.get("text", "")), name=name, defaults=defaults)
     if token := str(folder.get("token", "")).strip():
         defaults = msgspec.structs.replace(defaults, headers=[*defaults.headers, f"Authorization: Bearer {token}"])

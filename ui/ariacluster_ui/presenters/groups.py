@@ -132,7 +132,8 @@ def preview_row(preview: GroupPreview) -> dict[str, Any]:
     odd_entries = Changes(renamed=preview.changes.renamed, skipped=preview.changes.skipped)
     return {
         "name": preview.name,
-        "folder": preview.folder,
+        "folder": preview.folder or t("task.folder_top"),
+        "is_file": bool(preview.single_files),
         "listing": preview.listing,
         "excluded": preview.excluded_count,
         "keepers": ", ".join(preview.keepers),

@@ -41,7 +41,7 @@ def check_text(text: str, hub: str = "") -> dict[str, Any]:
         link = entry.urls[0]
         is_alone = len(entries) == 1 and link in (text.strip(), with_scheme(text.strip()))
         is_folder = folder_links.is_folder(link, hub)
-        if is_folder and not is_alone:
+        if is_folder and not (is_alone or hub_links.may_be_hub_file(link, hub)):
             invalid[entry.line] = t("folder.not_alone")
             continue
         # A link to Hugging Face gets a preview only if it is alone. Among other links, it is added without one.

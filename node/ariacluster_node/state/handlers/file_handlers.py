@@ -87,15 +87,27 @@ def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
     The worker still asks the origin server whether that file is current. Returns a refusal if another task is downloading the
     same file, or already has it on the nodes that the new task asks for.
     """
-    for other in state.duplicates_of(spec):
-        if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec):
-            shown = _reachable_duplicate(state, other, spec)
-            return Refusal("duplicate", message_about(shown, "refused.duplicate", state=shown.state), shown.id)
+    if duplicates := blocking_duplicates(state, spec):
+        shown = _reachable_duplicate(state, duplicates[0], spec)
+        return Refusal("duplicate", message_about(shown, "refused.duplicate", state=shown.state), shown.id)
     for other in islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES):
         is_reusable = other.result and other.result.file_count == 1 and request_of(other.spec) == request_of(spec)
         if is_reusable and other.validator and copies_with_files(other, folders_of(state.members)):
             return "" if any(map(is_document, spec.urls)) else other.id
     return ""
+
+
+def blocking_duplicates(state: ClusterState, spec: TaskSpec) -> list[Task]:
+    """Return up to `MAX_SOURCES` tasks that make a new one a duplicate. Those with its path and checksum come first."""
+    found = (
+        other
+        for other in state.duplicates_of(spec)
+        if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec)
+    )
+    return sorted(
+        islice(found, MAX_SOURCES),
+        key=lambda other: (other.spec.path != spec.path, other.spec.checksum != spec.checksum),
+    )
 
 
 def _reachable_duplicate(state: ClusterState, duplicate: Task, spec: TaskSpec) -> Task:

@@ -1,5 +1,5 @@
 // The part of the dialog for new downloads that previews a folder or model: its files with checkboxes, patterns, the
-// token, and where the files go.
+// token, and where the files go. It also previews a single file on Hugging Face, which may need a token and have parts.
 // Each link gets a new instance, so that a token for one server never reaches another. For the same reason, the address
 // of a model's server is used only once the user leaves its field: half of an address may be somebody else's.
 import { Icon, format, onMessage, state, t, translate, url } from "ariacluster";
@@ -8,7 +8,7 @@ import { GroupChanges } from "ariacluster/controls/group_changes.js";
 
 const LIST_DELAY_MS = 500;
 // The fields of the dialog whose values change a preview.
-const PREVIEWED = ["name", "dir", "node", "deliver_to", "copies", "headers", "trusted_hosts"];
+const PREVIEWED = ["name", "out", "checksum", "dir", "node", "deliver_to", "copies", "headers", "trusted_hosts"];
 
 let lastRequest = 0;
 
@@ -22,7 +22,7 @@ export const FolderPreview = {
     optionsElement: Object, // the element under "More options" in which this component's fields appear
   },
   // `failed` makes the dialog open "More options", because a listing may fail for lack of a token or a pattern.
-  emits: ["preview", "status", "file", "failed", "leave"],
+  emits: ["preview", "status", "file", "hub-file", "failed", "leave"],
   data: () => ({
     fields: { include: "", exclude: "", token: "", hub: "", replace: false },
     syncEvery: "0", // The sync interval in seconds. It is not among the `fields`, because it doesn't change the preview.
@@ -43,6 +43,7 @@ export const FolderPreview = {
   },
   computed: {
     query: ({ fields, values }) => JSON.stringify([fields, PREVIEWED.map((name) => values[name])]),
+    isHubFile: ({ preview }) => !!preview?.is_file,
     status() {
       if (this.listingSince !== null) return "listing";
       if (!this.preview || this.error) return "unlisted";
@@ -59,6 +60,12 @@ export const FolderPreview = {
   },
   watch: {
     query: "list",
+    isHubFile: {
+      immediate: true,
+      handler(isHubFile) {
+        this.$emit("hub-file", isHubFile);
+      },
+    },
     // Without an interval, its checkbox "replace" is hidden. Uncheck it, so that no files are replaced unnoticed.
     syncEvery(seconds) {
       if (seconds === "0") this.fields.replace = false;
@@ -75,8 +82,8 @@ export const FolderPreview = {
     url,
     size: format.size,
     request() {
-      const { fields, link, preview, wanted, syncEvery } = this;
-      return { ...fields, url: link.url, listing: preview?.listing, wanted, sync_every: syncEvery };
+      const { fields, link, preview, wanted, syncEvery, isHubFile } = this;
+      return { ...fields, url: link.url, listing: preview?.listing, wanted, sync_every: syncEvery, is_file: isHubFile };
     },
     // Ask the server for the folder's files, after a short delay in which the user may type on.
     list() {
@@ -122,9 +129,9 @@ export const FolderPreview = {
     <small v-if="files.length && preview.excluded" class="ac-muted">{{ t('folder.excluded', {n: preview.excluded}) }}</small>
   </template>
   <Teleport v-if="optionsElement" :to="optionsElement">
-  <div class="ac-field-pair"><label v-for="name in ['include', 'exclude']" :key="name" class="ac-field"><span>{{ t('folder.patterns.' + name) }}</span>
+  <div v-if="!isHubFile" class="ac-field-pair"><label v-for="name in ['include', 'exclude']" :key="name" class="ac-field"><span>{{ t('folder.patterns.' + name) }}</span>
     <textarea v-model="fields[name]" :name="name" :rows="Math.min(4, fields[name].split('\\n').length)" autocomplete="off" autocapitalize="off" spellcheck="false"></textarea><small>{{ t('folder.patterns.' + name + '_help') }}</small></label></div>
-  <label v-if="preview" class="ac-field"><span>{{ t('sync.every') }}</span><select v-model="syncEvery" name="sync_every"><option v-for="(label, seconds) in preview.intervals" :key="seconds" :value="seconds">{{ preview.group && seconds === '0' ? t('tasks.edit.keep') : label }}</option></select></label>
+  <label v-if="preview && !isHubFile" class="ac-field"><span>{{ t('sync.every') }}</span><select v-model="syncEvery" name="sync_every"><option v-for="(label, seconds) in preview.intervals" :key="seconds" :value="seconds">{{ preview.group && seconds === '0' ? t('tasks.edit.keep') : label }}</option></select></label>
   <label v-if="syncEvery !== '0'" class="ac-check"><input type="checkbox" v-model="fields.replace" name="sync_replaces"><span>{{ t('sync.replaces') }}<small class="ac-muted">{{ t('sync.help') }}</small></span></label>
   <label v-if="link.is_model" class="ac-field"><span>{{ t('folder.token') }}</span><input v-model="fields.token" type="password" name="token" autocomplete="new-password"><small>{{ t('folder.token_help') }}</small></label>
   <label v-if="link.is_model" class="ac-field"><span>{{ t('folder.hub') }}</span><input v-model.lazy="fields.hub" name="hub" inputmode="url" autocomplete="off" autocapitalize="off" spellcheck="false"><small>{{ t('folder.hub_help') }}</small></label>

@@ -63,6 +63,7 @@ export default {
     // single file, `task` is the id of that download.
     declared: null,
     folderStatus: "",
+    previewsHubFile: false, // whether the latest preview has found a single file on Hugging Face instead of a folder
     // Whether the user has typed, pasted or dropped the text. Only then is a folder listed without a click: any web page
     // can open `/?add=LINK`, which must not make the node request that link.
     entered: false,
@@ -120,12 +121,14 @@ export default {
         this.declared = { url: this.link.url, isFolder };
       },
     },
+    isHubFile: ({ isFolder, previewsHubFile }) => isFolder && previewsHubFile,
     offersName() {
-      return !this.files.length && (this.count > 1 || this.isFolder);
+      return !this.files.length && !this.isHubFile && (this.count > 1 || this.isFolder);
     },
     isGroup: ({ isFolder, offersName, values }) => isFolder || (offersName && !!values.name.trim()),
     // Only a single link can be given a file name. Torrents and Metalinks name their own files.
     offersFileName() {
+      if (this.isHubFile) return true;
       return this.count === 1 && this.check?.links === 1 && !this.isGroup && !DOCUMENT_FILE.test(this.text.trim());
     },
     canSubmit() {
@@ -134,6 +137,7 @@ export default {
     },
     submitLabel() {
       if (this.isGroup && this.busy) return t("folder.adding");
+      if (this.isHubFile && this.folderStatus !== "unlisted") return t("add.action");
       if (this.isFolder) return t(FOLDER_LABELS[this.folderStatus] || "folder.add");
       return this.count > 1 ? t("add.action_many", { n: this.count }) : t("add.action");
     },
@@ -341,7 +345,7 @@ export default {
       const chosen = Object.values(state.nodes).find((node) => node.name === nodeName(this.values.deliver_to));
       if (!chosen || chosen.status === "offline") this.values.deliver_to = state.summary.node.id;
       this.values.node = "";
-      this.send(!this.isGroup);
+      this.send(this.isHubFile || !this.isGroup);
     },
     send(force) {
       this.busy = true;
@@ -419,8 +423,8 @@ export default {
           <span v-if="check.invalid" class="ac-pill ac-tone-error">{{ t('add.n_invalid', {n: check.invalid}) }}</span></template>
         <small v-else class="ac-faint">{{ t('add.help') }}</small></div>
       <ul v-if="check && check.lines.length && text.trim()" class="ac-add-invalid" tabindex="0" :aria-label="t('add.n_invalid', {n: check.invalid})"><li v-for="invalid in check.lines" :key="invalid.line"><span class="ac-num">{{ invalid.line }}</span><bdi class="ac-mono ac-truncate" :title="invalid.text">{{ invalid.text }}</bdi><small>{{ invalid.reason }}</small></li></ul>
-      <label v-if="link?.may_be_folder && !link.is_folder" class="ac-check"><input type="checkbox" v-model="isFolder" name="is_folder"><span>{{ t('folder.declare') }}</span></label>
-      <FolderPreview v-if="isFolder" ref="folder" :key="link.url" :link="link" :values="values" :detect="!declaration && !link.is_folder" :automatic="entered || !!declaration" @preview="$emit('preview', $event)" @status="folderStatus = $event" :options-element="folderOptions" @failed="moreOptions = true" @file="isFolder = false" @leave="close"/>
+      <label v-if="link?.may_be_folder && !link.is_folder && !link.is_model" class="ac-check"><input type="checkbox" v-model="isFolder" name="is_folder"><span>{{ t('folder.declare') }}</span></label>
+      <FolderPreview v-if="isFolder" ref="folder" :key="link.url" :link="link" :values="values" :detect="link.is_model || (!declaration && !link.is_folder)" :automatic="entered || !!declaration" @preview="$emit('preview', $event)" @status="folderStatus = $event" :options-element="folderOptions" @failed="moreOptions = true" @file="isFolder = false" @hub-file="previewsHubFile = $event" @leave="close"/>
       <label v-if="linksTorrent" class="ac-check"><input type="checkbox" v-model="values.choose_files" name="choose_files"><span>{{ t('add.choose_first') }}<small class="ac-muted">{{ t('add.choose_first_help') }}</small></span></label>
       <label v-if="!isGroup" class="ac-drop"><Icon name="file-up"/><span>{{ t('add.files') }} <u>{{ t('add.choose_files') }}</u></span><input type="file" multiple accept=".torrent,.metalink,.meta4,.txt" class="ac-visually-hidden" @change="selectFiles"></label>
       <ul v-if="files.length" class="ac-add-files"><li v-for="(file, i) in files" :key="i"><Icon :name="file.kind === 'torrent' ? 'magnet' : 'file-down'"/><bdi class="ac-truncate">{{ file.name }}</bdi><small v-if="file.error" class="ac-danger">{{ file.error }}</small><small v-else class="ac-faint">{{ uploadText(file) }}</small><button type="button" class="ac-icon-button" :aria-label="t('add.discard_file', {name: file.name})" @click="files.splice(i, 1)"><Icon name="x"/></button>
@@ -431,7 +435,7 @@ export default {
       <button type="button" class="ac-add-more-options" :aria-expanded="moreOptions ? 'true' : 'false'" @click="moreOptions = !moreOptions"><Icon :name="moreOptions ? 'chevron-down' : 'chevron-right'"/>{{ t('add.more_options') }}</button>
       <div v-show="moreOptions" class="ac-add-options">
         <div ref="folderOptions" class="ac-folder-options"></div>
-        <MoreOptions :values="values" :offered="offered" :limits="limits" :field="field" :is-folder="isFolder"/>
+        <MoreOptions :values="values" :offered="offered" :limits="limits" :field="field" :is-folder="isFolder && !isHubFile"/>
         <label v-if="link && !link.may_be_folder && !link.is_folder" class="ac-check"><input type="checkbox" v-model="isFolder" name="is_folder"><span>{{ t('folder.declare') }}</span></label>
         <label v-if="!isGroup && !linksTorrent" class="ac-check"><input type="checkbox" v-model="values.choose_files" name="choose_files"><span>{{ t('add.choose_if_torrent') }}</span></label>
         <label class="ac-check"><input type="checkbox" v-model="values.paused" name="paused"><span>{{ t('add.paused') }}</span></label>
