@@ -105,7 +105,7 @@ class GroupCopy:
                 self._present_bytes += row.file.size
             else:
                 offers[number] = Offer(number, row.file)
-        await self.transfer.fetch(senders, offers)
+        await self.transfer.fetch(senders, await self._without_outdated(offers))
         if not has_failed:
             return
         failed = {number: row.file for number, row in rows.items() if row.file.error and not row.file.path}
@@ -113,6 +113,17 @@ class GroupCopy:
         for number, file in files.items():
             if number not in faults and file.has_entry_of(failed[number]):
                 raise NeedsRun(OTHER_CONTENT, file)
+
+    async def _without_outdated(self, offers: dict[int, Offer]) -> dict[int, Offer]:
+        """Return the offers without the files that the downloader has yet to replace or to move aside."""
+        listing = self._group.listing
+        assert listing is not None
+        unsure = {number for number, offer in offers.items() if offer.row.changed_at < listing.replaced_at}
+        indexes = {(number - 1) // PAGE_ENTRIES for number in unsure}
+        for index in indexes.intersection(range(len(listing.pages))):
+            entries = await self._read_page(listing, index)
+            unsure -= {number for number in unsure & entries.keys() if offers[number].row.is_for(entries[number])}
+        return {number: offer for number, offer in offers.items() if number not in unsure}
 
     async def match_result(self) -> bool:
         """Fetch the files that are missing here or differ from the group's result. Return False if no node can send them now.

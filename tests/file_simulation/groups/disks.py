@@ -106,7 +106,9 @@ class GroupDisks(Disks):
 
     def _vouches_for(self, folder: Folder, path: str) -> bool:
         """Return whether the folder has a version of the file, or may have had one when a proof was made."""
-        versions = (file for name, file in folder.files.items() if usual_path(name) == path)
+        versions = (
+            file for name, file in folder.files.items() if usual_path(name) == path or name.startswith(SUPERSEDED)
+        )
         if any(self.origin.commit_of(path, file.content) for file in versions):
             return True
         taken_at = self.touched_at.get((folder, path), 0)
