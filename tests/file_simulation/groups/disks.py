@@ -62,8 +62,11 @@ class GroupDisks(Disks):
                 self._fail(f"a file of the user was overwritten: {folder.name}/{path}")
             elif is_of_other_keeper and old.content != content:
                 self._fail(f"a file of another group was overwritten: {folder.name}/{path} of {old.task}")
-            elif self.origin.is_older(usual_path(path), content, old.content):
-                self._fail(f"older content has replaced newer: {folder.name}/{path} of {group_id}")
+        # A displaced file takes the place of the group's visible one, too: other nodes get it, and `--replace` shows it.
+        visible = folder.files.get(usual_path(path))
+        replaced = visible if visible and visible.task == group_id else old
+        if replaced and self.origin.is_older(usual_path(path), content, replaced.content):
+            self._fail(f"older content has replaced newer: {folder.name}/{path} of {group_id}")
         folder.files[path] = File(content, group_id, time.time())
         if (left := self._place_of(Path(source))) and not os.path.lexists(source):
             del folder.files[left[1]]

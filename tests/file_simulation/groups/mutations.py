@@ -61,7 +61,8 @@ MUTATIONS = {
         "self.attempt < other.attempt",
         "self.attempt > other.attempt",
         "older content has replaced newer",
-        "add rest sleep commit add wait wait",
+        "add rest add_without_keeper wait remove rest",
+        seed=4,
     ),
     "batch-digests": Mutation(
         GroupTransfer._fetch_batch,

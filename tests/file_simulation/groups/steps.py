@@ -18,6 +18,7 @@ from .disks import GroupDisks
 
 REQUESTS = {"add": 2, "sync": 3, "update": 3, "exclude": 0.5, "edit": 1, "copy": 2, "move": 3, "verify": 1}
 REQUESTS |= {"pause": 1, "resume": 2, "retry": 2, "cancel": 1, "remove": 1, "read": 1, "interrupted_update": 3}
+REQUESTS |= {"add_without_keeper": 1}
 CHANGES = {"commit": 2, "spoil": 1, "change_file": 1.5, "delete_file": 2, "create_file": 0.5, "unmount": 1}
 CHANGES |= {"roll_back": 0.5, "supply_model": 0.5}
 
@@ -69,6 +70,22 @@ class GroupSteps(Steps):
         self.update()
         await self.arrival()
         self._rng.choice((self.cancel, self.spoil, self.sleep))()
+
+    async def add_without_keeper(self) -> None:
+        """Turn a keeper off, change the source, and add the link for another machine before that keeper is back."""
+        group, members = self._task(), self._cluster.truth.members.values()
+        keeper = self._rng.choice([one for one in members if group.copy_in(one.folder)])
+        target = self._rng.choice([one for one in members if not group.copy_in(one.folder)])
+        self._note(f"{keeper.name} is turned off")
+        self._cluster.machines[keeper.name].kill()
+        try:
+            await self.wait()
+            self.commit()
+            request = GroupCreate(url=link_of(self._source), defaults=TaskCreate(deliver_to=target.name, force=True))
+            self._ask(f"adds {self._source} to {target.name}", lambda node: node.groups.add(request, by_owner=True))
+            await self.wait()
+        finally:
+            self._cluster.machines[keeper.name].start()
 
     def sleep(self) -> None:
         """Stop the disk and the network of a node, which later goes on with what it knew before."""
