@@ -32,7 +32,10 @@ EARLIER_COMMIT = "group.earlier_commit"
 USERS_COMMIT = "group.users_commit"
 """The message for an update of a model that would have to move the user's own files, and may not."""
 
-OTHER_COMMIT = (EARLIER_COMMIT, USERS_COMMIT)
+LISTED_COMMIT = "group.listed_commit"
+"""The message for a model's folder in which another download in the list has another commit."""
+
+OTHER_COMMIT = (EARLIER_COMMIT, USERS_COMMIT, LISTED_COMMIT)
 
 
 class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
@@ -51,7 +54,7 @@ class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     replace_asked_at: int = 0
     """For a group: when a user last asked it to replace files, in ms since the epoch.
 
-    It may replace the files that it has taken over from removed groups of the same source, if those were added before that
+    It may replace the files that it has taken over from removed groups of the same source, if those were listed before that
     time.
     """
     moves_users_files: bool = False

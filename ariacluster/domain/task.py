@@ -70,7 +70,7 @@ class Trouble(StrEnum):
     CHOICE = "choice"
     """The task waits until the user has chosen which files to get, such as those of a torrent."""
     OUTDATED = "outdated"
-    """The task is a group that its regular syncs can't bring up to date, or a model whose update was canceled."""
+    """The task is a group that its regular syncs can't bring up to date, or a model whose update needs the user."""
 
 
 class Transition(NamedTuple):

@@ -108,6 +108,8 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     """The patterns of earlier requests, if they select further files and can't be merged with `include` and `exclude`."""
     revision: str = ""
     """For a model: the commit to which all files of the listing belong."""
+    revision_at: int = 0
+    """When the model has moved to `revision`, as that sync's `listed_at`. A later sync may have left it there."""
     listing: StoredListing = StoredListing()
     tree: str = ""
     """For a model: the digest of a stored page that lists all files of `revision`, selected or not.

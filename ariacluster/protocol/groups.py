@@ -136,10 +136,13 @@ class SingleFile(msgspec.Struct, frozen=True, kw_only=True):
     """The target, chosen as for a folder, so that all parts of a model end up on the same node."""
     force: bool = False
     """Whether to skip the check for duplicates. That is also so if the list has the file only under another path."""
+    options: tuple[tuple[str, str], ...] = ()
+    """Names and values of the aria2 options to add to yours. They decide what happens if the file's name is taken."""
 
     def to_task(self, defaults: TaskCreate) -> TaskCreate:
         """Return the request for this download. `defaults` are those of the preview."""
-        return msgspec.structs.replace(defaults, **msgspec.structs.asdict(self))
+        fields = msgspec.structs.asdict(self) | {"options": {**dict(self.options), **defaults.options}}
+        return msgspec.structs.replace(defaults, **fields)
 
 
 class GroupPreview(msgspec.Struct, frozen=True, kw_only=True):

@@ -322,8 +322,8 @@ async def add(
     sync_every = None if every is None else parse_interval(every)
     if sync_every and group is not None:
         raise typer.BadParameter(to_text("sync.no_folder"), param_hint="--every")
-    recursive = recursive or replace or bool(include or exclude or sync_every)
-    if group is not None and (recursive or out or mirror or choose_files):
+    recursive = recursive or bool(include or exclude or sync_every)
+    if group is not None and (recursive or replace or out or mirror or choose_files):
         raise typer.BadParameter(
             "This is for plain links to files. To name a folder, use `--out`.", param_hint="--as-folder"
         )

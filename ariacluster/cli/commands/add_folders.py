@@ -95,7 +95,8 @@ class GroupAdder:
         label `source`, and leaves nothing to download.
         """
         link = _link_of(task)
-        is_folder = self.recursive or self.dry_run or folder_links.is_folder(link) or self.hub.is_on_hub(link)
+        has_folder_option = self.recursive or self.dry_run or self.common.replace
+        is_folder = has_folder_option or folder_links.is_folder(link) or self.hub.is_on_hub(link)
         # With `--out` or `--checksum`, the user wants a single file. Entries of an input file (they use `urls`) are too many to
         # ask the server about each.
         if not is_folder and (task.urls or task.out or task.checksum or not folder_links.may_be_folder(link)):

@@ -76,7 +76,12 @@ class GroupCopy:
             if attempt <= group.outdated_attempt or not downloader:
                 return
             if not has_space:
-                await model_folder.check_updatable(self._context, self._group)
+                try:
+                    await model_folder.check_updatable(self._context, self._group)
+                except (
+                    Conflict
+                ) as error:  # `match_result` reports this, because only a delivery can fail by a copy's error.
+                    raise NotReady(error.message) from None
                 await self.transfer.space.reserve(self._read_page)
                 has_space = True
             senders = Senders(group.id, downloader, self._upstream)

@@ -11,6 +11,7 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotReady, Unavailable
+from ariacluster.domain.hub_links import parse_address
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import naming_of
@@ -123,9 +124,17 @@ def head_of(group: Task, folder: str) -> Manifest:
     if copy and is_keeper:
         # A request to replace files is used up once the folder has had all files.
         naming = replace(naming, keeps_older=copy.arrived_at > naming.replace_asked_at)
+    return Manifest(id=group.id, task=group.id, dir=group.spec.dir, naming=naming, source=source_of(group))
+
+
+def source_of(group: Task) -> int:
+    """Return the group's `Manifest.source`. It is the same for all branches and commits of a model."""
+    urls = list(group.spec.urls)
+    if group.is_model:
+        with suppress(InvalidInput):
+            urls = [parse_address(url)._replace(revision="main").link("tree") for url in urls]
     # Store only a hash of the link: it may contain a token, and other users may be able to read the manifest.
-    source = short_hash([normalize_url(url).rstrip("/") for url in group.spec.urls])
-    return Manifest(id=group.id, task=group.id, dir=group.spec.dir, naming=naming, source=source)
+    return short_hash([normalize_url(url).rstrip("/") for url in urls])
 
 
 async def delete_dropped_files(files: StoredFiles, group: Task, entries: Mapping[int, Entry]) -> None:

@@ -5,10 +5,12 @@ any file of a model, and `move_superseded` once it has all of them. Both do noth
 the disk or the listing can't be read.
 """
 
+from math import inf
+
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import Conflict
-from ariacluster.domain.listing import Entry
-from ariacluster.domain.name_conflicts import EARLIER_COMMIT, USERS_COMMIT, superseded_folder
+from ariacluster.domain.listing import Entry, StoredListing
+from ariacluster.domain.name_conflicts import EARLIER_COMMIT, LISTED_COMMIT, USERS_COMMIT, superseded_folder
 from ariacluster.domain.task import Task
 from ariacluster_node.files.group_transfer import TransferContext, head_of
 from ariacluster_node.storage.interface import ManifestFile
@@ -22,6 +24,8 @@ async def check_updatable(context: TransferContext, group: Task) -> None:
     head = head_of(group, context.files.folder)
     if not head.is_kept:
         return
+    if other := _other_model_in_folder(context, group):
+        raise Conflict(LISTED_COMMIT, id=group.id, other=other.id)
     for owner in await context.files.unchanged_at(head, await _paths_of_other_commits(context, group, head)):
         if not may_supersede(head, owner):
             code = USERS_COMMIT if owner.file.is_borrowed else EARLIER_COMMIT
@@ -32,6 +36,21 @@ async def move_superseded(context: TransferContext, group: Task) -> None:
     """Move the unchanged files of other commits to the model's `superseded_folder`."""
     head = head_of(group, context.files.folder)
     await context.files.move_aside(head, await _paths_of_other_commits(context, group, head))
+
+
+def _other_model_in_folder(context: TransferContext, group: Task) -> Task | None:
+    """Return the download that was first in the model's folder on this node, if it is at another commit."""
+    if not group.is_model:
+        return None
+    state, keepers = context.replica.state, []
+    for model in (state.tasks[task_id] for task_id in state.groups):
+        copy = model.copy_in(context.files.folder)
+        if model.is_model and model.spec.path == group.spec.path and copy and not copy.surplus:
+            keepers.append((copy.arrived_at or inf, model.seq, model))
+    first = min(keepers)[-1] if keepers else group
+    assert first.spec.group is not None
+    assert group.spec.group is not None
+    return first if first.id != group.id and first.spec.group.revision != group.spec.group.revision else None
 
 
 async def _paths_of_other_commits(context: TransferContext, group: Task, head: Manifest) -> list[str]:
@@ -50,6 +69,12 @@ async def _paths_of_other_commits(context: TransferContext, group: Task, head: M
         async for entry in in_turns((await context.read_page(spec.listing, index)).values()):
             if (row := rows.pop(entry.path, None)) and _is_of_other_commit(row, entry):
                 paths.append(row.path)
+    if rows and spec.tree:
+        tree = await context.read_page(StoredListing(pages=(spec.tree,)), 0)
+        files = {entry.path: entry for entry in tree.values()}
+        return paths + [
+            row.path for path, row in rows.items() if path not in files or _is_of_other_commit(row, files[path])
+        ]
     # The listing has every selected file of the commit, so the commit lacks a selected file that has no entry.
     is_selected = path_patterns.group_selector(spec)
     return paths + [row.path async for path, row in in_turns(rows.items()) if is_selected(path)]

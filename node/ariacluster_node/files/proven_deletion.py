@@ -236,6 +236,12 @@ class ProvenDeletion:
         take the files away from there at once. `needed` is the number of copies; 0 means as many as the task asks for.
         Raises `Unavailable` if there are too few.
         """
+        leaving = task.copy_in(self._files.folder)
+        if leaving and leaving.delivered:
+            # A keeper that shows older files has the newer ones only in `ORIGINALS`, which goes when the group is removed.
+            outdated = {copy.folder for copy in task.copies if copy.kept and copy.kept.has_older}
+            if folders and outdated.issuperset(folders):
+                raise Conflict("copy.only_newer", id=task.id)
         needed = needed or (task.spec.copies if isinstance(task.spec.copies, int) else 1)
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")

@@ -343,7 +343,9 @@ class Groups:
             plan.repository_files = listing.tree
         plan.listing = listing
         plan.spec = replace(plan.spec, out=plan.spec.out or self._free_name(plan.spec, listing))
-        plan.group = replace(plan.group, source=listing.source, revision=listing.revision)
+        plan.group = replace(plan.group, source=listing.source)
+        if listing.revision != plan.group.revision:
+            plan.group = replace(plan.group, revision=listing.revision, revision_at=plan.draft.listed_at)
         self._check_group(plan)
         await FolderPlanner(plan, listing, requested, quantizations, self.origin_probe).run(self.downloaded)
         if plan.newer_commit:  # The planner has compared the files with the model's own commit.

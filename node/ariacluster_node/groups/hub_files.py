@@ -22,6 +22,8 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.submit import Submissions
 
+_EXACT_NAME = ("auto-file-renaming", "false")
+
 
 @dataclass(frozen=True)
 class HubFiles:
@@ -56,7 +58,10 @@ class HubFiles:
         ]
         return replace(
             as_folder,
-            single_files=[await self._single_file(entry, plan.target) async for entry in in_turns(entries)],
+            single_files=[
+                await self._single_file(entry, plan.target, is_part=len(entries) > 1)
+                async for entry in in_turns(entries)
+            ],
             name=tree[0].path,
             folder=defaults.dir,
             tree=tree,
@@ -74,7 +79,7 @@ class HubFiles:
     @property
     def _may_be_file(self) -> bool:
         request = self.request
-        wants_folder = request.include or request.exclude or request.sync_every or request.replace
+        wants_folder = request.include or request.exclude or request.sync_every
         return request.detect and not wants_folder and may_be_hub_file(self._link, self.hub)
 
     async def _wanted_entries(self, plan: Plan) -> list[Entry]:
@@ -90,7 +95,7 @@ class HubFiles:
             return [named]
         return list(by_path.values())
 
-    async def _single_file(self, entry: Entry, target: str | None) -> SingleFile:
+    async def _single_file(self, entry: Entry, target: str | None, *, is_part: bool) -> SingleFile:
         defaults = self.request.defaults
         # The link keeps the user's branch instead of the listed commit. Otherwise, the same file would no longer count as a
         # duplicate after any commit, even one to the README. The checksum ensures that the content is the listed one.
@@ -102,21 +107,27 @@ class HubFiles:
         if is_followed(url, defaults.options):  # A torrent or Metalink has its own names and checksums.
             return file
         file = replace(file, out=file.out or entry.path, checksum=file.checksum or entry.checksum)
+        if self.request.replace:
+            file = replace(file, options=(_EXACT_NAME, ("allow-overwrite", "true")))
+        elif is_part:  # Programs find the parts by their names, and would load an older file that has one of them.
+            file = replace(file, options=(_EXACT_NAME,))
         spec = self.submissions.validate(file.to_task(defaults))
-        return replace(file, force=file.force or await self._is_only_at_other_paths(spec))
+        return replace(file, force=file.force or await self._needs_force(spec))
 
-    async def _is_only_at_other_paths(self, spec: TaskSpec) -> bool:
-        """Return whether the download would be refused as a duplicate, although no other one saves its file at that path.
+    async def _needs_force(self, spec: TaskSpec) -> bool:
+        """Return whether the download would be refused as a duplicate, although no other one saves this file at that path.
 
-        Raises `Duplicate` if one does, but with other content. That file must not pass for the one that the hub has now.
+        Raises `Duplicate` if one has other content there, unless the request replaces that.
         """
         known = islice(self.replica.state.duplicates_of(spec), MAX_SOURCES)
         await self.submissions.refresh_copies(task.id for task in known)
         duplicates = blocking_duplicates(self.replica.state, spec)
         at_path = [task for task in duplicates if (task.spec.dir, name_of(task)) == (spec.dir, spec.out)]
         if at_path and all(_has_other_content(task, spec) for task in at_path):
+            if self.request.replace:
+                return True
             old = at_path[0]
-            raise Duplicate("refused.other_version", name=name_of(old), id=old.id, task=old.id)
+            raise Duplicate("refused.other_version", name=name_of(old), task=old.id)
         return bool(duplicates) and not at_path
 
 

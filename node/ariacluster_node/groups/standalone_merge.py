@@ -28,8 +28,7 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
     unmatched = await _entries_with_other_numbers(listings, known, own)
     namesakes: list[Entry] = []
     listed_at = later.listing.listed_at + 1
-    # A later sync may have left a model at its commit, so the side that has last replaced files has the newer one.
-    updated = max((later, earlier), key=lambda group: (group.listing.replaced_at, group.revision != base.revision))
+    updated = max((later, earlier), key=lambda group: group.revision_at)
     commit = await files_of_commit(listings, updated) if known.revision != own.revision else None
 
     def at_one_commit(entry: Entry) -> Entry:
@@ -68,7 +67,9 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
         is_replace_trusted=asking.is_replace_trusted,
         skipped=later.listing.skipped,
     )
-    return replace(patterns, listing=listing, revision=updated.revision, tree=updated.tree)
+    return replace(
+        patterns, listing=listing, revision=updated.revision, revision_at=updated.revision_at, tree=updated.tree
+    )
 
 
 def _choose(known: Entry, known_listing: StoredListing, own: Entry, own_listing: StoredListing) -> Entry:

@@ -20,15 +20,15 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailabl
 from ariacluster.domain.file_names import split_path
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, numbers_of_page
-from ariacluster.domain.task import CopyState, Task, TaskState
+from ariacluster.domain.task import CopyState, Task
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster.messages import message
 from ariacluster.node_settings import Settings
 from ariacluster_node.files.folder_reconciler import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S
+from ariacluster_node.files.group_transfer import source_of
 from ariacluster_node.models.hf_cache_links import CacheLinks, Link, Snapshot
 from ariacluster_node.models.known_models import by_path, oid_of
 from ariacluster_node.models.provenance import genuine_repository, is_file_of_commit
-from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.download_folder import in_thread
@@ -220,11 +220,22 @@ class HfCacheReconciler:
             if is_whole or self._needs_links(task_id, status):
                 self._linked[task_id] = status._replace(working_links=await self._link(group, repository))
         elif old:
-            status = await self._remove_faulty(group)
-            if _is_left_incomplete(old, group, status.working_links):
-                await self._remove(task_id)
+            async with self._files.replacing(source_of(group)):
+                status = await self._remove_faulty(group)
+                if await self._is_partly_updated(old.group, status.working_links):
+                    await self._remove(task_id)  # Offline, a client would take the remaining links for the whole model.
         if snapshot := self._snapshots.get(task_id):
             await self._on_disk(self._links.write_refs, snapshot.repository)
+
+    async def _is_partly_updated(self, linked: Task, working_links: int) -> bool:
+        """Return whether a model has lost links, and a sync or another download has published files since it was `linked`."""
+        if linked.listing is None or not linked.is_model or working_links >= linked.listing.file_count:
+            return False
+        for numbers in await self._files.pages(linked.id):
+            rows = (await self._files.look(linked.id, numbers)).files.values()
+            if any(row.path and (not row.claim or row.changed_at > linked.listing.listed_at) for row in rows):
+                return True
+        return False
 
     def _needs_links(self, task_id: str, status: _Status) -> bool:
         """Return whether the group must be linked again, because its status has changed since it was last linked.
@@ -352,17 +363,6 @@ def _prepare(cache: Path) -> None:
     cache.mkdir(parents=True, exist_ok=True)
     if not os.access(cache, os.W_OK | os.X_OK):
         raise OSError(errno.EACCES, os.strerror(errno.EACCES), str(cache))
-
-
-def _is_left_incomplete(snapshot: Snapshot, group: Task, working_links: int) -> bool:
-    """Return whether an update of the group has stopped after replacing files of the snapshot.
-
-    Offline, a client would take the remaining links for the whole model.
-    """
-    linked, wanted = snapshot.group.listing, group.listing
-    if linked is None or wanted is None or group.state not in (*INACTIVE, TaskState.PAUSED):
-        return False
-    return wanted.replaced_at > linked.listed_at and working_links < linked.file_count
 
 
 def _is_from_hub(task: Task) -> bool:

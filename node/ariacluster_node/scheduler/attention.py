@@ -13,7 +13,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ariacluster.domain.file_selection import file_choice
-from ariacluster.domain.task import CopyState, Task, TaskState, Trouble, name_of
+from ariacluster.domain.name_conflicts import OTHER_COMMIT
+from ariacluster.domain.task import DOWNLOADED, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.messages import message
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.cluster_state import ClusterState
@@ -67,7 +68,7 @@ class Concern(NamedTuple):
 
 def concern_of(task: Task) -> Concern | None:
     """Return the facts that decide whether the task needs attention; None if it can't need any in its present state."""
-    if task.has_canceled_update:
+    if _update_problem(task):
         return Concern(Trouble.OUTDATED)
     if task.hidden or task.state is TaskState.CANCELED or task.is_dry_run:
         return None
@@ -191,7 +192,16 @@ def _removed_names(state: ClusterState) -> dict[str, str]:
 
 def why_outdated(task: Task) -> str:
     """Return the message that explains the task's `Trouble.OUTDATED`, with the command that solves it."""
-    return message("sync.canceled_update", id=task.id) if task.has_canceled_update else task.sync_problem
+    return _update_problem(task) or task.sync_problem
+
+
+def _update_problem(task: Task) -> str:
+    """Return a message if a keeper of a model has files of another commit until the user acts; else an empty string."""
+    if task.has_canceled_update:
+        return message("sync.canceled_update", id=task.id)
+    if not task.is_model or task.state not in DOWNLOADED:
+        return ""
+    return next((copy.error for copy in task.copies if copy.job and copy.error.startswith(OTHER_COMMIT)), "")
 
 
 def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:

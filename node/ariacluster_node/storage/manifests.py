@@ -160,6 +160,10 @@ class Owner(NamedTuple):
         """
         return self.fate is Fate.GONE and heir.has_parts and heir.is_kept and self.head.source == heir.source
 
+    def predates_request_of(self, group: Manifest) -> bool:
+        """Return whether a user has asked the group to replace files after this file's version was listed."""
+        return max(self.head.naming.added_at, self.file.changed_at) < group.naming.replace_asked_at
+
     def belongs_to(self, group: Manifest) -> bool:
         """Return whether the group has recorded this file, even if its row was removed or set aside."""
         return group.has_parts and self.head.id.startswith(group.id)

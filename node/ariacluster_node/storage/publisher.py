@@ -389,7 +389,7 @@ def _may_replace(manifest: Manifest, own_name: str, owners: Sequence[Owner]) -> 
         return False
     if writer.fate is Fate.DELETED:
         return True
-    return writer.is_left_to(manifest) and writer.head.naming.added_at < naming.replace_asked_at
+    return writer.is_left_to(manifest) and writer.predates_request_of(manifest)
 
 
 def is_used_by_others(manifest: Manifest, owners: Sequence[Owner]) -> bool:

@@ -4,11 +4,13 @@ A node touches only files in the manifests of its folder. The replicated state a
 so it could name any of the user's files. Checking and reading is in `checked_files.py`.
 """
 
+import asyncio
 import os
 import posixpath
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -62,6 +64,7 @@ class StoredFiles(CheckedFiles):
         self._publisher = publisher
         self._deleter = FileDeleter(folder.root, manifests, publisher, self.open_now)
         self._parts = PartPublisher(folder, manifests, publisher, self._make_incoming)
+        self._replacing: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._superseded = SupersededFiles(folder.root, manifests, publisher)
 
     # -- delete ---------------------------------------------------------------------------------------------------
@@ -268,13 +271,22 @@ class StoredFiles(CheckedFiles):
         await in_thread("storage.cannot_delete", path.unlink)
         return NewFile(replace(row, digests=listing.files[0].digests), incoming / path.name / "1")
 
+    def replacing(self, source: int) -> asyncio.Lock:
+        """Return the lock that is held between checking and replacing files of the groups with this `Manifest.source`.
+
+        Hold it to remove their pins. That changes a file's fingerprint, so the file would be taken for an edited one.
+        """
+        return self._replacing.setdefault(source, asyncio.Lock())
+
     async def publish_part(self, head: Manifest, files: Mapping[int, NewFile]) -> dict[int, Unavailable]:
         """Publish files of a group by number, and return the errors of single ones. Raises `Unavailable` if the disk fails."""
         may_replace_others = head.naming.overwrites or await self.predecessors(head)
         replaced = files if may_replace_others else await read_in_thread(self._manifests.files_of, head.id, files)
-        if replaced:
+        if not replaced:
+            return await in_thread("storage.cannot_publish", self._parts.publish, head, files)
+        async with self.replacing(head.source):
             await self.check_in_the_way(head.dir, [files[number].row.name for number in replaced])
-        return await in_thread("storage.cannot_publish", self._parts.publish, head, files)
+            return await in_thread("storage.cannot_publish", self._parts.publish, head, files)
 
     async def inherit(self, head: Manifest, wanted: Mapping[int, ManifestFile]) -> dict[int, ManifestFile]:
         """Take over the `wanted` files that a removed group has left with the same content. Return their new rows by number."""
@@ -322,7 +334,9 @@ class StoredFiles(CheckedFiles):
 
     async def move_aside(self, head: Manifest, paths: Sequence[str]) -> None:
         """Check the files at these paths, and move them out of a model's folder (`SupersededFiles.move_aside`)."""
-        if paths:
+        if not paths:
+            return
+        async with self.replacing(head.source):
             await self.check_in_the_way("", paths)
             await in_thread("storage.cannot_publish", self._superseded.move_aside, head, paths)
 

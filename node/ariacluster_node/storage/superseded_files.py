@@ -72,4 +72,4 @@ def may_supersede(head: Manifest, owner: Owner) -> bool:
     """Return whether the model may take the place of a file that `SupersededFiles.unchanged_at` has found."""
     if owner.file.is_borrowed and not head.naming.moves_users_files:
         return False
-    return owner.belongs_to(head) or owner.head.naming.added_at < head.naming.replace_asked_at
+    return owner.belongs_to(head) or owner.predates_request_of(head)

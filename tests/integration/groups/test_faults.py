@@ -262,9 +262,13 @@ async def test_keeper_that_was_off_keeps_its_version_and_replaces_no_newer_one(
         return
     assert [files_in(source.on(node)) for node in (a, b)] == [source.files, original]
     assert found["reason_code"] == "copy.kept_older"
+    await ask(a, "POST", f"/tasks/{group['id']}/move", {"node": b.name, "from": a.name})
+    await task_when(a, group, lambda task: "copy.only_newer" in str(task["locations"]), "the newer copy stays")
+    assert files_in(source.on(a)) == source.files
     await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
     assert not any(place["kept_files"] for place in (await completed(a, group))["locations"])
-    assert [files_in(source.on(node)) for node in (a, b)] == [source.files] * 2
+    assert files_in(source.on(b)) == source.files
+    await gone(source.on(a))
 
 
 async def test_name_that_is_taken_on_the_way_fails_nothing(cluster: Cluster, source: Source) -> None:

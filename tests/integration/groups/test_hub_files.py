@@ -36,8 +36,10 @@ def client_of(node: Node) -> NodeClient:
     return NodeClient(f"http://{node.address}", token=node.token)
 
 
-async def downloads_for(node: Node, served: Hub, link: str, **fields: Any) -> list[TaskCreate]:
-    request = GroupCreate(url=link, hub=served.site.url, detect=True, defaults=TaskCreate(**fields))
+async def downloads_for(
+    node: Node, served: Hub, link: str, *, replace: bool = False, **fields: Any
+) -> list[TaskCreate]:
+    request = GroupCreate(url=link, hub=served.site.url, detect=True, replace=replace, defaults=TaskCreate(**fields))
     async with client_of(node) as client:
         return [found.to_task(request.defaults) for found in (await client.preview_group(request)).single_files]
 
@@ -134,6 +136,17 @@ async def test_changed_file_is_refused_until_the_old_one_is_gone(node: Node) -> 
         (node.downloads / "changed/a").unlink()
         await add(node, served, "hf://org/changed/a", dir="changed")
     assert content(node.downloads / "changed") == {"a": b"new"}
+
+
+async def test_parts_keep_their_names_and_are_replaced_only_on_request(node: Node) -> None:
+    link, newer = f"hf://org/split/{min(PARTS)}", dict.fromkeys(PARTS, b"new")
+    async with hub("org/split", PARTS) as served:
+        await add(node, served, link, dir="split")
+        served.commit(newer)
+        assert {task["status"] for task in await add(node, served, link, dir="split", force=True)} == {"failed"}
+        assert content(node.downloads / "split") == PARTS
+        await add(node, served, link, dir="split", replace=True)
+    assert content(node.downloads / "split") == newer
 
 
 async def test_web_app_adds_each_file_once_among_other_links(node: Node) -> None:

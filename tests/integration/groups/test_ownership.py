@@ -96,6 +96,30 @@ async def test_update_moves_only_our_unchanged_files_aside_and_a_rollback_syncs(
     assert [stored(nas, model), stored(laptop, model)] == [MODEL, MODEL | users]
 
 
+async def test_copy_of_an_older_commit_neither_joins_nor_replaces_a_newer_one(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    newer = (await add(laptop, model, exclude=["*.md"]))["task"]
+    older = (await add(nas, model, replace=True))["task"]
+    model.commit(SHARDED)
+    await completed(nas, f"/groups/{newer['id']}/sync", {"replace": True})
+    await ask(nas, "POST", f"/tasks/{older['id']}/copy", {"node": laptop.name})
+    await task_when(nas, older, lambda task: task["reason_code"] == "group.listed_commit", "the copy is refused")
+    await ask(nas, "DELETE", f"/tasks/{newer['id']}")
+    await task_when(nas, older, lambda task: task["reason_code"] == "group.earlier_commit", "it is still refused")
+    assert stored(laptop, model) == SHARDED
+    await completed(nas, f"/groups/{older['id']}/sync", {"replace": True})
+    assert [stored(nas, model), stored(laptop, model)] == [SHARDED, SHARDED]
+
+
+async def test_removed_download_of_another_revision_and_selection_moves_aside(cluster: Cluster, model: Hub) -> None:
+    nas = cluster.nodes[0]
+    pinned = await add(nas, model, url=f"hf://{model.repository}@{model.sha()}")
+    await ask(nas, "DELETE", f"/tasks/{pinned['task']['id']}")
+    model.commit(CONFIG | Q4)
+    result = await add(nas, model, include=["*.json"], replace=True)
+    assert (stored(nas, model), superseded(nas, result)) == (CONFIG | Q4, Q8)
+
+
 async def test_further_files_come_from_the_commit_that_the_model_has(cluster: Cluster, model: Hub) -> None:
     nas = cluster.nodes[0]
     await add(nas, model, include=["*.json"])

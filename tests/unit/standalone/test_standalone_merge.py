@@ -54,6 +54,7 @@ async def test_merge_of_two_commits_has_only_files_of_the_updated_one() -> None:
         return GroupSpec(source="huggingface", revision=commit, listing=listing, tree=tree)
 
     updated = await model("new", [entry("config", 5)], [entry("q4", 5)], listed_at=5, replaced_at=5)
+    updated = replace(updated, revision_at=5)
     extended = await model("old", [entry("config"), entry("q4", 9), entry("q5", 9)], [], listed_at=9)
     for sides in ((updated, extended), (extended, updated)):
         merged = await merge_listings(listings, GroupSpec(revision="old"), *sides)

@@ -430,7 +430,7 @@ def _group_advice(task: TaskResource) -> dict[str, Any] | None:
     """Return what may repair a failed or outdated group, in the form of `_advice`, or None if it needs no repair."""
     cause = task.reason_values.get("error")
     has_other_commit = isinstance(cause, dict) and cause.get("code") in OTHER_COMMIT
-    if has_other_commit or task.reason_code == "sync.canceled_update":
+    if has_other_commit or task.reason_code in ("sync.canceled_update", *OTHER_COMMIT):
         return {"text": "task.advice.update_model", "actions": ["replace_changed"]}
     if task.attention == Trouble.OUTDATED:
         action = "replace_changed" if task.reason_code == "sync.changed" else "sync"
