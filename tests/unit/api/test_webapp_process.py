@@ -95,7 +95,8 @@ async def test_web_app_whose_socket_was_deleted_is_restarted() -> None:
         while path == first:
             with suppress(FileNotFoundError, ConnectionRefusedError):
                 async with web_app.in_use() as path:
-                    await asyncio.open_unix_connection(path)
+                    _, writer = await asyncio.open_unix_connection(path)
+                    writer.close()
             await asyncio.sleep(0.01)
 
 

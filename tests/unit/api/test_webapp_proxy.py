@@ -36,7 +36,7 @@ class Site:
 
     async def visit(self, request: bytes) -> Streams:
         reader, writer = await asyncio.open_connection("127.0.0.1", self._port, local_addr=("127.0.0.7", 0))
-        self._stack.callback(writer.transport.abort)
+        self._keep_open(writer)
         writer.write(request)
         return reader, writer
 
@@ -44,8 +44,12 @@ class Site:
         """Return the head of the next request that the web app gets, and the writer for its answer."""
         self.is_started.set()
         reader, writer = await self.forwarded.get()
-        self._stack.callback(writer.transport.abort)
+        self._keep_open(writer)
         return await reader.readuntil(b"\r\n\r\n"), writer
+
+    def _keep_open(self, writer: asyncio.StreamWriter) -> None:
+        # The callback must hold the writer itself, because Python closes the connection of a writer that it collects.
+        self._stack.callback(lambda: writer.transport.abort())
 
 
 @pytest.fixture
