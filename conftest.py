@@ -28,7 +28,7 @@ if "tests" not in sys.modules:
 from tests.support import locked
 from tests.support.fakes.site import delete_nodes
 
-pytest_plugins = ["tests.support.costs"]
+pytest_plugins = ["tests.support.costs", "tests.support.watchdog"]
 
 settings.register_profile(
     "tests", deadline=None, phases=(Phase.explicit, Phase.reuse, Phase.generate, Phase.target, Phase.shrink)
@@ -38,6 +38,9 @@ settings.load_profile("tests")
 UNIT_TESTS = Path(__file__).parent / "tests" / "unit"
 AGAINST_WHEEL = os.environ.get("TEST_WHEEL") == "1"
 MAX_SUMMARY_CHARS = 1000
+
+UNIT_TIMEOUT_S = 25
+"""With the few seconds that tests/support/watchdog.py leaves for cleaning up, a unit test that hangs fails within 30 s."""
 
 MAX_NEW_DESCRIPTORS = 20
 """A module may leave this many more open than it has found. Shared servers and fixtures need some."""
@@ -75,6 +78,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.skip(reason="needs an open cluster, or locks it by itself"))
         if AGAINST_WHEEL and item.get_closest_marker("needs_sources"):
             item.add_marker(pytest.mark.skip(reason="installs from the checkout"))
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Give a unit test the short timeout, unless it is slow or a mark or `--timeout` sets another one."""
+    has_timeout = item.get_closest_marker("timeout") or item.config.getoption("timeout") is not None
+    if item.path.is_relative_to(UNIT_TESTS) and not item.get_closest_marker("slow") and not has_timeout:
+        item.add_marker(pytest.mark.timeout(UNIT_TIMEOUT_S))
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:

@@ -15,8 +15,6 @@ from tests.support.repetitive_input import (
     scanners,
 )
 
-pytestmark = pytest.mark.timeout(300)
-
 SHORT = 2_000
 
 
