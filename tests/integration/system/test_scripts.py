@@ -112,7 +112,8 @@ async def test_setup_replaces_a_half_made_environment_and_says_that_it_needs_the
     env = offline | {"PIP_INDEX_URL": f"http://127.0.0.1:{ports.free_port()}/", "PYTHON": sys.executable}
     async with processes.running([tmp_path / "scripts/setup"], tmp_path / "logs", env=env) as script:
         assert await script.wait(timeout=2 * TIMEOUT_S) == 1
-        _, error = (await script.text()).splitlines()
+        *progress, error = (await script.text()).splitlines()
+    assert [line.split()[0] for line in progress] == ["Creating", "Installing"]
     assert "needs the internet" in error
     assert (tmp_path / ".venv/bin/pip").exists()
 
