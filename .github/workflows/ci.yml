@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 40 # the run takes at most 25 minutes on two cores
     container:
-      # `scripts/test --ci` installs Debian's packages as root; Ubuntu has Chromium only as a snap.
+      # `.ci/run` installs Debian's packages as root; Ubuntu has Chromium only as a snap.
       image: python:3.11-bookworm
       # The lab creates network namespaces and mounts. Tests kill nodes, and an init process must reap their children.
       options: --privileged --init
@@ -25,6 +25,5 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      # Some tests clone the checkout, which git refuses while it belongs to the runner's user.
-      - run: chown -R root:root .
+      - run: pip install uv # It provides the current Python.
       - run: .ci/run

@@ -20,7 +20,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # Some tests clone the checkout, which git refuses while it belongs to the runner's user.
       - run: chown -R root:root .
+      - run: pip install uv # It provides the newest Python.
       - run: apt-get update && apt-get install -y --no-install-recommends docker.io docker-compose iptables mmdebstrap
       - run: scripts/test --slow
         env:

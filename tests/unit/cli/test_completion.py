@@ -130,12 +130,14 @@ async def test_bash(api: ServedApi, tmp_path: Path) -> None:
     assert lines == ["watch", "alpha pi", "random", "pi", "failed", "pi"]
 
 
+@pytest.mark.medium  # needs fish
 async def test_fish(api: ServedApi, tmp_path: Path) -> None:
     script = 'complete -C "ariacluster node drain "; complete -C "ariacluster add scr"'
     known = await asyncio.to_thread(shell, "fish", script, api.url, tmp_path)
     assert known == "alpha\tonline\npi\tonline\nscript\n"
 
 
+@pytest.mark.medium  # needs zsh
 async def test_zsh_runs_nothing_from_a_task_name(site: ServedSite, api: ServedApi, tmp_path: Path) -> None:
     await site.put("pending", out="\\$(id) `id` [/b].iso")
     script = (

@@ -21,6 +21,8 @@ from tests.support.single_calls import discard, publish
 
 from .steps import COPY, FILES, NODE, OTHER, A, B, Nodes, below, download, faults, power_cuts, receive, refuse, write
 
+pytestmark = pytest.mark.medium  # CI runs the quick tests without the right to mount
+
 WORK = PublishRequest(A, 1, "usb/new", 7)
 WHOLE = {f"new/{name}": data for name, data in FILES.items()}
 
@@ -75,7 +77,6 @@ async def test_download_is_copied_to_the_disk(
     assert os.listdir(root / ".ariacluster" / NODE) == os.listdir(disk.content / ".ariacluster" / NODE) == []
 
 
-@pytest.mark.medium
 async def test_crash_at_any_moment_leaves_exactly_one_intact_copy(nodes: Nodes, root: Path, disk: Disk) -> None:
     for cut in power_cuts(root):
         for path in (*disk.content.iterdir(), root / ".ariacluster/disks"):
