@@ -37,12 +37,10 @@ async def fetch(
 
 @pytest.mark.smoke
 async def test_get_finished_file_from_any_node(tmp_path: Path) -> None:
-    served = tmp_path / "served"
-    served.mkdir()
-    (served / "data.bin").write_bytes(CONTENT)
-    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 2) as cluster:
+    async with origin.serving() as web, nodes.cluster(tmp_path / "nodes", 2) as cluster:
+        url = web.put("/data.bin", CONTENT)
         task: dict[str, Any]
-        _, task = await cluster.nodes[0].post("/tasks", {"url": web.url("data.bin"), "out": NAME, "dir": "a/b"})
+        _, task = await cluster.nodes[0].post("/tasks", {"url": url, "out": NAME, "dir": "a/b"})
         [task] = await cluster.finished([task["id"]])
         holder = cluster.node(task["node_name"])
         [other] = [node for node in cluster.nodes if node is not holder]
