@@ -13,7 +13,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from hypothesis import Phase, settings
+from hypothesis import HealthCheck, Phase, given, settings, strategies
 
 if "tests" not in sys.modules:
     root = Path(__file__).parent / "tests"
@@ -85,6 +85,18 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     has_timeout = item.get_closest_marker("timeout") or item.config.getoption("timeout") is not None
     if item.path.is_relative_to(UNIT_TESTS) and not item.get_closest_marker("slow") and not has_timeout:
         item.add_marker(pytest.mark.timeout(UNIT_TIMEOUT_S))
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Let Hypothesis fill its caches. In a fresh clone, that would use up much of the first test's timeout."""
+
+    @settings(max_examples=20, database=None, suppress_health_check=list(HealthCheck))
+    @given(strategies.text())
+    def draw_texts(text: str) -> None:
+        pass
+
+    if any(item.get_closest_marker("hypothesis") for item in session.items):
+        draw_texts()
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
