@@ -11,8 +11,18 @@ MAX_TAG_BYTES = 4 * CHUNK_BYTES
 """The maximum size of one XML tag or declaration. Text and comments may be longer."""
 
 
+def disable_deferral(parser: expat.XMLParserType) -> None:
+    """Make the parser read each chunk at once, so that `CurrentByteIndex` is the start of the unfinished tag.
+
+    Since version 2.6, Expat waits for more data after a long tag, to avoid quadratic time. `MAX_TAG_BYTES` does that here.
+    """
+    if hasattr(parser, "SetReparseDeferralEnabled"):
+        parser.SetReparseDeferralEnabled(False)
+
+
 def parse_in_chunks(parser: expat.XMLParserType, data: bytes) -> bool:
     """Parse a whole document. Stop and return False at a tag that is too long. Raises the errors of the parser."""
+    disable_deferral(parser)
     start = 0
     while start < len(data):
         stop, unfinished = start + CHUNK_BYTES, parser.CurrentByteIndex

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from xml.parsers import expat
 
 from ariacluster.domain.errors import ListingFailed
-from ariacluster.xml_chunks import MAX_TAG_BYTES
+from ariacluster.xml_chunks import MAX_TAG_BYTES, disable_deferral
 from ariacluster_node.system.concurrency import in_turns
 
 CHUNK_BYTES = 16 * 1024
@@ -37,6 +37,7 @@ async def read_records(body: bytes, root: str) -> AsyncIterator[tuple[str, dict[
     """
     reader, names = _Reader(), dict[str, str]()
     parser = expat.ParserCreate(intern=names)
+    disable_deferral(parser)
     parser.buffer_text = True
     parser.StartElementHandler, parser.EndElementHandler = reader.start, reader.end
     parser.CharacterDataHandler = reader.text
