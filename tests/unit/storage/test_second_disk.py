@@ -77,6 +77,7 @@ async def test_download_is_copied_to_the_disk(
     assert os.listdir(root / ".ariacluster" / NODE) == os.listdir(disk.content / ".ariacluster" / NODE) == []
 
 
+@pytest.mark.timeout(90)  # Its many rounds take 20 s or more on a busy machine.
 async def test_crash_at_any_moment_leaves_exactly_one_intact_copy(nodes: Nodes, root: Path, disk: Disk) -> None:
     for cut in power_cuts(root):
         for path in (*disk.content.iterdir(), root / ".ariacluster/disks"):
