@@ -210,10 +210,11 @@ async def test_start_fails_without_a_free_port(
 ) -> None:
     taken = next(c.laddr.port for c in psutil.Process(downloader.pid).net_connections() if c.status == "LISTEN")
     monkeypatch.setattr(process_module, "_free_port", lambda: taken)
+    earlier = psutil.Process().children()  # Other tests have run in this process, too.
     with pytest.raises(StartFailed, match="does not start"):
         async with running(tmp_path / "second", path):
             pass
-    assert not [child for child in psutil.Process().children() if child.pid != downloader.pid and alive(child.pid)]
+    assert not [child for child in psutil.Process().children() if child not in earlier and alive(child.pid)]
 
 
 async def test_missing_data_folder(path: str, tmp_path: Path) -> None:
