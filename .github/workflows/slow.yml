@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     container: # see ci.yml for the reasons
-      image: python:3.11-bookworm
+      image: python:3.11-trixie # For the newest Python, the wheel of orjson needs a newer glibc than bookworm has.
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
@@ -23,7 +23,7 @@ jobs:
       # Some tests clone the checkout, which git refuses while it belongs to the runner's user.
       - run: chown -R root:root .
       - run: pip install uv # It provides the newest Python.
-      - run: apt-get update && apt-get install -y --no-install-recommends docker.io docker-compose iptables mmdebstrap
+      - run: apt-get update && apt-get install -y --no-install-recommends docker.io docker-cli docker-compose iptables mmdebstrap
       - run: scripts/test --slow
         env:
           TEST_DOCKER: "1" # fail instead of skipping
