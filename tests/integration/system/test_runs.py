@@ -17,4 +17,6 @@ async def selected_by(*arguments: str) -> set[str]:
 async def test_every_test_runs_in_ci_or_in_the_slow_run() -> None:
     every_test = await selected_by("tests")
     assert len(every_test) > 9000
-    assert every_test - await selected_by("--ci") - await selected_by("--slow") == set()
+    quick, medium = await selected_by(), await selected_by("--medium")
+    assert quick.isdisjoint(medium)
+    assert every_test - quick - medium - await selected_by("--slow") == set()
