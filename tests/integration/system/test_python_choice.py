@@ -11,9 +11,10 @@ from tests.support.commands import ROOT
 
 pytestmark = pytest.mark.integration
 
-GOOD = "pass"
+GOOD = "sys.version_info = (3, 11)"
 OLD = "sys.version_info = (3, 10, 13)"
-NO_ENSUREPIP = "sys.modules['ensurepip'] = None"
+NO_ENSUREPIP = f"{GOOD}; sys.modules['ensurepip'] = None"
+NO_WHEELS = "import platform; platform.libc_ver = lambda: ('glibc', '2.36'); sys.version_info = (3, 15)"
 FAILING = "sys.exit(127)"
 
 PYTHON = """
@@ -66,7 +67,7 @@ def test_python3_is_preferred(machine: Machine) -> None:
     assert machine.chosen_python() == default
 
 
-@pytest.mark.parametrize("flaw", [OLD, NO_ENSUREPIP, FAILING])
+@pytest.mark.parametrize("flaw", [OLD, NO_ENSUREPIP, NO_WHEELS, FAILING])
 @pytest.mark.parametrize("name", ["python3", "python3.12"])
 def test_unsuitable_python_is_passed_over(machine: Machine, flaw: str, name: str) -> None:
     machine.add_python("shims/python3", flaw)
