@@ -15,6 +15,7 @@ from ariacluster.domain.task import Task
 from ariacluster_node.files.group_transfer import TransferContext, head_of
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.manifests import Manifest
+from ariacluster_node.storage.publisher import is_used_by_others
 from ariacluster_node.storage.superseded_files import may_supersede
 from ariacluster_node.system.concurrency import in_turns
 
@@ -22,11 +23,14 @@ from ariacluster_node.system.concurrency import in_turns
 async def check_updatable(context: TransferContext, group: Task) -> None:
     """Raise `Conflict` if this keeper has files of another commit that the model may neither replace nor move aside."""
     head = head_of(group, context.files.folder)
-    if not head.is_kept:
+    if not (group.is_model and head.is_kept):
         return
     if other := _other_model_in_folder(context, group):
         raise Conflict(LISTED_COMMIT, id=group.id, other=other.id)
+    await _recognize_users_files(context, group, head)
     for owner in await context.files.unchanged_at(head, await _paths_of_other_commits(context, group, head)):
+        if is_used_by_others(head, [owner]):
+            raise Conflict(LISTED_COMMIT, id=group.id, other=owner.head.task)
         if not may_supersede(head, owner):
             code = USERS_COMMIT if owner.file.is_borrowed else EARLIER_COMMIT
             raise Conflict(code, id=group.id, folder=superseded_folder(group.spec.path))
@@ -38,10 +42,21 @@ async def move_superseded(context: TransferContext, group: Task) -> None:
     await context.files.move_aside(head, await _paths_of_other_commits(context, group, head))
 
 
+async def _recognize_users_files(context: TransferContext, group: Task, head: Manifest) -> None:
+    """Record the files that the user has put into the folder, if they have the content from before the model's last update."""
+    listing = group.listing
+    if listing is None or not listing.replaced_at or not await context.files.exists(group.spec.path):
+        return
+    for index in range(len(listing.pages)):
+        async for number, entry in in_turns((await context.read_page(listing, index)).items()):
+            if entry.earlier:
+                size, checksum = entry.earlier
+                row = ManifestFile(name=f"{group.spec.out}/{entry.path}", size=size, modified=0, checksum=checksum)
+                await context.files.borrow(head, number, row)
+
+
 def _other_model_in_folder(context: TransferContext, group: Task) -> Task | None:
     """Return the download that was first in the model's folder on this node, if it is at another commit."""
-    if not group.is_model:
-        return None
     state, keepers = context.replica.state, []
     for model in (state.tasks[task_id] for task_id in state.groups):
         copy = model.copy_in(context.files.folder)

@@ -208,7 +208,8 @@ class FolderPlanner:
     def _current(self, old: Entry, listed: Entry) -> Entry:
         """Return the entry for a file that no node has yet. It takes the source's current link, which may name a new commit."""
         is_same = (old.size, old.checksum, old.version) == (listed.size, listed.checksum, listed.version)
-        return replace(_without_login(listed), changed_at=old.changed_at if is_same else self._plan.draft.listed_at)
+        changed_at = old.changed_at if is_same else self._plan.draft.listed_at
+        return replace(_without_login(listed), changed_at=changed_at, earlier=old.earlier)
 
     def _plan_unlisted_file(self, file: KnownFile) -> Entry:
         """Count a file that is gone from the source or no longer selected, and return its entry for the next listing.

@@ -9,7 +9,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import Duplicate
+from ariacluster.domain.errors import Duplicate, InvalidInput
 from ariacluster.domain.hub_links import may_be_hub_file, parse_address, parse_link
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import Task, name_of
@@ -44,11 +44,13 @@ class HubFiles:
     async def preview(self, plan: Plan, as_folder: GroupPreview) -> GroupPreview:
         """Return the preview of the single downloads, or `as_folder` if the link names no file.
 
-        Raises `Duplicate` if the list has another version of a file at the same place.
+        Raises `Duplicate` if the list has another version of a file at the same place, and `InvalidInput` for `replace`.
         """
         entries = await self._wanted_entries(plan) if self._may_be_file else []
         if not entries:
             return as_folder
+        if self.request.replace:
+            raise InvalidInput("group.replace_file")
         defaults = self.request.defaults
         tree = [
             TreeEntry(
@@ -107,9 +109,7 @@ class HubFiles:
         if is_followed(url, defaults.options):  # A torrent or Metalink has its own names and checksums.
             return file
         file = replace(file, out=file.out or entry.path, checksum=file.checksum or entry.checksum)
-        if self.request.replace:
-            file = replace(file, options=(_EXACT_NAME, ("allow-overwrite", "true")))
-        elif is_part:  # Programs find the parts by their names, and would load an older file that has one of them.
+        if is_part:  # Programs find the parts by their names, and would load an older file that has one of them.
             file = replace(file, options=(_EXACT_NAME,))
         spec = self.submissions.validate(file.to_task(defaults))
         return replace(file, force=file.force or await self._needs_force(spec))
@@ -117,17 +117,17 @@ class HubFiles:
     async def _needs_force(self, spec: TaskSpec) -> bool:
         """Return whether the download would be refused as a duplicate, although no other one saves this file at that path.
 
-        Raises `Duplicate` if one has other content there, unless the request replaces that.
+        Raises `Duplicate` if one has other content there. That file must not pass for the one that the hub has now.
         """
         known = islice(self.replica.state.duplicates_of(spec), MAX_SOURCES)
         await self.submissions.refresh_copies(task.id for task in known)
         duplicates = blocking_duplicates(self.replica.state, spec)
-        at_path = [task for task in duplicates if (task.spec.dir, name_of(task)) == (spec.dir, spec.out)]
+        at_path = [
+            task for task in duplicates if (task.spec.dir, task.spec.out or name_of(task)) == (spec.dir, spec.out)
+        ]
         if at_path and all(_has_other_content(task, spec) for task in at_path):
-            if self.request.replace:
-                return True
             old = at_path[0]
-            raise Duplicate("refused.other_version", name=name_of(old), task=old.id)
+            raise Duplicate("refused.other_version", name=name_of(old), id=old.id, task=old.id)
         return bool(duplicates) and not at_path
 
 

@@ -34,10 +34,11 @@ async def files_of_commit(listings: Listings, model: GroupSpec) -> EntryTable:
 def at_commit(entry: Entry, commit: EntryTable, listed_at: int) -> Entry:
     """Return the entry as the files of `commit` have it. If that changes it, `listed_at` becomes its `changed_at`."""
     found = commit.find(entry.path)
+    earlier = (entry.size or 0, entry.checksum) if entry.checksum else None
     if found is None:
         if entry.is_superseded:
             return entry
-        return replace(entry, is_dropped=True, is_superseded=True, changed_at=listed_at)
+        return replace(entry, is_dropped=True, is_superseded=True, changed_at=listed_at, earlier=earlier)
     if entry.has_content_of(found.entry) and not entry.is_superseded:
         return entry
-    return replace(found.entry, is_dropped=entry.is_dropped, changed_at=listed_at)
+    return replace(found.entry, is_dropped=entry.is_dropped, changed_at=listed_at, earlier=earlier)

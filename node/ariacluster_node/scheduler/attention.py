@@ -199,9 +199,14 @@ def _update_problem(task: Task) -> str:
     """Return a message if a keeper of a model has files of another commit until the user acts; else an empty string."""
     if task.has_canceled_update:
         return message("sync.canceled_update", id=task.id)
-    if not task.is_model or task.state not in DOWNLOADED:
+    if task.listing is None or not task.is_model or task.state not in DOWNLOADED:
         return ""
-    return next((copy.error for copy in task.copies if copy.job and copy.error.startswith(OTHER_COMMIT)), "")
+    for copy in task.copies:
+        # Unlike a folder that only lacks files, a model is of no use if the disk has filled up halfway through its update.
+        is_left_behind = task.state is TaskState.COMPLETED and 0 < copy.arrived_at < task.listing.replaced_at
+        if copy.job and (copy.error.startswith(OTHER_COMMIT) or (is_left_behind and copy.error.startswith(NO_ROOM))):
+            return copy.error
+    return ""
 
 
 def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:

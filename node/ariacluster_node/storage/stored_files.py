@@ -8,13 +8,13 @@ import asyncio
 import os
 import posixpath
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError, NotFound, NotReady, Unavailable
+from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import split_path
 from ariacluster_node.storage.check_results import Depth, Findings, Proof
 from ariacluster_node.storage.checked_files import CheckedFiles, read_in_thread
@@ -25,6 +25,7 @@ from ariacluster_node.storage.group_parts import Forecast, PartPublisher, digest
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     MAX_BATCH_BYTES,
+    NO_FILE,
     BatchRequest,
     FileRow,
     Listing,
@@ -34,6 +35,7 @@ from ariacluster_node.storage.interface import (
     RowsRequest,
 )
 from ariacluster_node.storage.manifests import Manifest, Manifests, Owner
+from ariacluster_node.storage.open_files import StoredFile
 from ariacluster_node.storage.pins import PINS, Pins
 from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.storage.safe_paths import (
@@ -323,6 +325,27 @@ class StoredFiles(CheckedFiles):
         """Return the group's rows among these numbers that own their paths, even if their files have left the group."""
         rows = await read_in_thread(lambda: self._manifests.files_of(group_id, numbers, with_removed=True))
         return [row for row in rows.values() if row.claim]
+
+    async def borrow(self, head: Manifest, number: int, wanted: ManifestFile) -> None:
+        """Record the file at the path of `wanted` as borrowed, if it has that size and checksum and no manifest knows it."""
+
+        def open_unknown() -> StoredFile | None:
+            path = path_in(head, wanted)
+            if self._manifests.files_of(head.id, number).get(number, NO_FILE).path or self._manifests.owner_of(path):
+                return None
+            with suppress(FileNotFoundError, NotADirectoryError, NotFound, Conflict):
+                status = os.lstat(self._root / path)
+                row = replace(wanted, path=path, modified=status.st_mtime_ns, claim=self._manifests.next_stamp())
+                return self._open(row)
+            return None
+
+        if (file := await read_in_thread(open_unknown)) is None:
+            return
+        with closing(file):
+            is_same = await self._has_checksum(file)
+        if is_same:
+            borrowed = replace(file.entry, fingerprint=file.fingerprint, is_borrowed=True)
+            await in_thread("storage.cannot_write", self._manifests.save_part, head, {number: borrowed})
 
     async def unchanged_at(self, head: Manifest, paths: Sequence[str]) -> list[Owner]:
         """Check the files at these paths, and return the rows that `SupersededFiles.unchanged_at` finds."""

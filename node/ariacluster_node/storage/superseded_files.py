@@ -30,17 +30,21 @@ class SupersededFiles:
         self._publisher = publisher
 
     def unchanged_at(self, head: Manifest, path: str) -> Owner | None:
-        """Return the row of the file at `path`, if it is unchanged and only this model or a removed download of it has it."""
+        """Return the row of the file at `path`, if it is unchanged and this model or a removed download of it has it.
+
+        If another download in the list has the file, too, the row is that download's.
+        """
         with self._manifests.current():
             owners = self._manifests.owners_of(path)
             try:
                 fingerprint = fingerprint_of(os.lstat(self._root / checked(path)))
             except (FileNotFoundError, NotADirectoryError):
                 return None
-        if is_used_by_others(head, owners):
-            return None
         related = (owner for owner in owners if owner.belongs_to(head) or owner.is_left_to(head))
-        return next((owner for owner in related if owner.file.fingerprint == fingerprint), None)
+        unchanged = next((owner for owner in related if owner.file.fingerprint == fingerprint), None)
+        if unchanged is None:
+            return None
+        return next((owner for owner in owners if is_used_by_others(head, [owner])), unchanged)
 
     def move_aside(self, head: Manifest, paths: Iterable[str]) -> None:
         """Move the files at these paths to the model's `superseded_folder`, if they are unchanged and the model may do so."""
@@ -70,6 +74,8 @@ class SupersededFiles:
 
 def may_supersede(head: Manifest, owner: Owner) -> bool:
     """Return whether the model may take the place of a file that `SupersededFiles.unchanged_at` has found."""
+    if is_used_by_others(head, [owner]):
+        return False
     if owner.file.is_borrowed and not head.naming.moves_users_files:
         return False
     return owner.belongs_to(head) or owner.predates_request_of(head)

@@ -138,15 +138,23 @@ async def test_changed_file_is_refused_until_the_old_one_is_gone(node: Node) -> 
     assert content(node.downloads / "changed") == {"a": b"new"}
 
 
-async def test_parts_keep_their_names_and_are_replaced_only_on_request(node: Node) -> None:
+async def test_parts_are_neither_numbered_nor_overwritten(node: Node) -> None:
     link, newer = f"hf://org/split/{min(PARTS)}", dict.fromkeys(PARTS, b"new")
     async with hub("org/split", PARTS) as served:
         await add(node, served, link, dir="split")
         served.commit(newer)
         assert {task["status"] for task in await add(node, served, link, dir="split", force=True)} == {"failed"}
-        assert content(node.downloads / "split") == PARTS
-        await add(node, served, link, dir="split", replace=True)
-    assert content(node.downloads / "split") == newer
+        with pytest.raises(InvalidInput, match="one file"):
+            await add(node, served, link, dir="split", replace=True)
+    assert content(node.downloads / "split") == PARTS
+
+
+async def test_file_that_got_a_number_is_still_a_duplicate(node: Node) -> None:
+    async with hub("org/namesakes", {"unet/x": b"1", "vae/x": b"2"}) as served:
+        for path in ("unet/x", "vae/x"):
+            await add(node, served, f"hf://org/namesakes/{path}", dir="namesakes")
+        with pytest.raises(Duplicate):
+            await add(node, served, "hf://org/namesakes/vae/x", dir="namesakes")
 
 
 async def test_web_app_adds_each_file_once_among_other_links(node: Node) -> None:

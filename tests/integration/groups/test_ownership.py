@@ -120,6 +120,17 @@ async def test_removed_download_of_another_revision_and_selection_moves_aside(cl
     assert (stored(nas, model), superseded(nas, result)) == (CONFIG | Q4, Q8)
 
 
+async def test_update_recognizes_the_old_commit_in_a_copy_that_the_user_has_made(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    await add(nas, model)
+    edited = {"Q4.gguf": b"e" * 4000}
+    put(laptop, model, MODEL | edited)
+    model.commit(SHARDED)
+    _, result = await laptop.post("/groups", request_for(model, replace=True), Authorization=f"Bearer {laptop.token}")
+    await Cluster([laptop]).finished([result["task"]["id"]])
+    assert (stored(laptop, model), superseded(laptop, result)) == (SHARDED | edited, CONFIG | Q8)
+
+
 async def test_further_files_come_from_the_commit_that_the_model_has(cluster: Cluster, model: Hub) -> None:
     nas = cluster.nodes[0]
     await add(nas, model, include=["*.json"])

@@ -432,7 +432,7 @@ def _group_advice(task: TaskResource) -> dict[str, Any] | None:
     has_other_commit = isinstance(cause, dict) and cause.get("code") in OTHER_COMMIT
     if has_other_commit or task.reason_code in ("sync.canceled_update", *OTHER_COMMIT):
         return {"text": "task.advice.update_model", "actions": ["replace_changed"]}
-    if task.attention == Trouble.OUTDATED:
+    if task.attention == Trouble.OUTDATED and task.group and task.group.sync and task.group.sync.problem:
         action = "replace_changed" if task.reason_code == "sync.changed" else "sync"
         return {"text": "task.advice.outdated", "actions": [action, "edit_schedule"]}
     if task.status != "failed":
