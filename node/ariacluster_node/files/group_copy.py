@@ -78,10 +78,8 @@ class GroupCopy:
             if not has_space:
                 try:
                     await model_folder.check_updatable(self._context, self._group)
-                except (
-                    Conflict
-                ) as error:  # `match_result` reports this, because only a delivery can fail by a copy's error.
-                    raise NotReady(error.message) from None
+                except Conflict:
+                    return  # `match_result` reports this, because a copy's error can only fail a group that has its result.
                 await self.transfer.space.reserve(self._read_page)
                 has_space = True
             senders = Senders(group.id, downloader, self._upstream)
