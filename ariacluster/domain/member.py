@@ -37,6 +37,9 @@ def is_address(text: str) -> bool:
     return True
 
 
+MAX_ADDRESSES = 8
+"""The most addresses that a member registers: enough for a cable, Wi-Fi and two VPNs, each with IPv4 and IPv6."""
+
 MAX_ALIASES = 16
 """The most former names and ids that a member keeps. A container may get a new host name with every start."""
 
@@ -71,6 +74,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     id: str
     name: str
     address: str
+    """The IP address for people: that on the LAN, if the machine has one. Other nodes try all `addresses`."""
     port: int
     """The port of the node's API at `address`."""
     raft_address: str
@@ -122,6 +126,10 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The node's own setting `forget_after` in seconds. It applies while the node leads, unless the cluster sets one."""
     hf_cache: str = ""
     """The cache of Hugging Face in which the node links its models, or empty."""
+    addresses: tuple[str, ...] = ()
+    """The IP addresses at which other members may reach the node: at most `MAX_ADDRESSES`, with those of tunnels last."""
+    away: bool = False
+    """Whether the node is a laptop away from home that reaches its cluster through a tunnel."""
 
     def __post_init__(self) -> None:
         """Convert a witness from an old log or snapshot into a node that was started drained, which behaves the same.
@@ -146,6 +154,11 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     def api_address(self) -> str:
         """The `host:port` of the node's API."""
         return host_port(self.address, self.port)
+
+    @property
+    def raft_port(self) -> int:
+        """The port at which the node takes Raft connections."""
+        return int(self.raft_address.rpartition(":")[2])
 
     @property
     def api_url(self) -> str:

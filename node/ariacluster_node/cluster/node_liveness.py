@@ -18,6 +18,7 @@ from ariacluster.timing import loop_time
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.peer_messages import Overview
 from ariacluster_node.cluster.speed_history import SpeedHistory
+from ariacluster_node.peers.network_paths import MissingPath
 from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView, Progress, StatusReport
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Command, MarkLost, RecordLeader, Unregister
@@ -61,6 +62,10 @@ class NodeStatuses:
         self._replica = replica
         self._clock = clock
         self.speeds = SpeedHistory(clock)
+        self.missing_paths: tuple[MissingPath, ...] = ()
+        """The pairs of members that can't reach each other, sorted. `MemberLinks` keeps this current, also without a leader."""
+        self.leader_of_others = ""
+        """The id of the leader that the linked members follow, or empty. It is known even if this node can't reach it."""
         self._reports: dict[str, LatestReport] = {}
         self._reported_at: dict[str, float] = {}
         """When each node last sent a report directly to this node (monotonic seconds). Forwarded reports don't count."""

@@ -3,6 +3,7 @@
 import msgspec
 
 from ariacluster.domain.member import Member
+from ariacluster_node.peers.network_paths import Route
 
 OFFLINE_AFTER_S = 5.0
 """Seconds without a report until a node is offline and gets no new tasks: five report intervals."""
@@ -71,6 +72,11 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """The part of `disk_free` that is reserved for this node's copies, and by other nodes on its machine."""
     cache_problem: str = ""
     """Why the node can't make or remove its links in the cache of Hugging Face, or empty."""
+    routes: dict[str, Route | None] = {}
+    """How the node reaches other members, by id; None for those that it doesn't reach.
+
+    The usual route, `Route(member.address)`, is left out, so that a report doesn't grow with the cluster.
+    """
 
     def progress_of(self, task: str, attempt: int) -> Progress | None:
         """Return the progress of this attempt, if reported."""
