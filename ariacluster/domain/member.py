@@ -156,6 +156,11 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         return host_port(self.address, self.port)
 
     @property
+    def api_addresses(self) -> tuple[str, ...]:
+        """Each `host:port` at which other members may reach the node's API, the best first."""
+        return tuple(host_port(address, self.port) for address in self.addresses[:MAX_ADDRESSES] or [self.address])
+
+    @property
     def raft_port(self) -> int:
         """The port at which the node takes Raft connections."""
         return int(self.raft_address.rpartition(":")[2])

@@ -65,7 +65,7 @@ HUB_MIRROR = "/hf"
 
 PEER_JOIN = "/peers/join"
 PEER_NODES = "/peers/nodes"
-PEER_LOCATION = "/peers/location"
+PEER_LINK = "/peers/link"
 PEER_REPORTS = "/peers/reports"
 PEER_LISTING = "/peers/files/{id}"
 PEER_DATA = "/peers/files/{id}/{index}"

@@ -28,6 +28,7 @@ from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2_rpc import secret as rpc_secret
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.cluster.mdns.address_choice import OwnAddresses
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
@@ -57,7 +58,6 @@ from ariacluster_node.system.machine import (
     detect_kind,
     has_system_battery,
     host_name,
-    local_address,
 )
 from ariacluster_node.system.systemd import SystemdNotifier
 from ariacluster_node.wiring import Adapters, Wiring
@@ -243,16 +243,21 @@ class Node:
         self._may_be_private = not (listens_on_loopback(self._api_sockets[0]) or await asyncio.to_thread(in_container))
         self._detect_kind = partial(detect_kind, SystemClock(), has_battery=await asyncio.to_thread(has_system_battery))
         self._booted_at = await asyncio.to_thread(booted_at)
+        self._own_addresses: OwnAddresses | None = None
+        if self._settings.bind in ANY_ADDRESS:
+            self._own_addresses = self._cleanup.enter_context(contextlib.closing(OwnAddresses(self._settings.bind)))
+        self._addresses = await self._own_addresses.read() if self._own_addresses else (self._bound_to,)
 
     def _create_member(self) -> Member:
         """Return this node as the cluster's state describes it."""
         settings = self._settings
-        address = local_address(settings.bind) if settings.bind in ANY_ADDRESS else self._bound_to
+        address = self._addresses[0]
         return Member(
             id=self._node_id,
             certificate=self._peer_tls.identity.certificate,
             name=self._name,
             address=address,
+            addresses=self._addresses,
             port=settings.port,
             raft_address=host_port(address, settings.consensus_port),
             slots=settings.slots,
@@ -280,7 +285,6 @@ class Node:
 
     def _create_services(self) -> None:
         settings = self._settings
-        find_address = partial(asyncio.to_thread, local_address, settings.bind)
         discovery = ZeroconfDiscovery(settings.bind, lambda: self._wiring.home_networks.is_private())
         adapters = Adapters(
             clock=self._clock,
@@ -291,6 +295,8 @@ class Node:
             stored_files=self._storage.files,
             data_folder=self._data_folder,
             peer_client=self._peer_client,
+            links=self._peer_client.links,
+            call_backs=self._peer_client.call_backs,
             peer_addresses=self._peer_addresses,
             peer_tls=self._peer_tls,
             discovery=discovery if settings.mdns else None,
@@ -300,7 +306,7 @@ class Node:
             notification_sender=AppriseSender(allow_local=settings.allow_local),
             cluster_key=lambda: self._cluster_key,
             create_machine=LocalMachine,
-            current_address=find_address if settings.bind in ANY_ADDRESS else None,
+            current_addresses=self._own_addresses.read if self._own_addresses else None,
             current_kind=self._detect_kind if settings.machine == "auto" else None,
             # The check for links to this machine gets its own DNS resolver, so that it can't delay the lookups of downloads.
             lookup=None if self._network.proxies else Resolver().addresses,
@@ -331,7 +337,7 @@ class Node:
         app = self._wiring.create_app(self._create_guard())
         await self._wiring.home_networks.is_private()  # The node must know if the network is foreign before it answers.
         api_socket, *rpc_sockets = self._api_sockets
-        api = client_limits.Listener(api_socket, peer_tls=self._peer_tls)
+        api = client_limits.Listener(api_socket, peer_tls=self._peer_tls, call_backs=self._peer_client.call_backs)
         server = await self._cleanup.enter_async_context(
             client_limits.running_server(app, api, *rpc_sockets, *self._https_listeners)
         )
@@ -406,9 +412,11 @@ class Node:
         membership = await lifecycle.keep_running(self._wiring.bootstrap.run)
         await self._data_folder.tidy(membership.cluster_id)
         self._wiring.replica.import_done = await self._data_folder.pending_import(membership.cluster_id) is None
-        while True:
-            next_membership = await self._run_in_cluster()
-            await wait_for_room(partial(self._wiring.cluster_merge.switch_to, next_membership))
+        # The links outlast the cluster's services, because a stopping node needs them for its last report.
+        async with lifecycle.background_tasks(lifecycle.keep_running(self._wiring.member_links.run)):
+            while True:
+                next_membership = await self._run_in_cluster()
+                await wait_for_room(partial(self._wiring.cluster_merge.switch_to, next_membership))
 
     async def _run_in_cluster(self) -> Membership:
         """Run Raft and the cluster's services, until this node must move to another cluster. Return the membership for that."""

@@ -41,6 +41,7 @@ from ariacluster_node.cluster.invitations import Invitations
 from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.manual_join import ManualJoin
+from ariacluster_node.cluster.member_links import MemberLinks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
@@ -69,6 +70,8 @@ from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.groups.standalone_merge import merge_listings
 from ariacluster_node.groups.sync_timer import SyncTimer
+from ariacluster_node.links.call_backs import CallBacks
+from ariacluster_node.links.table import LinkTable
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.lock_and_login import LockService
@@ -156,8 +159,8 @@ class Adapters:
 
     That object measures CPU use between its calls, so each service needs its own.
     """
-    current_address: Callable[[], Awaitable[str]] | None
-    """A function that returns this machine's current IP address; None if the node listens on one fixed address."""
+    current_addresses: Callable[[], Awaitable[tuple[str, ...]]] | None
+    """A function that returns this machine's current IP addresses; None if the node listens on one fixed address."""
     current_kind: Callable[[], MachineKind] | None = None
     """A function that detects whether this machine is a server, desktop or laptop; None if the user has set that."""
     lookup: Callable[[str], Awaitable[list[str]]] | None = None
@@ -169,6 +172,9 @@ class Adapters:
     network: OriginNetwork = field(default_factory=lambda: OriginNetwork(Resolver().addresses))
     balancer: UplinkBalancer = field(default_factory=UplinkBalancer)
     """The object that spreads connections over relays. The `downloader` must use this same balancer, and the same `network`."""
+    links: LinkTable = field(default_factory=LinkTable)
+    call_backs: CallBacks = field(default_factory=CallBacks)
+    """The `peer_client` and the HTTP server must use this same object, and the client also the same `links`."""
 
 
 class Wiring:
@@ -299,7 +305,7 @@ class Wiring:
         """Create the services that find, join and lead a cluster."""
         settings, adapters, replica, clock = self.settings, self.adapters, self.replica, self.adapters.clock
         self.discovered = DiscoveredNodes(
-            adapters.discovery, adapters.peer_client, clock, lambda: self.local_node.announcement()
+            adapters.discovery, adapters.peer_client, clock, lambda: self.local_node.announcement(), adapters.links
         )
         self.local_node: LocalNode = LocalNode(
             self.me,
@@ -309,7 +315,8 @@ class Wiring:
             self.discovered,
             adapters.data_folder,
             adapters.peer_tls,
-            current_address=adapters.current_address,
+            adapters.links,
+            current_addresses=adapters.current_addresses,
             current_kind=adapters.current_kind,
             invited=settings.only_joins,
             is_temporary=adapters.is_temporary,
@@ -321,10 +328,20 @@ class Wiring:
             self.local_node,
             replica,
             self.discovered,
-            adapters.peer_client,
+            adapters.links,
             adapters.data_folder,
             clock,
             adapters.attached_networks,
+        )
+        self.member_links = MemberLinks(
+            self.local_node,
+            replica,
+            self.node_status,
+            self.discovered,
+            adapters.peer_client,
+            adapters.links,
+            adapters.call_backs,
+            lambda: self.home_networks.private,
         )
         self.bootstrap = Bootstrap(
             self.local_node,
@@ -346,6 +363,7 @@ class Wiring:
             replica,
             self.discovered,
             self.bootstrap,
+            adapters.peer_client,
             adapters.data_folder,
             clock,
             self.credentials,
@@ -401,6 +419,7 @@ class Wiring:
             self.listings.page,
             self.hf_cache_reconciler.before_report,
         )
+        adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
         self.group_downloads = GroupDownloads(
             adapters.downloader,
             adapters.small_files,
@@ -428,6 +447,7 @@ class Wiring:
             lambda: self.hf_cache_reconciler.problem,
             self.speed_shares,
             self.upload_shares,
+            self.member_links,
         )
 
     def _create_api_services(self) -> None:
@@ -521,6 +541,7 @@ class Wiring:
             manual_join=ManualJoin(
                 local_node, replica, self.discovered, self.bootstrap, self.cluster_merge, self.invitations
             ),
+            member_links=self.member_links,
             home_networks=self.home_networks,
             status_reporter=self.status_reporter,
             settings=SettingsService(replica, self.credentials, self.adapters.clock, self.hub_choice),

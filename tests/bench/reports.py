@@ -15,13 +15,14 @@ from typing import NamedTuple
 
 import msgspec
 
+from ariacluster.domain.member import Member
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.cluster.peer_messages import ReportFrame
 from ariacluster_node.peers.mutual_tls import Identity, PeerTls
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import Register
 from tests.support.fakes.site import FakeSite, SiteNode, identity_of, until
-from tests.support.peer_http import Server, served
+from tests.support.peer_http import Server, member_at, served
 
 NODES = 32
 DOWNLOADS = 10
@@ -148,14 +149,18 @@ async def simulate_nodes(api_address: str, way: str) -> None:
     async with asyncio.TaskGroup() as group:
         for number, peer_tls in enumerate(map(PeerTls, identities)):
             peer_tls.trust({leader.node_id: leader.certificate})
-            group.create_task(send_reports(api_address, peer_tls, BusyNode(number), watching=way != WAYS[0]))
+            group.create_task(
+                send_reports(
+                    member_at(leader.node_id, api_address), peer_tls, BusyNode(number), watching=way != WAYS[0]
+                )
+            )
             await asyncio.sleep(PERIOD / NODES)
 
 
-async def send_reports(api_address: str, peer_tls: PeerTls, node: BusyNode, *, watching: bool) -> None:
+async def send_reports(leader: Member, peer_tls: PeerTls, node: BusyNode, *, watching: bool) -> None:
     peers = HttpPeerClient(peer_tls)
     await peers.start()
-    async with peers.report_stream(api_address) as stream, asyncio.TaskGroup() as group:
+    async with peers.report_stream(leader) as stream, asyncio.TaskGroup() as group:
 
         async def listen() -> None:
             while True:

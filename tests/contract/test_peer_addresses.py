@@ -7,7 +7,7 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import parse_address
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.node_info import NodeInfo
-from tests.support.peer_http import peer_client, served, trusting
+from tests.support.peer_http import member_at, peer_client, served, trusting
 
 OWN = NodeInfo(node_id="a", node_name="a", cluster_name="c", address="198.51.100.1", port=8000)
 
@@ -45,10 +45,13 @@ async def test_requests_follow_no_redirect_and_keep_their_path() -> None:
     application.router.add_route("*", "/{path:.*}", redirect)
     async with served(application, peer_tls) as server, peer_client(peer_tls) as client:
         address = server.address
-        for request in (client.report_stream(address), client.request_file(address, "GET", "/file", {})):
+        for request in (
+            client.report_stream(member_at("a", address)),
+            client.request_file(member_at("a", address), "GET", "/file", {}),
+        ):
             with pytest.raises(Unavailable):
                 await request.__aenter__()
-        for call in (client.exchange_nodes(address, OWN), client.fetch_live(address, "../admin#")):
+        for call in (client.exchange_nodes(address, OWN), client.fetch_live(member_at("a", address), "../admin#")):
             with pytest.raises(Unavailable):
                 await call
     assert len(seen) == 3 and "/admin" not in seen

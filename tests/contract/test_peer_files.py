@@ -20,7 +20,7 @@ from ariacluster_node.worker.handoff import HandoffSource
 from tests.support.control_file import control_file
 from tests.support.fakes.download_storage import MemoryIncoming
 from tests.support.fakes.site import SPEC, FakeSite
-from tests.support.peer_http import peer_client, served, session_as, trusting
+from tests.support.peer_http import member_at, peer_client, served, session_as, trusting
 
 A, B = "a" * 16, "b" * 16
 DATA = bytes(n % 251 for n in range(300_000))
@@ -49,13 +49,17 @@ class Peer:
         self.site.peers.unreachable.add(self.address)
 
     async def listing(self, ref: FilesRef = PARTIAL) -> Listing:
-        return await self.client.fetch_listing(self.address, ref)
+        return await self.client.fetch_listing(member_at(self.node.me.id, self.address), ref)
 
     async def read(self, number: int, offset: int, length: int, ref: FilesRef = PARTIAL) -> bytes:
-        return await self.client.read_data(self.address, ref, number, offset, length)
+        return await self.client.read_data(member_at(self.node.me.id, self.address), ref, number, offset, length)
 
     async def all_raise(self, error: type[Exception], ref: FilesRef = PARTIAL) -> None:
-        for request in (self.listing(ref), self.read(1, 0, 1, ref), self.client.fetch_digests(self.address, ref, 1, 0)):
+        for request in (
+            self.listing(ref),
+            self.read(1, 0, 1, ref),
+            self.client.fetch_digests(member_at(self.node.me.id, self.address), ref, 1, 0),
+        ):
             with pytest.raises(error) as raised:
                 await request
             assert raised.type is error, "a subclass would have another meaning"
@@ -126,7 +130,10 @@ async def test_stored_files_are_listed_read_and_hashed(peer: Peer) -> None:
     ref = await peer.stored()
     assert [(file.path, file.size) for file in (await peer.listing(ref)).files] == [("edited", 5), ("film", 10)]
     assert await peer.read(2, 3, 4, ref) == b"3456"
-    assert await peer.client.fetch_digests(peer.address, ref, 2, 0) == hashlib.sha256(b"0123456789").digest()
+    assert (
+        await peer.client.fetch_digests(member_at(peer.node.me.id, peer.address), ref, 2, 0)
+        == hashlib.sha256(b"0123456789").digest()
+    )
     await peer.all_raise(NotFound, ref._replace(version="unknown"))
 
 

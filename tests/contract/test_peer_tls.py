@@ -21,7 +21,7 @@ from ariacluster_node.api.server import client_limits
 from ariacluster_node.peers.mutual_tls import PeerTls
 from tests.support.fakes.site import FakeSite, SiteNode, identity_of, until
 from tests.support.joining import join_request, member_named
-from tests.support.peer_http import Server, client_context, peer_client, served, session_as, trusting
+from tests.support.peer_http import Server, client_context, member_at, peer_client, served, session_as, trusting
 
 A, B, C = "a" * 8, "b" * 8, "c" * 8
 
@@ -106,7 +106,7 @@ async def test_stranger_may_only_join_over_tls_and_only_discover_without(node: S
 async def test_certificate_that_a_member_has_signed_is_refused(server: Server) -> None:
     async with peer_client(signed_by(B)) as client:
         with pytest.raises(Unavailable):
-            await client.is_private(server.address)
+            await client.open_link(A, server.address)
 
 
 @pytest.mark.parametrize("impostor", [lambda: trusting("stranger", A), lambda: signed_by(B)], ids=["own", "signed"])
@@ -122,9 +122,9 @@ async def test_server_with_another_certificate_gets_no_request(impostor: Callabl
         assert await client.fetch_certificate(server.address) == peer_tls.identity.certificate
         for request in (
             client.request_join(server.address, expected, join_request(member_named("a"), expected)),
-            client.send_document(server.address, "0", b"secret"),
-            client.request_file(server.address, "GET", "/file", {}).__aenter__(),
-            client.report_stream(server.address).__aenter__(),
+            client.send_document(member_at(A, server.address), "0", b"secret"),
+            client.request_file(member_at(A, server.address), "GET", "/file", {}).__aenter__(),
+            client.report_stream(member_at(A, server.address)).__aenter__(),
         ):
             with pytest.raises(Unavailable, match="expected certificate"):
                 await request
@@ -135,7 +135,7 @@ async def test_server_that_is_removed_during_the_handshake_gets_no_request(serve
     own = trusting(B, A)
     async with relay_to(server, lambda: pin(own, B)) as address, peer_client(own) as client:
         with pytest.raises(Unavailable, match="expected certificate"):
-            await client.fetch_document(address, "0" * 64)
+            await client.fetch_document(member_at(A, address), "0" * 64)
 
 
 @pytest.mark.parametrize("remover", ["server", "client"])
@@ -153,10 +153,10 @@ async def test_removal_closes_only_the_connections_of_that_member(remover: str) 
     async with (
         served(app_of(respond), ends["server"]) as server,
         peer_client(ends["client"]) as client,
-        client.request_file(server.address, "GET", "/endless", {}) as response,
+        client.request_file(member_at(A, server.address), "GET", "/endless", {}) as response,
         asyncio.timeout(10),
     ):
-        await client.fetch_document(server.address, "0")  # leaves an idle connection
+        await client.fetch_document(member_at(A, server.address), "0")  # leaves an idle connection
         received = response.blocks()
         pin(ends[remover], A, B)
         blocks.put_nowait(b"more")
@@ -167,16 +167,17 @@ async def test_removal_closes_only_the_connections_of_that_member(remover: str) 
             await anext(received)
         await until(lambda: server.limiter.connections == 0)
         with pytest.raises(Unavailable):
-            await client.fetch_document(server.address, "0")
+            await client.fetch_document(member_at(A, server.address), "0")
 
 
-async def test_stranger_cannot_pass_on_the_question_whether_a_member_is_at_home(node: SiteNode, server: Server) -> None:
-    async with relay_to(server) as address, peer_client(trusting(B, A)) as client:
-        for private in (False, True):
-            node.home_networks.private = private
-            assert await client.is_private(server.address) is private
-        with pytest.raises(Unavailable, match="another address"):
-            await client.is_private(address)
+async def test_request_for_one_member_is_not_sent_to_another_at_its_address(server: Server) -> None:
+    async with peer_client(trusting(B, A, C)) as client:
+        for request in (
+            client.fetch_document(member_at(C, server.address), "0" * 64),
+            client.open_link(C, server.address),
+        ):
+            with pytest.raises(Unavailable, match="expected certificate"):
+                await request
 
 
 async def test_private_laptop_exchanges_nodes_only_with_members(
@@ -202,7 +203,7 @@ async def test_response_that_arrives_in_parts_of_records_does_not_stall() -> Non
         asyncio.timeout(15),
     ):
         for size in (20_000, 1, 150_000, 600_000, 1):
-            assert await client.fetch_document(address, str(size)) == bytes(size)
+            assert await client.fetch_document(member_at(A, address), str(size)) == bytes(size)
 
 
 @pytest.mark.parametrize(("limit", "value"), [("REQUEST_TIMEOUT_S", 0.0), ("MAX_SILENT_CONNECTIONS", 1)])

@@ -11,6 +11,8 @@ from urllib.parse import urlsplit
 import aiohttp
 import pytest
 
+from tests.support.peer_http import member_at
+from ariacluster.domain.member import Member
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, PayloadTooLarge, Unavailable
 from ariacluster.protocol.routes import PEER_REPORTS
 from ariacluster_node.api import peers as peers_module
@@ -25,12 +27,12 @@ from tests.support.peer_http import client_context, peer_client, served, session
 
 
 class Way:
-    """A cluster of two with leader `a`, and a client for `b` to report to either. `api_addresses` is keyed by name."""
+    """A cluster of two with leader `a`, and a client for `b` to report to either. `members` is keyed by name."""
 
     def __init__(self, site: FakeSite) -> None:
         self.site = site
         self.a, self.b = site.nodes["a"], site.nodes["b"]
-        self.api_addresses: dict[str, str] = {}
+        self.members: dict[str, Member] = {}
         self.link: PeerClient = site.peers
         self.link_of_a: PeerClient = site.peers
         self.cut: Callable[[str], Awaitable[None]]
@@ -42,10 +44,10 @@ async def way(request: pytest.FixtureRequest) -> AsyncIterator[Way]:
     await site.up("ab")
     way = Way(site)
     if request.param == "fake":
-        way.api_addresses = {name: node.api_address for name, node in site.nodes.items()}
+        way.members = {name: node.me for name, node in site.nodes.items()}
 
         async def lose(name: str) -> None:
-            site.peers.disconnect(way.api_addresses[name])
+            site.peers.disconnect(way.members[name].api_address)
 
         way.cut = lose
         yield way
@@ -55,7 +57,7 @@ async def way(request: pytest.FixtureRequest) -> AsyncIterator[Way]:
             name: await stack.enter_async_context(served(node.create_app(), node.adapters.peer_tls))
             for name, node in site.nodes.items()
         }
-        way.api_addresses = {name: server.address for name, server in servers.items()}
+        way.members = {name: member_at(site.nodes[name].me.id, server.address) for name, server in servers.items()}
         way.link = await stack.enter_async_context(peer_client(way.b.adapters.peer_tls))
         way.link_of_a = await stack.enter_async_context(peer_client(way.a.adapters.peer_tls))
 
@@ -75,7 +77,7 @@ def cpu(leader: SiteNode, node: SiteNode) -> Callable[[], float | None]:
 
 
 async def test_reports_arrive_in_order_on_one_stream(way: Way) -> None:
-    async with way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
         for number in range(1, 8):
             await stream.send(report_of(way.b, cpu=float(number)))
         await until(lambda: cpu(way.a, way.b)() == 7.0)
@@ -87,7 +89,7 @@ async def test_reports_arrive_in_order_on_one_stream(way: Way) -> None:
 async def test_overview_is_sent_while_watched(way: Way) -> None:
     way.a.node_status.update(StatusReport(node=way.a.me.id, cpu=5.0, tasks={"t": Progress(attempt=1, completed=7)}))
     way.site.clock.advance(3)
-    async with way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
         await stream.send(report_of(way.b))
         coming = asyncio.ensure_future(stream.receive())
         await until(lambda: cpu(way.a, way.b)() == 1.0)
@@ -101,12 +103,12 @@ async def test_overview_is_sent_while_watched(way: Way) -> None:
 
 async def test_follower_refuses_the_stream(way: Way) -> None:
     with pytest.raises(NoLeader):
-        async with way.link.report_stream(way.api_addresses["b"]):
+        async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["b"]):
             pytest.fail("it must not open")
 
 
 async def test_stream_ends_with_leadership(way: Way) -> None:
-    async with background_tasks(way.a.status_reporter.run()), way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with background_tasks(way.a.status_reporter.run()), way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: cpu(way.a, way.b)() == 1.0)
         coming = asyncio.ensure_future(stream.receive())
@@ -114,13 +116,13 @@ async def test_stream_ends_with_leadership(way: Way) -> None:
         way.site.consensus.lead(way.b.me.id)
         with pytest.raises(NoLeader):
             await asyncio.wait_for(coming, 5)
-        async with way.link_of_a.report_stream(way.api_addresses["b"]) as other:
+        async with way.link_of_a.report_stream(member_at(leader[0].me.id, way.api_address)es["b"]) as other:
             await other.send(report_of(way.a))
             await until(lambda: way.b.node_status.view(way.a.me.id).online)
 
 
 async def test_deposed_leader_refuses_the_next_report(way: Way) -> None:
-    async with way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: cpu(way.a, way.b)() == 1.0)
         way.site.consensus.leaseless.add(way.a.me.id)
@@ -130,7 +132,7 @@ async def test_deposed_leader_refuses_the_next_report(way: Way) -> None:
 
 
 async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
-    async with way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: len(way.a.status_reporter._follower_streams) == 1)
         await way.cut("a")
@@ -142,7 +144,7 @@ async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
 
 
 async def test_leader_notices_a_closed_stream(way: Way) -> None:
-    async with way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: len(way.a.status_reporter._follower_streams) == 1)
     await until(lambda: not way.a.status_reporter._follower_streams)
@@ -150,19 +152,19 @@ async def test_leader_notices_a_closed_stream(way: Way) -> None:
 
 async def test_unreachable_address_fails(way: Way) -> None:
     with pytest.raises(Unavailable):
-        async with way.link.report_stream("127.0.0.1:9"):
+        async with way.link.report_stream(member_at(way.a.me.id, "127.0.0.1:9")):
             pytest.fail("it must not open")
 
 
 async def test_oversized_report_is_not_sent(way: Way) -> None:
-    async with way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
         with pytest.raises(PayloadTooLarge):
             await stream.send(ReportFrame(StatusReport(node=way.b.me.id, problem="x" * MAX_REPORT)))
     assert cpu(way.a, way.b)() is None
 
 
 async def test_report_on_another_node_ends_the_stream(way: Way) -> None:
-    async with way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
         await stream.send(report_of(way.b))
         await stream.send(report_of(way.a))
         with pytest.raises(AriaClusterError) as refused:
@@ -175,7 +177,7 @@ async def test_report_on_another_node_ends_the_stream(way: Way) -> None:
 
 @pytest.mark.parametrize("way", ["websocket"], indirect=True)
 async def test_report_counts_only_for_the_owner_of_the_certificate(way: Way) -> None:
-    async with way.link_of_a.report_stream(way.api_addresses["a"]) as stream:
+    async with way.link_of_a.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
         await stream.send(report_of(way.b, watching=True))
         with pytest.raises(InvalidInput):
             await asyncio.wait_for(stream.receive(), 5)
@@ -291,7 +293,7 @@ async def test_unresponsive_leader_is_detected(leader: tuple[SiteNode, str], mon
     peers = HttpPeerClient(leader[0].adapters.peer_tls)
     await peers.start()
     try:
-        async with peers.report_stream(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as stream:
+        async with peers.report_stream(member_at(leader[0].me.id, f"127.0.0.1:{server.sockets[0].getsockname()[1]}")) as stream:
             with pytest.raises(Unavailable):
                 await asyncio.wait_for(stream.receive(), 5)
     finally:
@@ -321,7 +323,7 @@ async def test_ping_on_closed_connection_ends_the_stream(
     peers = HttpPeerClient(node.adapters.peer_tls)
     await peers.start()
     try:
-        async with peers.report_stream(urlsplit(url).netloc) as stream:
+        async with peers.report_stream(member_at(leader[0].me.id, urlsplit(url).netloc)) as stream:
             with contextlib.suppress(Unavailable):
                 while True:  # until the leader has given up
                     await asyncio.sleep(0.2)
@@ -345,7 +347,7 @@ async def test_invalid_overview_closes_the_stream(
     peers = HttpPeerClient(leader[0].adapters.peer_tls)
     await peers.start()
     try:
-        async with peers.report_stream(urlsplit(url).netloc) as stream:
+        async with peers.report_stream(member_at(leader[0].me.id, urlsplit(url).netloc)) as stream:
             with pytest.raises(Unavailable):
                 await asyncio.wait_for(stream.receive(), 5)
     finally:

@@ -148,7 +148,7 @@ class Node(Wiring):
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),
             create_machine=lambda _: FakeMachine(),
-            current_address=None,
+            current_addresses=None,
         )
         me = Member(
             id=machine.id,
@@ -243,13 +243,13 @@ class _Peers(FakePeerClient):
         super().__init__()
         self._machine, self._cluster = machine, machine.cluster
 
-    async def fetch_files(self, api_address: str, task_id: str, query: str = "") -> TaskFilesResource:
+    async def fetch_files(self, member: Member, task_id: str, query: str = "") -> TaskFilesResource:
         async def answer(node: Node) -> TaskFilesResource:
             return await node.task_files.list_files(node.task_actions.find(task_id), forwarded=True)
 
-        return await self._request(api_address, answer)
+        return await self._request(member.api_address, answer)
 
-    async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
+    async def fetch_listing(self, member: Member, ref: FilesRef) -> Listing:
         async def answer(node: Node) -> Listing:
             listing = await node.transfer_server.listing(ref)
             if ref.kind is FilesKind.PROVEN:
@@ -257,35 +257,37 @@ class _Peers(FakePeerClient):
                 self._cluster.active_at = time.time()
             return listing
 
-        return await self._request(api_address, answer)
+        return await self._request(member.api_address, answer)
 
-    async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
-        data = await self._request(api_address, lambda node: node.transfer_server.read(ref, number, offset, length))
+    async def read_data(self, member: Member, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+        data = await self._request(
+            member.api_address, lambda node: node.transfer_server.read(ref, number, offset, length)
+        )
         if ref.task_id not in self._cluster.truth.groups:  # A group keeps trying a file whose name the user has taken.
             self._cluster.active_at = time.time()
         return data[::-1] if self._cluster.rng.random() < self._cluster.damage else data
 
-    async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
-        return await self._request(api_address, lambda node: node.transfer_server.digests(ref, number, first))
+    async def fetch_digests(self, member: Member, ref: FilesRef, number: int, first: int) -> bytes:
+        return await self._request(member.api_address, lambda node: node.transfer_server.digests(ref, number, first))
 
-    async def fetch_rows(self, api_address: str, request: RowsRequest) -> Rows:
+    async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
         async def answer(node: Node) -> Rows:
             if request.proof_in:
                 self._cluster.disks.prove(node.machine.folder, request.task, CHECK_S)
             return await node.task_files.own_rows(request)
 
-        return await self._request(api_address, answer)
+        return await self._request(member.api_address, answer)
 
-    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[int, bytes]:
-        files = await self._request(api_address, lambda node: node.task_files.small_files(request))
+    async def fetch_batch(self, member: Member, request: BatchRequest) -> dict[int, bytes]:
+        files = await self._request(member.api_address, lambda node: node.task_files.small_files(request))
         is_damaged = self._cluster.rng.random() < self._cluster.damage
         return {number: data[::-1] if is_damaged else data for number, data in files.items()}
 
-    async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
-        await self._request(api_address, lambda node: node.documents.accept(digest, data))
+    async def send_document(self, member: Member, digest: str, data: bytes) -> None:
+        await self._request(member.api_address, lambda node: node.documents.accept(digest, data))
 
-    async def fetch_document(self, api_address: str, digest: str) -> bytes:
-        return await self._request(api_address, lambda node: node.documents.read(digest))
+    async def fetch_document(self, member: Member, digest: str) -> bytes:
+        return await self._request(member.api_address, lambda node: node.documents.read(digest))
 
     async def _request(self, api_address: str, answer: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
         node = await self._call("", api_address)

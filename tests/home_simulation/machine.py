@@ -185,7 +185,7 @@ class HomeNode(Node):
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),
             create_machine=lambda _: machine.gauge(),
-            current_address=None,
+            current_addresses=None,
         )
         me = Member(
             id=machine.id,

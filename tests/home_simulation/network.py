@@ -9,9 +9,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.member import Member
+from ariacluster.timing import loop_time
+from ariacluster_node.cluster.member_links import HANDSHAKE_TIMEOUT_S
+from ariacluster_node.links.messages import LinkMessage
+from ariacluster_node.links.websocket import SILENCE_S
 from ariacluster_node.raft.transport.connection import StreamHandler
 from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.sockets import DIAL_TIMEOUT_S
+from ariacluster_node.system.concurrency import WakeEvent
+from ariacluster_node.system.tcp import IDLE_S
 from tests.support.fakes.peer_client import FakePeerClient
 
 if TYPE_CHECKING:
@@ -107,6 +114,40 @@ class _Stream:
             self.handler.lost() if data is None else self.handler.received(data)
 
 
+class _LinkSocket:
+    """One end of a link. Like the kernel's keepalive, it gives up after `SILENCE_S` without a path."""
+
+    is_tunnel = False
+    other: "_LinkSocket"
+
+    def __init__(self, node: "HomeNode", peer: "HomeNode") -> None:
+        self._node, self._peer = node, peer
+        self.local, self.remote = (node.machine.name, 8000), (peer.machine.name, 8000)
+        self._inbox: collections.deque[LinkMessage] = collections.deque()
+        self._wake = WakeEvent()
+        self._is_closed = False
+
+    async def send(self, message: LinkMessage) -> None:
+        self.other._inbox.append(message)
+        self.other._wake()
+
+    async def receive(self) -> LinkMessage:
+        answered_at = loop_time()
+        while loop_time() - answered_at < SILENCE_S:
+            if self._node.machine.reaches(self._peer.machine):
+                answered_at = loop_time()
+                if self.other._is_closed or not self._peer.process.is_alive:
+                    break
+                if self._inbox:
+                    return self._inbox.popleft()
+            await self._wake.wait(IDLE_S)
+        raise ConnectionResetError
+
+    async def close(self) -> None:
+        self._is_closed = True
+        self.other._wake()
+
+
 class Peers(FakePeerClient):
     """One node's view of the others' APIs."""
 
@@ -127,12 +168,21 @@ class Peers(FakePeerClient):
         raise Unavailable(f"{address} does not answer.")
 
     @asynccontextmanager
-    async def report_stream(self, api_address: str) -> AsyncIterator[Any]:
+    async def report_stream(self, member: Member) -> AsyncIterator[Any]:
         """The leader handles the reports on its own clock."""
-        async with super().report_stream(api_address) as stream:
-            leader, end = self._node.home.machines[api_address[0]].running, cast(Any, stream._leader_stream)
+        async with super().report_stream(member) as stream:
+            leader, end = self._node.home.machines[member.api_address[0]].running, cast(Any, stream._leader_stream)
             end.receive = partial(leader.process.context.copy().run, end.receive)
             yield stream
+
+    async def open_link(self, node: str, api_address: str) -> _LinkSocket:
+        other = await self.reach(api_address, HANDSHAKE_TIMEOUT_S)
+        if other.wiring.me.id != node or self._node.wiring.me.id not in other.wiring.local_node.access.certificates:
+            raise Unavailable("peer.wrong_certificate", address=api_address)
+        near, far = _LinkSocket(self._node, other), _LinkSocket(other, self._node)
+        near.other, far.other = far, near
+        other.process.spawn(other.wiring.member_links.accept(self._node.wiring.me.id, far))
+        return near
 
     async def fetch_certificate(self, api_address: str) -> bytes:
         return (await self.reach(api_address, 2)).wiring.me.certificate

@@ -125,7 +125,7 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         for path, port in (
             (f"/tasks/{first}/files/0", 8000),
             ("/share/token/name", 8000),
-            ("/peers/location", 8000),
+            ("/peers/link", 8000),
             ("/jsonrpc", ARIA2_RPC),
         ):
             assert await get(stranger, laptop, path, port) == 403, path

@@ -9,8 +9,10 @@ from typing import NamedTuple
 import aiohttp
 from aiohttp import web
 
+from ariacluster.domain.member import Member
 from ariacluster_node.api.server.client_limits import ConnectionLimiter, Listener, running_server
 from ariacluster_node.cluster.peer_client import HttpPeerClient
+from ariacluster_node.links.call_backs import CallBacks
 from ariacluster_node.peers.mutual_tls import PeerTls
 from tests.support.fakes.site import identity_of
 
@@ -20,6 +22,12 @@ def trusting(node_id: str, *members: str) -> PeerTls:
     peer_tls = PeerTls(identity_of(node_id))
     peer_tls.trust({member: identity_of(member).certificate for member in (node_id, *members)})
     return peer_tls
+
+
+def member_at(node_id: str, api_address: str) -> Member:
+    """Return a member with this id, whose main address is `host:port`."""
+    host, _, port = api_address.rpartition(":")
+    return Member(id=node_id, name=node_id, address=host, port=int(port), raft_address=f"{host}:1")
 
 
 def client_context(node_id: str = "") -> ssl.SSLContext:
@@ -58,10 +66,12 @@ class Server(NamedTuple):
 
 
 @asynccontextmanager
-async def served(app: web.Application, peer_tls: PeerTls, port: int = 0) -> AsyncIterator[Server]:
+async def served(
+    app: web.Application, peer_tls: PeerTls, port: int = 0, call_backs: CallBacks | None = None
+) -> AsyncIterator[Server]:
     """Serve the app as a node does on its API port."""
     with socket.create_server(("127.0.0.1", port)) as listener:
-        async with running_server(app, Listener(listener, peer_tls=peer_tls)) as limiter:
+        async with running_server(app, Listener(listener, peer_tls=peer_tls, call_backs=call_backs)) as limiter:
             server = Server(listener.getsockname()[1], limiter)
             try:
                 yield server

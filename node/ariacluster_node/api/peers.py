@@ -1,9 +1,9 @@
-"""Requests between nodes: join, known nodes, locations, status reports, uploaded documents, file transfers and relays.
+"""Requests between nodes: join, known nodes, links, status reports, uploaded documents, file transfers and relays.
 
 Members use mutual TLS. A node that wants to join uses TLS without a certificate, and only discovery works over plain HTTP.
 """
 
-from contextlib import suppress
+from contextlib import aclosing, suppress
 
 import msgspec
 import structlog
@@ -22,6 +22,8 @@ from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
 from ariacluster_node.files.peer_transfers import TransferServer
 from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.links.messages import MAX_MESSAGE_BYTES
+from ariacluster_node.links.websocket import LinkWebSocket
 from ariacluster_node.peers.node_info import JoinRequest, NodeInfo
 from ariacluster_node.storage.interface import BatchRequest, RowsRequest
 from ariacluster_node.system.concurrency import race
@@ -85,14 +87,17 @@ async def exchange_nodes(request: web.Request) -> web.Response:
     return json_response(request.app[SERVICES].local_node.exchange_nodes(sender))
 
 
-@routes.get(paths.PEER_LOCATION)
-async def send_location(request: web.Request) -> web.Response:
-    """Answer a laptop that wants to know whether it is at home, or a member that is looking for this one."""
+@routes.get(paths.PEER_LINK)
+async def serve_link(request: web.Request) -> web.StreamResponse:
+    """Hold the WebSocket of a link that a member has dialed, until the link ends."""
     require_member(request)
-    address, port, *_ = request.get_extra_info("sockname") or ("", 0)
-    services = request.app[SERVICES]
-    location = peer_messages.Location(address, port, services.home_networks.private, services.local_node.announcement())
-    return json_response(location)
+    node = member_of(request) or ""
+    socket = web.WebSocketResponse(max_msg_size=MAX_MESSAGE_BYTES, timeout=CLOSE_TIMEOUT_S, compress=False)
+    await socket.prepare(request)
+    async with aclosing(messages(request, socket)) as received:
+        with suppress(OSError):
+            await request.app[SERVICES].member_links.accept(node, await LinkWebSocket.wrap(socket, received))
+    return socket
 
 
 @routes.get(paths.PEER_REPORTS)
@@ -284,7 +289,7 @@ async def refuse_strangers(request: web.Request) -> None:
         # the two can follow the other.
         senders_cluster = request.headers.get(paths.PEER_CLUSTER, "")
         has_moved = senders_cluster not in ("", request.app[SERVICES].local_node.cluster_fingerprint)
-        if has_moved and request.path not in (paths.PEER_NODES, paths.PEER_LOCATION):
+        if has_moved and request.path not in (paths.PEER_NODES, paths.PEER_LINK, paths.PEER_JOIN):
             raise NotReady("peer.other_cluster")
         return
     if private and not is_this_machine(request.remote or ""):

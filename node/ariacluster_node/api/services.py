@@ -10,6 +10,7 @@ from ariacluster_node.cluster.invitations import Invitations
 from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.manual_join import ManualJoin
+from ariacluster_node.cluster.member_links import MemberLinks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
@@ -49,6 +50,7 @@ class Services:
     join_requests: JoinRequests
     cluster_merge: ClusterMerge
     manual_join: ManualJoin
+    member_links: MemberLinks
     home_networks: HomeNetworks
     status_reporter: StatusReporter
     settings: SettingsService

@@ -1,7 +1,8 @@
 """Form the cluster and keep it together: discovery, joining, liveness, voters, merges and the shared clock.
 
 Entry point: `bootstrap.py` finds the cluster when the node starts, and `membership.py` keeps track of it from then on.
-`join_requests.py` admits other nodes, and `manual_join.py` carries out `ariacluster join`.
+`join_requests.py` admits other nodes, and `manual_join.py` carries out `ariacluster join`. `member_links.py` finds a path
+to each member.
 
 Invariants:
 - A node that has lost its Raft log never returns with the same id, because it could vote twice in one election.

@@ -152,7 +152,10 @@ class Bootstrap:
         locked = bool(self._settings.password or (local_node.membership and local_node.access.lock))
         if locked and not (key or pinned):
             raise Forbidden("join.needs_code")
-        channel = Channel(local_node.member.certificate, await self._peer_client.fetch_certificate(api_address))
+        # A linked member may accept no connections, and its certificate is known.
+        certificate = local_node.access.certificates.get(self._discovered.linked_at(api_address)) if pinned else None
+        certificate = certificate or await self._peer_client.fetch_certificate(api_address)
+        channel = Channel(local_node.member.certificate, certificate)
         if pinned and not local_node.peer_tls.member_of(channel.member):
             raise Forbidden("join.unknown_node", address=api_address)
         request = JoinRequest(
@@ -185,6 +188,7 @@ class Bootstrap:
             key=secrets.token_hex(32),
             peers={me.id: me.raft_address},
             api_addresses={me.id: me.api_address},
+            addresses={me.id: me.api_addresses},
             created_at=self._clock.now(),
             single_node=not recovered_from,
             recovered_from=recovered_from,

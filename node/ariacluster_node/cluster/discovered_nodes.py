@@ -2,7 +2,7 @@
 
 Multicast loses packets, and some networks block it. So nodes also exchange the nodes they know over their APIs: one contact
 is enough to find all others. Anybody can forge an announcement or a report, so both are only hints; see
-`member_addresses.py`.
+`member_links.py`.
 """
 
 import asyncio
@@ -14,6 +14,7 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import host_port
 from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.links.table import LinkTable
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.system.clock import Clock
 
@@ -80,8 +81,14 @@ class DiscoveredNodes:
     """The other nodes that this node has heard of, through mDNS or in exchanges with other nodes."""
 
     def __init__(
-        self, discovery: Discovery | None, peer_client: PeerClient, clock: Clock, announcement: Callable[[], NodeInfo]
+        self,
+        discovery: Discovery | None,
+        peer_client: PeerClient,
+        clock: Clock,
+        announcement: Callable[[], NodeInfo],
+        links: LinkTable,
     ) -> None:
+        self._links = links
         self._discovery = discovery
         """The mDNS service; None if multicast is switched off."""
         self._peer_client = peer_client
@@ -107,7 +114,7 @@ class DiscoveredNodes:
         `LocalNode` sets this later, because it needs this object for its own construction.
         """
         if discovery is not None:
-            discovery.watch_addresses(self._note_host)
+            discovery.watch_addresses(self.note_host)
         self.only: Container[str] | None = None
         """On a laptop away from home: the API addresses of the only nodes that it lists and talks to. Otherwise None."""
 
@@ -142,6 +149,7 @@ class DiscoveredNodes:
         2. The node's mDNS announcement.
         3. The node's own report, if it is newer. After a network failure, multicast can be outdated for a minute.
         4. The answer of a member at its known address.
+        5. The description that a member has sent over its link.
 
         `is_at` selects descriptions by API address before they are compared. So the last announcement of a laptop that has
         left home doesn't hide its new address.
@@ -161,6 +169,7 @@ class DiscoveredNodes:
             answer = self._answers.get(node)
             if answer and answer.at > since and answer.node.api_address == api_address and is_at(api_address):
                 known[node] = answer.node
+        known |= {node.node_id: node for node in self._linked() if is_at(node.api_address)}
         known.pop(self._announcement().node_id, None)
         return [known[node] for node in sorted(known)]
 
@@ -192,7 +201,7 @@ class DiscoveredNodes:
             hints += [host_port(host, port) for host, at in self._hosts.get(member, {}).items() if at > since]
         return hints
 
-    def _note_host(self, node: str, host: str) -> None:
+    def note_host(self, node: str, host: str) -> None:
         """Remember that the IP address `host` was announced for the id `node`, if that is a member."""
         if node in self.member_addresses():
             hosts = self._hosts.setdefault(node, {})
@@ -201,16 +210,12 @@ class DiscoveredNodes:
             if len(hosts) > MAX_HOSTS:
                 del hosts[next(iter(hosts))]
 
-    async def locate_member(self, api_address: str) -> NodeInfo | None:
-        """Return the member whose certificate answers at this address, if any; see `PeerClient.locate_member`."""
-        if not self._is_considered(api_address):
-            return None
-        try:
-            member = await self._peer_client.locate_member(api_address)
-        except AriaClusterError:
-            return None
-        self._answers[member.node_id] = _Sighting(member, self._clock.monotonic())
-        return member
+    def _linked(self) -> list[NodeInfo]:
+        return [link.description for link in self._links.all_best().values()]
+
+    def linked_at(self, api_address: str) -> str:
+        """Return the id of the linked member that `nodes` lists at this address; empty if there is none."""
+        return next((node.node_id for node in self._linked() if node.api_address == api_address), "")
 
     def query(self) -> None:
         """Ask all nodes on the LAN to announce themselves again. Does nothing if multicast is switched off."""

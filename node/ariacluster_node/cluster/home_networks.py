@@ -2,7 +2,7 @@
 
 A network counts as home in three cases:
 - The laptop was on it when it entered its first cluster.
-- A member that is at home on that network has answered there with its certificate.
+- A member that is at home on that network has a link with it there, without a tunnel or another machine between them.
 - The owner says so.
 
 Any other network is foreign from the first moment, so strangers never get a head start.
@@ -15,12 +15,12 @@ from collections.abc import Callable, Collection, Iterable
 
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, Conflict, StartFailed
-from ariacluster.domain.member import host_port
+from ariacluster.domain.errors import Conflict, StartFailed
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.links.table import Link, LinkTable
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.attached_networks import AttachedNetwork, network_of
 from ariacluster_node.system.clock import Clock
@@ -43,11 +43,8 @@ The MAC address identifies the network, and the kernel asks for it once a second
 SEARCH_INTERVAL_S = 2.0
 """Seconds between a private node's searches for members."""
 
-MAX_CANDIDATES = 64
-"""Limit for the addresses that one search for members asks. Strangers can announce any number.
-
-The known addresses of members are asked first.
-"""
+MAX_DATAGRAMS = 64
+"""Limit for the broadcasts of other laptops that one search reads. Strangers can send any number."""
 
 MAX_HOMES = 32
 """Limit for the remembered home networks. The oldest is forgotten first."""
@@ -61,7 +58,7 @@ class HomeNetworks:
         local_node: LocalNode,
         replica: Replica,
         discovered: DiscoveredNodes,
-        peer_client: PeerClient,
+        links: LinkTable,
         data_folder: DataFolder,
         clock: Clock,
         read_networks: Callable[[], list[AttachedNetwork]] | None,
@@ -69,13 +66,15 @@ class HomeNetworks:
         self._local_node = local_node
         self._replica = replica
         self._discovered = discovered
-        self._peer_client = peer_client
+        self._links = links
         self._data_folder = data_folder
         self._clock = clock
         self._read_networks = read_networks
         """Returns the networks that this machine is attached to, and may block. None for a node that never becomes private."""
         self._networks: list[AttachedNetwork] = []
         self._read_at: int | None = None
+        self._changed_at = 0.0
+        """The loop time at which the networks were last seen to have changed."""
         self._homes: list[str] | None = None
         """The saved names of the home networks; None until they are loaded or recorded."""
         self._home_for_now: set[str] = set()
@@ -84,7 +83,7 @@ class HomeNetworks:
         Unlike `_homes`, this includes names that are too vague to be saved, because a foreign network may have the same name.
         """
         self._members: set[str] = set()
-        """The API addresses at which members have answered in the current networks."""
+        """The API addresses of the members that are linked in the current networks."""
         self._is_new = False
         """Whether this node entered its first cluster without a recognizable network, and so still lacks its first home."""
         self._forgotten: set[str] = set()
@@ -98,6 +97,7 @@ class HomeNetworks:
 
         The HTTP servers add theirs when they start, which is after this object was created.
         """
+        links.watch(lambda _node: self._wake())
 
     async def is_private(self) -> bool:
         """Return whether this node is private on the networks that it is attached to now."""
@@ -176,6 +176,9 @@ class HomeNetworks:
         if changed:
             self._home_for_now.clear()
             self._members.clear()
+            # Dialing again finds the best paths of the new networks at once. A dead link would take seconds to time out.
+            self._changed_at = loop_time()
+            self._links.close_all()
         self._decide()
         if changed:
             self._wake()
@@ -218,10 +221,8 @@ class HomeNetworks:
 
     async def _search(self, beacon: "_Beacon") -> None:
         """Look once for members in the current networks. A network becomes home if a member there is at home."""
-        me, membership, networks = self._local_node.member, self._local_node.membership, self._networks
-        assert membership is not None
-        known = {node: address for node, address in membership.api_addresses.items() if node != me.id}
-        if not known or not networks:
+        me, networks = self._local_node.member, self._networks
+        if not self._discovered.member_addresses() or not networks:
             return
         laptops = [
             member
@@ -229,33 +230,26 @@ class HomeNetworks:
             if member.id != me.id and member.machine == "laptop"
         ]
         self._discovered.query()
-        announced = [
-            node.api_address
-            for node in self._discovered.all_nodes()
-            if node.node_id in known or node.cluster_id == membership.cluster_id
-        ]
-        calling = beacon.exchange(networks, {laptop.port for laptop in laptops})
-        candidates = list(dict.fromkeys([*known.values(), *announced, *calling]))[:MAX_CANDIDATES]
-        answers = await asyncio.gather(*map(self._ask, candidates))
-        members = {address: place for address, place in zip(candidates, answers, strict=True) if place}
-        # Laptops that travel together must not take a café for their home.
-        hosts = [_host(address) for address, place in members.items() if place == "home"]
+        for host in beacon.exchange(networks, {laptop.port for laptop in laptops}):
+            for laptop in laptops:
+                self._discovered.note_host(laptop.id, host)
+        links = self._links.all_best().values()
+        hosts = [link.socket.remote[0] for link in links if self._leads_to_member_at_home(link)]
         homes = await asyncio.to_thread(lambda: {found for host in hosts if (found := network_of(host, networks))})
         await self.is_private()
         async with self._lock:
             if self._networks != networks or not self.private:
                 return
-            self._members = set(members)
+            self._members = {link.description.api_address for link in links}
             await self._remember([home for home in homes if home.name not in self._forgotten])
             self._decide()
-        await self._discovered.exchange_nodes(members)
 
-    async def _ask(self, api_address: str) -> str:
-        """Ask the node at this address where it is. Return `home` or `away` if it is a member, else an empty string."""
-        try:
-            return "away" if await self._peer_client.is_private(api_address) else "home"
-        except AriaClusterError:
-            return ""
+    def _leads_to_member_at_home(self, link: Link) -> bool:
+        # The link may have been opened in the previous network, just before the laptop fell asleep.
+        if link.began_at < self._changed_at:
+            return False
+        # Laptops that travel together must not take a café for their home.
+        return not (link.presence.is_private or link.is_tunnel or link.is_forwarded)
 
 
 class _Beacon:
@@ -270,7 +264,7 @@ class _Beacon:
         self._socket: socket.socket | None = None
 
     def exchange(self, networks: Iterable[AttachedNetwork], ports: Collection[int]) -> list[str]:
-        """Broadcast to these ports, and return the API addresses of the laptops that have broadcast since the last call."""
+        """Broadcast to these ports, and return the IP addresses of the laptops that have broadcast since the last call."""
         own = [address for network in networks for address in network.addresses if address.version == 4]
         calling = []
         with contextlib.suppress(OSError):  # the port is in use, the network is gone, or there are no more datagrams
@@ -283,16 +277,12 @@ class _Beacon:
                 return []
             for target in {(str(address.network.broadcast_address), port) for address in own for port in ports}:
                 self._socket.sendto(b"", target)
-            for _ in range(MAX_CANDIDATES):
-                host, port = self._socket.recvfrom(1)[1]
+            for _ in range(MAX_DATAGRAMS):
+                host, _ = self._socket.recvfrom(1)[1]
                 if all(host != str(address.ip) for address in own):
-                    calling.append(host_port(host, port))
+                    calling.append(host)
         return calling
 
     def close(self) -> None:
         if self._socket is not None:
             self._socket.close()
-
-
-def _host(api_address: str) -> str:
-    return api_address.rpartition(":")[0].strip("[]")

@@ -60,6 +60,7 @@ class JoinRequests:
             access=self._local_node.access,
             peers={**own.peers, me.id: me.raft_address},
             api_addresses={**own.api_addresses, me.id: me.api_address},
+            addresses={**own.addresses, me.id: me.api_addresses},
             predecessors={},
         )
         proof = channel.prove("response", self._proven_key(request, channel))

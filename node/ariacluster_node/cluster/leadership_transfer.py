@@ -48,7 +48,7 @@ class LeadershipTransfer:
         elif forwarded:
             raise NoLeader("raft.not_leader")
         else:
-            await self._peer_client.transfer_leadership(leader.api_address, target.id if target else "")
+            await self._peer_client.transfer_leadership(leader, target.id if target else "")
         await self._wait_for_leader_change(leader.id)
 
     async def _wait_for_leader_change(self, before: str) -> None:

@@ -10,11 +10,11 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
-from ariacluster.domain.member import DRAINED_AT_START, MachineKind, Member, host_port
+from ariacluster.domain.member import DRAINED_AT_START, MAX_ADDRESSES, MachineKind, Member, host_port
 from ariacluster_node.cluster.cluster_choice import joins_by_itself
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
-from ariacluster_node.cluster.member_addresses import MemberAddresses
+from ariacluster_node.links.table import LinkTable
 from ariacluster_node.peers.access import Access, Lock
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership, NodeInfo
@@ -29,9 +29,6 @@ log = structlog.get_logger()
 
 POLL_INTERVAL_S = 1.0
 """Seconds between checks of the leader, the members and their addresses, if no change is reported."""
-
-SEARCH_INTERVAL_S = 2.0
-"""Seconds between searches for missing members. Raft tries to connect to them just as often."""
 
 ADDRESS_INTERVAL_S = 5.0
 """Seconds between checks of this machine's IP address and kind (server, desktop or laptop)."""
@@ -57,8 +54,9 @@ class LocalNode:
         discovered: DiscoveredNodes,
         data_folder: DataFolder,
         peer_tls: PeerTls,
+        links: LinkTable,
         *,
-        current_address: Callable[[], Awaitable[str]] | None = None,
+        current_addresses: Callable[[], Awaitable[tuple[str, ...]]] | None = None,
         current_kind: Callable[[], MachineKind] | None = None,
         invited: bool = False,
         is_temporary: bool = False,
@@ -67,7 +65,7 @@ class LocalNode:
         """Start with the saved `membership`, or with None on a new node.
 
         Args:
-            current_address: Returns this machine's IP address. None if the address can't change.
+            current_addresses: Returns this machine's IP addresses, the main one first. None if they can't change.
             current_kind: Returns whether this machine is a server, desktop or laptop. None if that can't change.
             invited: Whether this node only joins a cluster, and never creates one.
             is_temporary: Whether this node runs only for a short time, so that no other node should join it.
@@ -85,13 +83,15 @@ class LocalNode:
         self._discovered = discovered
         self._data_folder = data_folder
         self._save_lock = asyncio.Lock()
-        self._current_address = current_address
+        self._current_addresses = current_addresses
         self._current_kind = current_kind
         self._is_suspending = False
         self._record_changed = WakeEvent()
         self._invited = invited
         self._is_temporary = is_temporary
-        self._addresses = MemberAddresses(member.id, replica, discovered)
+        self._links = links
+        self._learned: Membership | None = None
+        """The membership that another member has last sent. It has the addresses of nodes that joined in this one's absence."""
         # This can't be an argument of `DiscoveredNodes`, because the two objects need each other.
         discovered.member_addresses = self._other_api_addresses
         self.has_registered = False
@@ -173,8 +173,7 @@ class LocalNode:
     def learn(self, membership: Membership) -> None:
         """Take over the member list and lock that a trusted member has sent, if they are newer than this node's."""
         if membership.access.version > self.access.version:
-            for node in membership.peers.keys() - self.access.certificates.keys() - {self.member.id}:
-                self._replica.consensus.set_address(node, membership.peers[node])
+            self._learned = membership
             self._enforce(membership.access)
 
     async def enforce_committed_access(self) -> None:
@@ -214,7 +213,6 @@ class LocalNode:
     async def register(self) -> None:
         """Wait until this node has caught up with the log, then add its member record to the state."""
         self.has_registered = False
-        self._addresses.reset()
         last_reason = await self._wait_for_log()
         if self.membership is not None:
             await self._data_folder.record_log(self.membership.cluster_id)
@@ -324,7 +322,7 @@ class LocalNode:
             cluster_id=self.cluster_id,
             address=self.member.address,
             port=self.member.port,
-            raft_port=int(self.member.raft_address.rpartition(":")[2]),
+            raft_port=self.member.raft_port,
             version=self.member.version,
             members=max(1, len(state.members)) if membership else 0,
             created_at=membership.created_at if membership else 0,
@@ -365,7 +363,6 @@ class LocalNode:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch_cluster())
             group.create_task(self._keep_registered())
-            group.create_task(self._search_members())
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if self._replica.committed.access_version > self.access.version:
@@ -379,11 +376,10 @@ class LocalNode:
             status = self._replica.status
             if status is not None:
                 self._log_leader(status)
-                self._addresses.follow_state(is_current=status.ready)
                 if status.ready and status.leader and self.access != self._committed_access():
                     with suppress(NoLeader):
                         await self.enforce_committed_access()
-                await self._save_changes(self._current_addresses() if status.ready else self._located_addresses())
+                await self._save_changes(self._addresses_to_save(is_current=status.ready))
             await self._discovered.announce()
             await self._wake.wait(until_next(POLL_INTERVAL_S))
 
@@ -399,43 +395,42 @@ class LocalNode:
                 "leader changed", node=leader.name if leader else status.leader, term=status.term, me=status.is_leader
             )
 
-    async def _search_members(self) -> None:
-        while True:
-            await asyncio.sleep(until_next(SEARCH_INTERVAL_S))
-            if self.membership is not None:
-                await self._addresses.search(self.access.certificates, self.membership)
+    def addresses_of(self, node: str) -> list[str]:
+        """Return the API addresses of a member from the state and from memberships, the best first. They may repeat."""
+        member = self._replica.state.members.get(node)
+        addresses = list(member.api_addresses) if member else []
+        for membership in filter(None, (self.membership, self._learned)):
+            addresses += membership.addresses.get(node, ())[:MAX_ADDRESSES]
+            if node in membership.api_addresses:
+                addresses.append(membership.api_addresses[node])
+        return addresses
 
     def _other_api_addresses(self) -> dict[str, str]:
         """Return the last known API address of each other member."""
         saved = self.membership.api_addresses if self.membership else {}
-        known = saved | self._addresses.located_api_addresses()
-        return {node: address for node, address in known.items() if node != self.member.id}
+        return {node: address for node, address in saved.items() if node != self.member.id}
 
-    def _located_addresses(self) -> dict[str, Any]:
-        """Return changes for `update_membership` that add the addresses at which members have answered."""
+    def _addresses_to_save(self, *, is_current: bool) -> dict[str, Any]:
+        """Return changes for `update_membership` that list the members with their addresses.
+
+        The state counts only if it `is_current`: an old log entry must not replace a saved address.
+        """
+        me, members = self.member, self._replica.state.members
         if self.membership is None:
             return {}
-        return {
-            "peers": self.membership.peers | self._addresses.located_raft_addresses(),
-            "api_addresses": self.membership.api_addresses | self._addresses.located_api_addresses(),
-        }
-
-    def _current_addresses(self) -> dict[str, Any]:
-        """Return changes for `update_membership` that list the members in the state, with their best known addresses."""
-        members = self._replica.state.members
-        if self.membership is None or self.member.id not in members:
-            return {}
-        peers = {member.id: member.raft_address for member in members.values()}
-        peers |= {node: address for node, address in self._replica.consensus.addresses().items() if node in members}
-        peers[self.member.id] = self.member.raft_address
-        api_addresses = {member.id: member.api_address for member in members.values()}
-        api_addresses |= {
-            node: address for node, address in self._addresses.located_api_addresses().items() if node in members
-        }
-        api_addresses[self.member.id] = self.member.api_address
+        answered_at = dict(self.membership.api_addresses)
+        for node in self.access.certificates:
+            if link := self._links.dialed(node):
+                answered_at[node] = host_port(*link.socket.remote)
+        if not is_current or me.id not in members:
+            return {"api_addresses": answered_at}
+        members = members | {me.id: me}
+        answered_at[me.id] = me.api_address
+        raft_addresses = self._replica.consensus.addresses() | {me.id: me.raft_address}
         changes: dict[str, Any] = {
-            "peers": dict(sorted(peers.items())),
-            "api_addresses": dict(sorted(api_addresses.items())),
+            "peers": {node: raft_addresses.get(node, member.raft_address) for node, member in members.items()},
+            "api_addresses": {node: answered_at.get(node, member.api_address) for node, member in members.items()},
+            "addresses": {node: member.api_addresses for node, member in members.items()},
         }
         if len(members) > 1:
             changes["single_node"] = False
@@ -455,6 +450,12 @@ class LocalNode:
         """Set whether the machine is going to sleep. Afterwards, this node registers again, and so gets its vote back."""
         self._is_suspending = is_suspending
         self._record_changed()
+
+    def set_away(self, is_away: bool) -> None:
+        """Set `Member.away`, and register again if it has changed."""
+        if is_away != self.member.away:
+            self.member = msgspec.structs.replace(self.member, away=is_away)
+            self._record_changed()
 
     async def _keep_registered(self) -> None:
         """Register again whenever the cluster's record of this node is outdated."""
@@ -484,8 +485,10 @@ class LocalNode:
         if self._current_kind is not None and (kind := self._current_kind()) != self.member.machine:
             log.info("kind of machine changed", before=self.member.machine, now=kind)
             self.member = msgspec.structs.replace(self.member, machine=kind)
-        if self._current_address is not None and (address := await self._current_address()) != self.member.address:
-            log.info("address changed", before=self.member.address, now=address)
-            port = int(self.member.raft_address.rpartition(":")[2])
-            self.member = msgspec.structs.replace(self.member, address=address, raft_address=host_port(address, port))
+        if self._current_addresses and (addresses := await self._current_addresses()) != self.member.addresses:
+            log.info("addresses changed", before=self.member.addresses, now=addresses)
+            raft_address = host_port(addresses[0], self.member.raft_port)
+            self.member = msgspec.structs.replace(
+                self.member, address=addresses[0], addresses=addresses, raft_address=raft_address
+            )
             self._wake()

@@ -44,6 +44,7 @@ from ariacluster_node.cluster.cluster_choice import Join
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.peers.access import Access
 from ariacluster_node.peers.node_info import Membership, NodeInfo
 from ariacluster_node.peers.passwords import create_lock
@@ -122,6 +123,7 @@ class ClusterMerge:
         replica: Replica,
         discovered: DiscoveredNodes,
         bootstrap: Bootstrap,
+        peer_client: PeerClient,
         data_folder: DataFolder,
         clock: Clock,
         credentials: CredentialStore,
@@ -133,6 +135,7 @@ class ClusterMerge:
         self._replica = replica
         self._discovered = discovered
         self._bootstrap = bootstrap
+        self._peer_client = peer_client
         self._data_folder = data_folder
         self._clock = clock
         self._credentials = credentials
@@ -484,7 +487,7 @@ class ClusterMerge:
         expected_version = None if code else self._replica.committed.access_version
         if version not in (None, self._replica.committed.access_version):
             raise Conflict("refused.access_changed", field="version")
-        companions = await self._present_members(own) if code else ()
+        companions = await self._present_members() if code else ()
         membership = await self._request_join(Join(nodes), own, code, companions)
         self._merged.clear()
         await self._replica.change(MergeInto(_without_credentials(membership), expected_version))
@@ -507,7 +510,7 @@ class ClusterMerge:
             return ""
         return self._target.result().cluster_id
 
-    async def _present_members(self, own: Membership) -> tuple[Member, ...]:
+    async def _present_members(self) -> tuple[Member, ...]:
         """Return the other members that answer right now.
 
         An absent member may return without a lock, and so under a stranger's control. A locked cluster must not trust it in
@@ -516,9 +519,15 @@ class ClusterMerge:
         others = [
             member for member in self._replica.committed.members.values() if member.id != self._local_node.member.id
         ]
-        answers = await self._discovered.exchange_nodes((member.api_address for member in others), pinned=True)
-        present = {node.node_id for node in answers if node.cluster_id == own.cluster_id}
-        return tuple(member for member in others if member.id in present)
+
+        async def if_present(member: Member) -> Member | None:
+            try:
+                await self._peer_client.confirm_access(member)
+            except AriaClusterError:
+                return None
+            return member
+
+        return tuple(filter(None, await asyncio.gather(*map(if_present, others))))
 
     async def recover(self) -> None:
         """Replace a cluster that has lost its majority by a new cluster with this node's copy of the state.

@@ -6,16 +6,15 @@ import io
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from enum import StrEnum
+from itertools import chain, islice
 from typing import Literal, NamedTuple, Protocol, TypeVar
 from urllib.parse import quote, unquote
-from weakref import WeakKeyDictionary
 
 import aiohttp
 import msgspec
 from aiohttp.connector import Connection
-from aiohttp.tracing import Trace
 from yarl import URL
 
 from ariacluster.domain.errors import (
@@ -28,6 +27,7 @@ from ariacluster.domain.errors import (
     Unavailable,
     by_code,
 )
+from ariacluster.domain.member import Member, host_port
 from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.protocol import routes
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of
@@ -39,17 +39,22 @@ from ariacluster_node.cluster.peer_messages import (
     MAX_OVERVIEW,
     MAX_REPORT,
     STREAM_REFUSED,
-    Location,
     Overview,
     ReportFrame,
     decode_listing,
     decode_overview,
     encode,
 )
+from ariacluster_node.links.call_backs import CallBacks
+from ariacluster_node.links.connector import MemberConnector, WrongCertificate, certificate_of
+from ariacluster_node.links.messages import MAX_MESSAGE_BYTES
+from ariacluster_node.links.table import LinkSocket, LinkTable
+from ariacluster_node.links.websocket import LinkWebSocket
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.storage.interface import DIGEST_BYTES, MAX_BATCH_BYTES, BatchRequest, Listing, Rows, RowsRequest
+from ariacluster_node.system.tcp import host_of
 
 T = TypeVar("T")
 
@@ -101,7 +106,6 @@ MAX_NODES = 1000
 
 MAX_JSON_BYTES = 16 * 1024 * 1024
 MAX_ERROR_BYTES = 64 * 1024
-MAX_LOCATION_BYTES = 8 * 1024
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 
@@ -156,11 +160,11 @@ class ReportStream(Protocol):
 class PeerResponse:
     """The streamed response of another node. Header names are case-insensitive."""
 
-    def __init__(self, response: aiohttp.ClientResponse, api_address: str) -> None:
+    def __init__(self, response: aiohttp.ClientResponse, sender: str) -> None:
         self.status = response.status
         self.headers: Mapping[str, str] = response.headers
         self._response = response
-        self._api_address = api_address
+        self._sender = sender
 
     async def blocks(self) -> AsyncIterator[bytes]:
         """Yield the body as it arrives. Raises `Unavailable` if the connection is lost."""
@@ -168,7 +172,7 @@ class PeerResponse:
             async for block in self._response.content.iter_any():
                 yield block
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise _no_answer(self._api_address, error) from None
+            raise _no_answer(self._sender, error) from None
 
     async def read_error(self) -> AriaClusterError:
         """Return the error that the body describes."""
@@ -185,7 +189,7 @@ class PeerResponse:
 
 
 class PeerClient(Protocol):
-    """Requests to the other nodes. `api_address` is `host:port` of a node's API.
+    """Requests to the other nodes. Only discovery, joining and links take an `api_address`, the `host:port` of a node's API.
 
     Every method raises `Unavailable` if the node does not answer, and otherwise the error that it answers. Except for
     discovery and joining, it also raises `Unavailable` unless both nodes have pinned each other's certificate.
@@ -195,7 +199,10 @@ class PeerClient(Protocol):
         """Return the certificate (DER) of the node at this address, without checking it."""
 
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
-        """Ask the node at this address to admit this node. The request is sent only if that node has `certificate`."""
+        """Ask the node at this address to admit this node. The request is sent only if that node has `certificate`.
+
+        If that is the certificate of a linked member, the request follows the link.
+        """
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
         """Send this node's description, and return the other node's description followed by the nodes that it knows.
@@ -203,85 +210,76 @@ class PeerClient(Protocol):
         With `pinned`, the other node must have the certificate of a member.
         """
 
-    async def is_private(self, api_address: str) -> bool:
-        """Ask a member whether it is a laptop away from its home network.
+    async def open_link(self, node: str, api_address: str) -> LinkSocket:
+        """Open the socket of a link, if the member with the id `node` answers at this address. The caller must close it."""
 
-        Raises `Unavailable` if another machine has only forwarded the connection to the member.
-        """
-
-    async def locate_member(self, api_address: str) -> NodeInfo:
-        """Return the description of the member that answers at this address.
-
-        If another machine has only forwarded the connection, the result has the address that the member itself names.
-        """
-
-    def report_stream(self, api_address: str) -> AbstractAsyncContextManager[ReportStream]:
+    def report_stream(self, member: Member) -> AbstractAsyncContextManager[ReportStream]:
         """Open a stream of status reports to the leader, for as long as the block runs.
 
         Entering raises `NoLeader` if that node does not lead.
         """
 
-    async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
+    async def fetch_live(self, member: Member, task_id: str) -> LiveResource:
         """Fetch what the aria2c of that node reports about a running task."""
 
-    async def fetch_files(self, api_address: str, task_id: str, query: str = "") -> TaskFilesResource:
+    async def fetch_files(self, member: Member, task_id: str, query: str = "") -> TaskFilesResource:
         """List the files of a task that are on that node. `query` is the query string of the URL, including the `?`."""
 
     def request_file(
-        self, api_address: str, method: str, path: str, headers: Mapping[str, str]
+        self, member: Member, method: str, path: str, headers: Mapping[str, str]
     ) -> AbstractAsyncContextManager[PeerResponse]:
         """Send a request for a file of any size. `path` includes the query. The response may be an error.
 
         The request has a member's rights, so `path` and the names of `headers` must never come from a client.
         """
 
-    async def open_relay(self, api_address: str, task_id: str, request: bytes) -> PeerResponse:
+    async def open_relay(self, member: Member, task_id: str, request: bytes) -> PeerResponse:
         """Ask the node to fetch data from an origin server for this node. `request` is a `RelayRequest` in JSON.
 
         The response has at least one byte, and the caller must close it.
         """
 
-    async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
+    async def fetch_listing(self, member: Member, ref: FilesRef) -> Listing:
         """List the files of a task on that node, in order to transfer them.
 
         Raises `NotFound` if the node has no such files. Raises `NotReady` if the caller should ask again: the node has not
         applied the attempt yet, or its aria2c still writes to the partial download.
         """
 
-    async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+    async def read_data(self, member: Member, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         """Read up to `length` bytes at `offset` of the file with this number in the listing; see `Source.read`.
 
         Raises the errors of `fetch_listing`, and `Conflict` if the file has changed since its download.
         """
 
-    async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
+    async def fetch_digests(self, member: Member, ref: FilesRef, number: int, first: int) -> bytes:
         """Fetch the digests of a file's blocks, from block `first` on; see `Source.digests`. Raises like `read_data`."""
 
-    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[int, bytes]:
+    async def fetch_batch(self, member: Member, request: BatchRequest) -> dict[int, bytes]:
         """Fetch the contents of several small files of a group in one request; see `StoredFiles.small_files`."""
 
-    async def fetch_rows(self, api_address: str, request: RowsRequest) -> Rows:
+    async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
         """Fetch a part of the manifest that the node has for a group; see `StoredFiles.rows`."""
 
-    async def check_copy(self, api_address: str, task_id: str) -> None:
+    async def check_copy(self, member: Member, task_id: str) -> None:
         """Return once that node has checked its copy of the task, and reported what is wrong with it."""
 
-    async def check_shared(self, api_address: str, folder: str) -> None:
+    async def check_shared(self, member: Member, folder: str) -> None:
         """Let that node check its copies that are damaged or also exist elsewhere, like `check_copy`.
 
         `folder` is the id of the download folder whose tasks are checked.
         """
 
-    async def transfer_leadership(self, api_address: str, node: str) -> None:
+    async def transfer_leadership(self, member: Member, node: str) -> None:
         """Let the leader hand over to the voter with the id `node`, or to any voter if `node` is empty."""
 
-    async def confirm_access(self, api_address: str) -> None:
+    async def confirm_access(self, member: Member) -> None:
         """Return once that node enforces all committed changes of the lock, and has them on its disk."""
 
-    async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
+    async def send_document(self, member: Member, digest: str, data: bytes) -> None:
         """Send an uploaded document; returns once it is on the other node's disk."""
 
-    async def fetch_document(self, api_address: str, digest: str) -> bytes:
+    async def fetch_document(self, member: Member, digest: str) -> bytes:
         """Fetch an uploaded document. `NotFound` if the node does not have it."""
 
 
@@ -295,7 +293,7 @@ class _Response(aiohttp.ClientResponse):
 
     async def start(self, connection: Connection) -> aiohttp.ClientResponse:
         if connection.transport and (peer := connection.transport.get_extra_info("peername")):
-            self.source = f"{peer[0]}%{peer[3]}" if len(peer) == 4 and peer[3] else peer[0]
+            self.source = host_of(peer)
         await super().start(connection)
         if self.status in REDIRECTS:
             raise aiohttp.ClientError("a node never redirects")
@@ -309,39 +307,6 @@ class _Reply(NamedTuple):
     headers: Mapping[str, str]
     source: str
     """The IP address that answered."""
-
-
-class _NotAMember(aiohttp.ClientError):
-    """The server's certificate is not in the member list."""
-
-
-class _MemberConnector(aiohttp.TCPConnector):
-    """Hands out a connection with mutual TLS only while the server's certificate is that of a member."""
-
-    def __init__(self, peer_tls: PeerTls) -> None:
-        # No limit: each client that reads a file through this node holds a connection, and other requests must not wait.
-        super().__init__(limit=0)
-        self._peer_tls = peer_tls
-        self._certificates: WeakKeyDictionary[asyncio.Transport, bytes] = WeakKeyDictionary()
-
-    async def connect(
-        self, req: aiohttp.ClientRequest, traces: list[Trace], timeout: aiohttp.ClientTimeout
-    ) -> Connection:
-        connection = await super().connect(req, traces, timeout)
-        if req.is_ssl() and isinstance(req.ssl, ssl.SSLContext) and (transport := connection.transport):
-            if transport not in self._certificates:
-                self._certificates[transport] = _certificate_of(transport)
-            # The handshake also accepts a certificate that a member has signed, and a member that was removed meanwhile.
-            if self._peer_tls.member_of(self._certificates[transport]) is None:
-                connection.close()
-                raise _NotAMember
-        return connection
-
-    def close_removed(self) -> None:
-        """Close the connections to nodes that are no longer members, whether they are in use or idle."""
-        for transport, certificate in list(self._certificates.items()):
-            if self._peer_tls.member_of(certificate) is None and not transport.is_closing():
-                transport.abort()
 
 
 _Security = Literal["mutual", "plain"] | aiohttp.Fingerprint
@@ -361,11 +326,15 @@ class HttpPeerClient(PeerClient):
         """Returns the fingerprint of this node's cluster (`Membership.fingerprint`), which each request carries."""
         self._peer_tls = peer_tls
         self._peer_addresses = peer_addresses or PeerAddresses()
+        self.links = LinkTable()
+        """The links that requests follow. `MemberLinks` fills the table."""
+        self.call_backs = CallBacks()
         self._session: aiohttp.ClientSession | None = None
 
     async def start(self) -> None:
         """Open the pool of connections. Call this before the first request."""
-        connector, loop = _MemberConnector(self._peer_tls), asyncio.get_running_loop()
+        connector = self._connector = MemberConnector(self._peer_tls, self._peer_addresses, self.links, self.call_backs)
+        loop = asyncio.get_running_loop()
 
         def on_members_changed() -> None:
             loop.call_soon_threadsafe(connector.close_removed)
@@ -399,19 +368,29 @@ class HttpPeerClient(PeerClient):
         except _NETWORK_ERRORS as error:
             raise _no_answer(api_address, error) from None
         try:
-            return _certificate_of(transport)
+            return certificate_of(transport)
         finally:
             transport.abort()
 
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
-        server = aiohttp.Fingerprint(hashlib.sha256(certificate).digest())
-        reply = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT, server)
+        if link := self.links.best(self._peer_tls.member_of(certificate) or ""):
+            node = link.description
+            member = Member(id=link.node, name=node.node_name, address=node.address, port=node.port, raft_address="")
+            reply = await self._post_json(member, routes.PEER_JOIN, join_request, JOIN_TIMEOUT)
+        else:
+            server = aiohttp.Fingerprint(hashlib.sha256(certificate).digest())
+            reply = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT, server)
         response = _decode(reply.body, JoinResponse, api_address)
         membership = response.membership
+        # The member may not know the address that has worked, such as that of its container's host.
+        for node_id, known_certificate in membership.access.certificates.items():
+            if known_certificate == certificate:
+                membership.api_addresses[node_id] = host_port(reply.source, int(api_address.rpartition(":")[2]))
         # The members' addresses stay in the response even if this node must not connect to them, because a node that knows
         # no other member would start a Raft log of its own. Each address is checked when a connection is made.
         if contains(LOOPBACK, reply.source):
-            for address in (*membership.peers.values(), *membership.api_addresses.values())[:MAX_NODES]:
+            named = chain(membership.peers.values(), membership.api_addresses.values(), *membership.addresses.values())
+            for address in islice(named, MAX_NODES):
                 self._peer_addresses.accept(reply.source, [address])
         return response
 
@@ -434,95 +413,88 @@ class HttpPeerClient(PeerClient):
             raise Unavailable("peer.anonymous", address=api_address)
         return accepted
 
-    async def is_private(self, api_address: str) -> bool:
-        location, source = await self._fetch_location(api_address)
-        if not _is_direct(location, source, api_address):
-            raise Unavailable("peer.other_address", address=api_address)
-        return location.private
+    async def open_link(self, node: str, api_address: str) -> LinkSocket:
+        try:
+            async with AsyncExitStack() as unless_opened:
+                socket = await self._require_session().ws_connect(
+                    await self._url(api_address, routes.PEER_LINK),
+                    ssl=self._peer_tls.client_context,
+                    max_msg_size=MAX_MESSAGE_BYTES,
+                    timeout=STREAM_CLOSE_TIMEOUT,
+                )
+                unless_opened.push_async_callback(socket.close)
+                if self._peer_tls.member_of(certificate_of(socket)) != node:
+                    raise WrongCertificate
+                link_socket = await LinkWebSocket.wrap(socket, socket)
+                unless_opened.pop_all()
+        except _NETWORK_ERRORS as error:
+            raise _no_answer(api_address, error) from None
+        return link_socket
 
-    async def locate_member(self, api_address: str) -> NodeInfo:
-        location, source = await self._fetch_location(api_address)
-        if (member := location.node) is None:
-            raise Unavailable("peer.anonymous", address=api_address)
-        if _is_direct(location, source, api_address):
-            host = api_address.rpartition(":")[0].strip("[]")
-            member = msgspec.structs.replace(member, address=host, port=location.port)
-        if not await asyncio.to_thread(self._peer_addresses.accepted, source, [member]):
-            raise Unavailable("peer.other_address", address=api_address)
-        return member
-
-    async def _fetch_location(self, api_address: str) -> tuple[Location, str]:
-        """Return a member's answer, and the IP address that it has come from."""
-        path = routes.PEER_LOCATION
-        reply = await self._request("GET", api_address, path, timeout=NODES_TIMEOUT, max_bytes=MAX_LOCATION_BYTES)
-        return _decode(reply.body, Location, api_address), reply.source
-
-    async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
+    async def fetch_live(self, member: Member, task_id: str) -> LiveResource:
         path = routes.TASK_LIVE.format(id=task_id)
-        reply = await self._request("GET", api_address, path, timeout=LIVE_TIMEOUT, max_bytes=MAX_JSON_BYTES)
-        return _decode(reply.body, LiveResource, api_address)
+        reply = await self._request("GET", member, path, timeout=LIVE_TIMEOUT, max_bytes=MAX_JSON_BYTES)
+        return _decode(reply.body, LiveResource, member.name)
 
-    async def fetch_files(self, api_address: str, task_id: str, query: str = "") -> TaskFilesResource:
+    async def fetch_files(self, member: Member, task_id: str, query: str = "") -> TaskFilesResource:
         path = routes.TASK_FILES.format(id=task_id) + query
-        reply = await self._request("GET", api_address, path, timeout=LIST_TIMEOUT, max_bytes=MAX_JSON_BYTES)
-        return _decode(reply.body, TaskFilesResource, api_address)
+        reply = await self._request("GET", member, path, timeout=LIST_TIMEOUT, max_bytes=MAX_JSON_BYTES)
+        return _decode(reply.body, TaskFilesResource, member.name)
 
     @asynccontextmanager
     async def request_file(
-        self, api_address: str, method: str, path: str, headers: Mapping[str, str]
+        self, member: Member, method: str, path: str, headers: Mapping[str, str]
     ) -> AsyncIterator[PeerResponse]:
         try:
             response = await self._require_session().request(
                 method,
-                await self._url(api_address, path),
+                await self._url(member, path),
                 headers=headers,
                 ssl=self._peer_tls.client_context,
                 timeout=FILE_TIMEOUT,
                 read_bufsize=FILE_BUFFER,
             )
         except _NETWORK_ERRORS as error:
-            raise _no_answer(api_address, error) from None
+            raise _no_answer(member.name, error) from None
         async with response:
-            yield PeerResponse(response, api_address)
+            yield PeerResponse(response, member.name)
 
-    async def open_relay(self, api_address: str, task_id: str, request: bytes) -> PeerResponse:
+    async def open_relay(self, member: Member, task_id: str, request: bytes) -> PeerResponse:
         try:
             response = await self._require_session().post(
-                await self._url(api_address, quote(routes.PEER_RELAY.format(id=task_id))),
+                await self._url(member, quote(routes.PEER_RELAY.format(id=task_id))),
                 data=request,
                 ssl=self._peer_tls.client_context,
                 timeout=FILE_TIMEOUT,
                 read_bufsize=FILE_BUFFER,
             )
             if response.status == 200 and response.content_length:
-                return PeerResponse(response, api_address)
+                return PeerResponse(response, member.name)
             async with response:
                 raise error_of_peer(response.status, await _read(response, MAX_ERROR_BYTES))
         except _NETWORK_ERRORS as error:
-            raise _no_answer(api_address, error) from None
+            raise _no_answer(member.name, error) from None
 
-    async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
+    async def fetch_listing(self, member: Member, ref: FilesRef) -> Listing:
         timeout = DESCRIBE_TIMEOUT if ref.kind in (FilesKind.PARTIAL, FilesKind.PROVEN) else BLOCK_TIMEOUT
-        body = await self._get_files(api_address, routes.PEER_LISTING, ref, MAX_LISTING, timeout)
+        body = await self._get_files(member, routes.PEER_LISTING, ref, MAX_LISTING, timeout)
         try:
             return await asyncio.to_thread(decode_listing, body)
         except AriaClusterError as error:
-            raise Unavailable("peer.invalid_response", address=api_address, error=error.message) from None
+            raise Unavailable("peer.invalid_response", address=member.name, error=error.message) from None
 
-    async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
-        return await self._get_files(
-            api_address, routes.PEER_DATA, ref, length, index=number, offset=offset, length=length
-        )
+    async def read_data(self, member: Member, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+        return await self._get_files(member, routes.PEER_DATA, ref, length, index=number, offset=offset, length=length)
 
-    async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
-        digests = await self._get_files(api_address, routes.PEER_DIGESTS, ref, MAX_LISTING, index=number, first=first)
+    async def fetch_digests(self, member: Member, ref: FilesRef, number: int, first: int) -> bytes:
+        digests = await self._get_files(member, routes.PEER_DIGESTS, ref, MAX_LISTING, index=number, first=first)
         if len(digests) % DIGEST_BYTES:
-            raise Unavailable("peer.wrong_length", address=api_address)
+            raise Unavailable("peer.wrong_length", address=member.name)
         return digests
 
     async def _get_files(
         self,
-        api_address: str,
+        member: Member,
         route: str,
         ref: FilesRef,
         max_bytes: int,
@@ -532,23 +504,23 @@ class HttpPeerClient(PeerClient):
         path = route.format(id=ref.task_id, index=numbers.pop("index", 0))
         query = {"kind": ref.kind.value, "version": ref.version, "folder": ref.folder}
         query |= {name: str(number) for name, number in numbers.items()}
-        reply = await self._request("GET", api_address, path, query=query, timeout=timeout, max_bytes=max_bytes)
+        reply = await self._request("GET", member, path, query=query, timeout=timeout, max_bytes=max_bytes)
         if not 0 < len(reply.body) <= max_bytes:
-            raise Unavailable("peer.wrong_length", address=api_address)
+            raise Unavailable("peer.wrong_length", address=member.name)
         return reply.body
 
-    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[int, bytes]:
+    async def fetch_batch(self, member: Member, request: BatchRequest) -> dict[int, bytes]:
         return await self._query(
-            api_address, routes.PEER_BATCH, request, dict[int, bytes], BLOCK_TIMEOUT, 2 * MAX_BATCH_BYTES
+            member, routes.PEER_BATCH, request, dict[int, bytes], BLOCK_TIMEOUT, 2 * MAX_BATCH_BYTES
         )
 
-    async def fetch_rows(self, api_address: str, request: RowsRequest) -> Rows:
+    async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
         timeout = DESCRIBE_TIMEOUT if request.proof_in else BLOCK_TIMEOUT
-        return await self._query(api_address, routes.PEER_ROWS, request, Rows, timeout, MAX_LISTING)
+        return await self._query(member, routes.PEER_ROWS, request, Rows, timeout, MAX_LISTING)
 
     async def _query(
         self,
-        api_address: str,
+        member: Member,
         path: str,
         request: object,
         kind: type[T],
@@ -558,44 +530,44 @@ class HttpPeerClient(PeerClient):
         """Post JSON, and decode the MessagePack of the response."""
         data = msgspec.json.encode(request)
         reply = await self._request(
-            "POST", api_address, path, data=data, content_type="application/json", timeout=timeout, max_bytes=max_bytes
+            "POST", member, path, data=data, content_type="application/json", timeout=timeout, max_bytes=max_bytes
         )
         try:
             return msgspec.msgpack.decode(reply.body, type=kind)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise Unavailable("peer.incompatible", address=api_address, error=error) from None
+            raise Unavailable("peer.incompatible", address=member.name, error=error) from None
 
-    async def check_copy(self, api_address: str, task_id: str) -> None:
+    async def check_copy(self, member: Member, task_id: str) -> None:
         path = routes.PEER_CHECK.format(id=task_id)
-        await self._request("POST", api_address, path, timeout=DESCRIBE_TIMEOUT, max_bytes=MAX_ERROR_BYTES)
+        await self._request("POST", member, path, timeout=DESCRIBE_TIMEOUT, max_bytes=MAX_ERROR_BYTES)
 
-    async def check_shared(self, api_address: str, folder: str) -> None:
+    async def check_shared(self, member: Member, folder: str) -> None:
         path = routes.PEER_CHECK_SHARED.format(id=quote(folder, safe=""))
-        await self._request("POST", api_address, path, timeout=DESCRIBE_TIMEOUT, max_bytes=MAX_ERROR_BYTES)
+        await self._request("POST", member, path, timeout=DESCRIBE_TIMEOUT, max_bytes=MAX_ERROR_BYTES)
 
-    async def transfer_leadership(self, api_address: str, node: str) -> None:
-        await self._post_json(api_address, routes.CLUSTER_TRANSFER, TransferRequest(node=node), TRANSFER_TIMEOUT)
+    async def transfer_leadership(self, member: Member, node: str) -> None:
+        await self._post_json(member, routes.CLUSTER_TRANSFER, TransferRequest(node=node), TRANSFER_TIMEOUT)
 
-    async def confirm_access(self, api_address: str) -> None:
-        await self._request("POST", api_address, routes.PEER_CONFIRM, timeout=NODES_TIMEOUT, max_bytes=MAX_JSON_BYTES)
+    async def confirm_access(self, member: Member) -> None:
+        await self._request("POST", member, routes.PEER_CONFIRM, timeout=NODES_TIMEOUT, max_bytes=MAX_JSON_BYTES)
 
-    async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
+    async def send_document(self, member: Member, digest: str, data: bytes) -> None:
         path = routes.PEER_DOCUMENT.format(digest=digest)
-        await self._request("PUT", api_address, path, data=data, timeout=DOCUMENT_TIMEOUT, max_bytes=0)
+        await self._request("PUT", member, path, data=data, timeout=DOCUMENT_TIMEOUT, max_bytes=0)
 
-    async def fetch_document(self, api_address: str, digest: str) -> bytes:
+    async def fetch_document(self, member: Member, digest: str) -> bytes:
         path = routes.PEER_DOCUMENT.format(digest=digest)
-        reply = await self._request("GET", api_address, path, timeout=DOCUMENT_TIMEOUT, max_bytes=MAX_DOCUMENT)
+        reply = await self._request("GET", member, path, timeout=DOCUMENT_TIMEOUT, max_bytes=MAX_DOCUMENT)
         if len(reply.body) > MAX_DOCUMENT:
-            raise Unavailable("peer.large_document", address=api_address, most=MAX_DOCUMENT)
+            raise Unavailable("peer.large_document", address=member.name, most=MAX_DOCUMENT)
         return reply.body
 
     @asynccontextmanager
-    async def report_stream(self, api_address: str) -> AsyncIterator["HttpReportStream"]:
+    async def report_stream(self, member: Member) -> AsyncIterator["HttpReportStream"]:
         try:
             async with asyncio.timeout(STREAM_TIMEOUT_S):
                 socket = await self._require_session().ws_connect(
-                    await self._url(api_address, routes.PEER_REPORTS),
+                    await self._url(member, routes.PEER_REPORTS),
                     ssl=self._peer_tls.client_context,
                     heartbeat=HEARTBEAT_S,
                     max_msg_size=MAX_OVERVIEW,
@@ -604,11 +576,11 @@ class HttpPeerClient(PeerClient):
         except aiohttp.WSServerHandshakeError as error:
             code = error.headers.get(routes.PROBLEM_CODE) if error.headers else None
             refusal = by_code(code) if code else Unavailable
-            raise refusal("peer.reports_refused", address=api_address, status=error.status) from None
+            raise refusal("peer.reports_refused", address=member.name, status=error.status) from None
         except _NETWORK_ERRORS as error:
-            raise _no_answer(api_address, error) from None
+            raise _no_answer(member.name, error) from None
         try:
-            yield HttpReportStream(socket, api_address)
+            yield HttpReportStream(socket, member.name)
         finally:
             await socket.close()
 
@@ -618,18 +590,21 @@ class HttpPeerClient(PeerClient):
         self._session.headers[routes.PEER_CLUSTER] = self._cluster()
         return self._session
 
-    async def _url(self, api_address: str, target: str, scheme: str = "https") -> URL:
-        """Return the URL of an encoded path and query. Raises `ValueError` if the node must not send a request there."""
-        host, port = await self._peer_addresses.check(api_address)
+    async def _url(self, to: Member | str, target: str, scheme: str = "https") -> URL:
+        """Return the URL of an encoded path and query, at a member or an address. Raises `ValueError` if it is not allowed."""
+        if isinstance(to, Member):
+            authority = self._connector.host_for(to)
+        else:
+            host, port = await self._peer_addresses.check(to)
+            authority = URL.build(scheme=scheme, host=host, port=port).raw_authority
         path, _, query = target.partition("?")
         if ".." in unquote(path).split("/"):  # The ids in the path come from the log, which is untrusted input.
             raise ValueError("invalid path")
-        authority = URL.build(scheme=scheme, host=host, port=port).raw_authority
         return URL.build(scheme=scheme, authority=authority, path=path, query_string=query, encoded=True)
 
     async def _post_json(
         self,
-        api_address: str,
+        to: Member | str,
         path: str,
         content: msgspec.Struct,
         timeout: aiohttp.ClientTimeout,
@@ -637,7 +612,7 @@ class HttpPeerClient(PeerClient):
     ) -> _Reply:
         return await self._request(
             "POST",
-            api_address,
+            to,
             path,
             data=msgspec.json.encode(content),
             content_type="application/json",
@@ -649,7 +624,7 @@ class HttpPeerClient(PeerClient):
     async def _request(
         self,
         method: str,
-        api_address: str,
+        to: Member | str,
         path: str,
         *,
         timeout: aiohttp.ClientTimeout,
@@ -667,7 +642,7 @@ class HttpPeerClient(PeerClient):
         try:
             async with self._require_session().request(
                 method,
-                await self._url(api_address, quote(path), "http" if security == "plain" else "https"),
+                await self._url(to, quote(path), "http" if security == "plain" else "https"),
                 ssl=security if isinstance(security, aiohttp.Fingerprint) else self._peer_tls.client_context,
                 params=query,
                 # aiohttp sends a file object in chunks, so a large body does not block the event loop.
@@ -680,7 +655,7 @@ class HttpPeerClient(PeerClient):
                 assert isinstance(response, _Response)
                 return _Reply(await _read(response, max_bytes + 1), response.headers, response.source)
         except _NETWORK_ERRORS as error:
-            raise _no_answer(api_address, error) from None
+            raise _no_answer(to if isinstance(to, str) else to.name, error) from None
 
 
 class HttpReportStream(ReportStream):
@@ -715,23 +690,11 @@ class HttpReportStream(ReportStream):
         raise Unavailable("peer.stream_ended", address=self._leader, reason=frame.type.name.lower())
 
 
-def _is_direct(location: Location, source: str, api_address: str) -> bool:
-    """Return whether the member has answered at `api_address` itself, and not through another machine.
-
-    A stranger can't read a TLS connection, but can forward it to a member.
-    """
-    return (ip_of(location.address), location.port) == (ip_of(source), int(api_address.rpartition(":")[2]))
-
-
-def _certificate_of(transport: asyncio.BaseTransport) -> bytes:
-    return bytes(transport.get_extra_info("ssl_object").getpeercert(binary_form=True))
-
-
-def _decode(body: bytes, type_: type[T], api_address: str) -> T:
+def _decode(body: bytes, type_: type[T], sender: str) -> T:
     try:
         return msgspec.json.decode(body, type=type_)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise Unavailable("peer.incompatible", address=api_address, error=error) from None
+        raise Unavailable("peer.incompatible", address=sender, error=error) from None
 
 
 async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
@@ -767,10 +730,13 @@ def _wake_threshold(response: aiohttp.ClientResponse) -> Iterator[Callable[[int]
         wake_after(1)
 
 
-def _no_answer(api_address: str, error: Exception) -> Unavailable:
-    if isinstance(error, _NotAMember | ssl.SSLCertVerificationError | aiohttp.ServerFingerprintMismatch):
-        return Unavailable("peer.wrong_certificate", address=api_address)
-    return Unavailable("peer.unreachable", address=api_address, error=str(error) or "client.timed_out")
+def _no_answer(node: str, error: Exception) -> Unavailable:
+    """Return the error for a request that got no answer. `node` is a member's name, or an address."""
+    if isinstance(error, WrongCertificate | ssl.SSLCertVerificationError | aiohttp.ServerFingerprintMismatch):
+        return Unavailable("peer.wrong_certificate", address=node)
+    if isinstance(error, TimeoutError):  # The text of aiohttp's timeouts has a URL that means nothing to users.
+        return Unavailable("peer.unreachable", address=node, error="client.timed_out")
+    return Unavailable("peer.unreachable", address=node, error=str(error) or "client.timed_out")
 
 
 def error_of_peer(status: int, body: bytes) -> AriaClusterError:

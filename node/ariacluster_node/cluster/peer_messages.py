@@ -8,7 +8,6 @@ from typing import TypeVar
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.storage.interface import Listing
 
@@ -55,17 +54,6 @@ class Overview(msgspec.Struct, frozen=True, array_like=True):
     """The node's part of the cluster's upload speed limit, in bytes/s; 0 if there is no limit."""
     speeds: SpeedSamples = {}
     """The speeds of all nodes in the seconds since the last overview, for charts."""
-
-
-class Location(msgspec.Struct, frozen=True):
-    """A member's answer to the question where it is: the IP address and port at which the request arrived."""
-
-    address: str
-    port: int
-    private: bool
-    """Whether the member is a laptop away from its home network."""
-    node: NodeInfo | None = None
-    """The member's description of itself. Unlike an mDNS announcement, it can't be forged, because it comes over mutual TLS."""
 
 
 _encoder = msgspec.msgpack.Encoder()

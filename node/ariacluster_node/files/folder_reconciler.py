@@ -315,6 +315,10 @@ class FolderReconciler:
             self._arrivals.forget_old()
             await asyncio.sleep(until_next(INTERVAL_S))
 
+    def retry_now(self) -> None:
+        """Try all failed work again at once, because the paths to another node have changed."""
+        self.enqueue(self._delays.reset_all())
+
     def _on_folder_back(self) -> None:
         self._needs_scan = self._members_changed = True
         self._wake()

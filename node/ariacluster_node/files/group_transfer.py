@@ -184,7 +184,7 @@ class GroupTransfer:
 
     async def rows(self, senders: Senders, request: RowsRequest) -> Rows:
         """Request rows of the group's manifest, and return those of the first sender that answers."""
-        return await _first_answer(senders.members, lambda address: self._context.peers.fetch_rows(address, request))
+        return await _first_answer(senders.members, lambda member: self._context.peers.fetch_rows(member, request))
 
     async def digests(self, senders: Senders, offer: Offer) -> bytes:
         """Return all digests of a file, which its sender may have to compute first."""
@@ -244,7 +244,7 @@ class GroupTransfer:
         context = self._context
         request = BatchRequest(senders.task_id, [offer.number for offer in offers.values()])
         await self.space.check_write(sum(offer.row.size for offer in offers.values()))
-        sent = await _first_answer(senders.members, lambda address: context.peers.fetch_batch(address, request))
+        sent = await _first_answer(senders.members, lambda member: context.peers.fetch_batch(member, request))
         self._batches.count(sum(map(len, sent.values())))
 
         def verify() -> dict[int, NewFile]:
@@ -350,12 +350,12 @@ def _batches(offers: Mapping[int, Offer], max_bytes: int) -> Iterator[dict[int, 
         yield batch
 
 
-async def _first_answer(members: Sequence[Member], request: Callable[[str], Awaitable[T]]) -> T:
-    """Call `request` with each node's address until one succeeds, and return its answer. Raises `Unavailable` if all fail."""
+async def _first_answer(members: Sequence[Member], request: Callable[[Member], Awaitable[T]]) -> T:
+    """Call `request` with each node until one succeeds, and return its answer. Raises `Unavailable` if all fail."""
     error: AriaClusterError = NotReady("file_error.outdated")
     for member in members:
         try:
-            return await request(member.api_address)
+            return await request(member)
         except AriaClusterError as refusal:
             error = refusal
     raise Unavailable(SOURCE_ERROR, error=error.message)

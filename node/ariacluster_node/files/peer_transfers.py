@@ -86,8 +86,8 @@ class PeerSource(Source):
         """Duration in seconds of the last read that bypassed the chain."""
 
     async def listing(self) -> Listing:
-        async def ask(address: str, ref: FilesRef) -> Listing:
-            listing = await self._peers.fetch_listing(address, ref)
+        async def ask(member: Member, ref: FilesRef) -> Listing:
+            listing = await self._peers.fetch_listing(member, ref)
             await asyncio.to_thread(check_lengths, listing)
             self.version = ref.version
             return listing
@@ -101,14 +101,14 @@ class PeerSource(Source):
             ref = self._locate()[0]._replace(kind=FilesKind.ARRIVING)
             try:
                 async with asyncio.timeout(timeout):
-                    return await self._peers.read_data(nearest.api_address, ref, number, offset, length)
+                    return await self._peers.read_data(nearest, ref, number, offset, length)
             except (AriaClusterError, TimeoutError):
                 self._skip(nearest, timeout)
 
-        def ask(address: str, ref: FilesRef) -> Awaitable[bytes]:
+        def ask(member: Member, ref: FilesRef) -> Awaitable[bytes]:
             is_suspect = ref.kind is FilesKind.STORED and not self._is_trusting
             return self._peers.read_data(
-                address, ref._replace(kind=FilesKind.SUSPECT) if is_suspect else ref, number, offset, length
+                member, ref._replace(kind=FilesKind.SUSPECT) if is_suspect else ref, number, offset, length
             )
 
         began = loop_time()
@@ -121,7 +121,7 @@ class PeerSource(Source):
         return data
 
     async def digests(self, number: int, first: int) -> bytes:
-        return await self._first_answer(lambda address, ref: self._peers.fetch_digests(address, ref, number, first))
+        return await self._first_answer(lambda member, ref: self._peers.fetch_digests(member, ref, number, first))
 
     def distrust(self) -> None:
         self._is_trusting = False
@@ -136,7 +136,7 @@ class PeerSource(Source):
             seconds = min(2 * before.seconds if before else timeout, MAX_PASS_OVER_S)
             self._skipped[node.id] = _Skipped(loop_time() + seconds, seconds)
 
-    async def _first_answer(self, request: Callable[[str, FilesRef], Awaitable[T]]) -> T:
+    async def _first_answer(self, request: Callable[[Member, FilesRef], Awaitable[T]]) -> T:
         """Return the first answer to `request`. Senders that have failed recently are asked last."""
         began = loop_time()
         while True:
@@ -144,7 +144,7 @@ class PeerSource(Source):
             errors: list[AriaClusterError] = []
             for member in sorted(senders, key=lambda member: self._failed_at.get(member.id, 0)):
                 try:
-                    return await request(member.api_address, ref)
+                    return await request(member, ref)
                 except AriaClusterError as error:
                     self._failed_at[member.id] = loop_time()
                     errors.append(error)

@@ -266,7 +266,7 @@ class ProvenDeletion:
         if (nodes := self._folders().get(folder)) is None:
             raise NotReady("file_error.outdated")
         ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
-        return await self._peers.fetch_listing(nodes.node_for(task).api_address, ref)
+        return await self._peers.fetch_listing(nodes.node_for(task), ref)
 
     async def _proven_files(self, task: Task, folder: str, own: Mapping[int, ManifestFile]) -> dict[bytes, set[str]]:
         """Have the copy in `folder` checked, and return the contents that it allows this node to delete.
@@ -296,9 +296,9 @@ class ProvenDeletion:
         """Yield manifest rows of the group's copy in `folder`, freshly checked by its node. They cover the files of `own`."""
         if (nodes := self._folders().get(folder)) is None:
             raise NotReady("file_error.outdated")
-        address = nodes.node_for(group).api_address
+        member = nodes.node_for(group)
         request = RowsRequest(task=group.id, first=min(own, default=1), proof_in=folder)
-        page = await self._peers.fetch_rows(address, request)
+        page = await self._peers.fetch_rows(member, request)
         if not page.last:
             raise self._files.unknown()
         if all(page.rows[number].file.name == own[number].name for number in own.keys() & page.rows.keys()):
@@ -308,7 +308,7 @@ class ProvenDeletion:
         # The two folders number the files differently, so read all rows. That happens if a node without a leader has
         # synced the group, too.
         for first in range(1, page.last + 1, PAGE_ENTRIES):
-            for row in (await self._peers.fetch_rows(address, replace(request, first=first))).rows.values():
+            for row in (await self._peers.fetch_rows(member, replace(request, first=first))).rows.values():
                 yield row
 
     async def _contents(self, manifest_id: str, numbers: range = ALL_NUMBERS) -> dict[int, ManifestFile]:

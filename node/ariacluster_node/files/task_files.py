@@ -115,7 +115,7 @@ class TaskFiles:
             for node in self.nodes_to_ask(task, forwarded=forwarded):
                 with suppress(Unavailable):
                     if node != self._replica.node_id:
-                        return await self._peers.fetch_files(self._address_of(node), task.id)
+                        return await self._peers.fetch_files(self._member(node), task.id)
                     files = await self._local_files(task)
                     return self._listing(task, node, files, len(files), sum(file.length for file in files))
         if readers := readers_of(task, folders_of(self._replica.state.members)):
@@ -132,7 +132,7 @@ class TaskFiles:
         if node == me:
             files = await self._local_files(task)
         else:
-            files = (await self._peers.fetch_files(self._address_of(node), task.id)).files
+            files = (await self._peers.fetch_files(self._member(node), task.id)).files
         if task.result is None or len(files) != task.result.file_count:
             raise NotReady("file_error.moved")
         return tuple(FileEntry(file.path, file.length) for file in files)
@@ -151,7 +151,7 @@ class TaskFiles:
                     if node == self._replica.node_id:
                         await self._reconciler.refresh(task, timeout=None)
                     else:
-                        await self._peers.check_copy(self._address_of(node), task.id)
+                        await self._peers.check_copy(self._member(node), task.id)
 
         folders = folders_of(self._replica.state.members)
         timeout = REFRESH_TIMEOUT_S + (task.listing.file_count if task.listing else 0) / REFRESHED_FILES_PER_S
@@ -194,7 +194,7 @@ class TaskFiles:
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(REFRESH_TIMEOUT_S):
                     is_own = node.folder == self._stored_files.folder
-                    await (self.check_shared(folder) if is_own else self._peers.check_shared(node.api_address, folder))
+                    await (self.check_shared(folder) if is_own else self._peers.check_shared(node, folder))
 
         members = self._replica.state.members.values()
         by_folder = {member.folder: member for member in members if not member.lost_since}
@@ -263,7 +263,7 @@ class TaskFiles:
         `HEADERS_TIMEOUT_S`.
         """
         async with AsyncExitStack() as stack:
-            request = self._peers.request_file(self._address_of(node), method, path, headers)
+            request = self._peers.request_file(self._member(node), method, path, headers)
             try:
                 async with asyncio.timeout(None if is_last else HEADERS_TIMEOUT_S):
                     response = await stack.enter_async_context(request)
@@ -393,7 +393,7 @@ class TaskFiles:
     async def _ask_for_rows(self, node: str, request: RowsRequest) -> Rows:
         if node == self._replica.node_id:
             return await self.own_rows(request)
-        return await self._peers.fetch_rows(self._address_of(node), request)
+        return await self._peers.fetch_rows(self._member(node), request)
 
     async def running_source(self, ref: FilesRef) -> Source:
         """Return a `Source` for a download that runs on this node, for the nodes that copy it while it downloads."""
@@ -465,10 +465,10 @@ class TaskFiles:
             files=fitting(files),
         )
 
-    def _address_of(self, node: str) -> str:
+    def _member(self, node: str) -> Member:
         if (member := self._replica.state.members.get(node)) is None:
             raise self._unreachable(node)
-        return member.api_address
+        return member
 
     def _unreachable(self, node: str) -> Unavailable:
         if node not in self._replica.state.members:

@@ -301,7 +301,7 @@ class LockService:
                         if member.id == self._replica.node_id:
                             await self._save()
                         else:
-                            await self._peer_client.confirm_access(member.api_address)
+                            await self._peer_client.confirm_access(member)
                         return True
                     if not self._node_status.is_reachable(member.id):
                         break

@@ -92,7 +92,7 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     peers: dict[str, str]
     """The last known Raft address (`host:port`) of each member by node id, so that a node can find the others again."""
     api_addresses: dict[str, str] = {}
-    """The last known API address (`host:port`) of each member by node id."""
+    """The API address (`host:port`) at which each member has last answered, or else its main one, by node id."""
     created_at: int = 0
     """When the cluster was created, in ms since the epoch; 0 if unknown."""
     single_node: bool = False
@@ -111,6 +111,8 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     The node was then removed before it could learn the lock.
     """
+    addresses: dict[str, tuple[str, ...]] = {}
+    """Each member's `Member.api_addresses` by node id, for a node that has not read the log yet."""
 
     def __post_init__(self) -> None:
         if not _CLUSTER_ID.fullmatch(self.cluster_id) or len(self.key) < 2 or not bytes.fromhex(self.key):

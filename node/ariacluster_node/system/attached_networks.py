@@ -10,9 +10,14 @@ from typing import NamedTuple
 
 import psutil
 
+from ariacluster.protocol.allowed_networks import LOOPBACK, contains
+
 _ROUTES, _NEIGHBORS = Path("/proc/net/route"), Path("/proc/net/arp")
 _INTERFACES = Path("/sys/class/net")
 _CONTAINER_MARKS = (Path("/.dockerenv"), Path("/run/.containerenv"), Path("/run/systemd/container"))
+
+_ETHERNET_TUNNELS = ("tap", "zt", "feth", "ham")
+"""The prefixes of the interfaces of OpenVPN in its TAP mode, ZeroTier on Linux and on macOS, and Hamachi."""
 
 _DISCARD_PORT = 9
 """The port of the discard service (RFC 863), which is a harmless target for probes."""
@@ -87,6 +92,20 @@ def network_of(host: str, networks: Iterable[AttachedNetwork]) -> AttachedNetwor
             if source != other and any(own.ip == source and other in own.network for own in network.addresses):
                 return network
     return None
+
+
+def is_tunnel_address(address: str) -> bool:
+    """Return whether this IP address of this machine belongs to a VPN.
+
+    The interfaces of WireGuard, Tailscale and OpenVPN have no MAC address. A VPN that imitates Ethernet is known by its name.
+    """
+    interfaces = psutil.net_if_addrs()
+    for label, addresses in interfaces.items():
+        if any(own.address.partition("%")[0] == address.partition("%")[0] for own in addresses):
+            name = label.partition(":")[0]  # A further address of `eth0` may have a label such as `eth0:1`.
+            has_mac_address = any(own.family == psutil.AF_LINK for own in interfaces.get(name, ()))
+            return name.startswith(_ETHERNET_TUNNELS) or not (has_mac_address or contains(LOOPBACK, address))
+    return False
 
 
 def in_container() -> bool:

@@ -103,7 +103,7 @@ async def run_all(*coroutines: Coroutine[Any, Any, Any]) -> None:
     await _wait([asyncio.create_task(coroutine) for coroutine in coroutines], asyncio.FIRST_EXCEPTION)
 
 
-async def race(*coroutines: Coroutine[Any, Any, None]) -> None:
+async def race(*coroutines: Coroutine[Any, Any, object]) -> None:
     """Run the coroutines until one returns or raises, and cancel the others."""
     await _wait([asyncio.create_task(coroutine) for coroutine in coroutines], asyncio.FIRST_COMPLETED)
 

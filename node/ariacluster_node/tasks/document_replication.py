@@ -185,7 +185,7 @@ class Documents:
         Return a message that says why the node has not stored it, or an empty string if it has.
         """
         try:
-            await self._peer_client.send_document(member.api_address, digest, data)
+            await self._peer_client.send_document(member, digest, data)
         except AriaClusterError as error:
             log.info("document rejected", node=member.name, reason=error.detail)
             return message("document.refused", node=member.name, error=error.message)
@@ -256,7 +256,7 @@ class Documents:
             if member.id == me:
                 continue
             try:
-                await self._store_local(digest, await self._peer_client.fetch_document(member.api_address, digest))
+                await self._store_local(digest, await self._peer_client.fetch_document(member, digest))
             except AriaClusterError:
                 continue
             log.info("document fetched", node=member.name, digest=digest)

@@ -84,7 +84,7 @@ class FilePages:
             with suppress(Unavailable):
                 # Only the node that runs the group knows which files are being downloaded.
                 if not is_own and node.id == task.assigned_to:
-                    return await self._peers.fetch_files(node.api_address, task.id, query.encode())
+                    return await self._peers.fetch_files(node, task.id, query.encode())
                 return _at_node(await self._group_page(task, task.listing, query, node), node)
         page = await self._group_page(task, task.listing, query, None)
         if not nodes:

@@ -57,7 +57,7 @@ class LiveDetails:
             member = self._replica.state.members.get(node)
             if member is None:
                 return LiveResource(id=task.id, running=False)
-            return await self._peer_client.fetch_live(member.api_address, task.id)
+            return await self._peer_client.fetch_live(member, task.id)
         detail = await self._downloader.detail(task.id)
         if detail is None:
             return LiveResource(id=task.id, running=False)

@@ -64,7 +64,7 @@ class RelayClient(Relays):
     async def open(self, node: str, task_id: str, request: RelayRequest | FileRequest) -> Body:
         if (member := self._replica.state.members.get(node)) is None:
             raise NotReady("relay.refused")
-        return await self._peers.open_relay(member.api_address, task_id, msgspec.json.encode(request))
+        return await self._peers.open_relay(member, task_id, msgspec.json.encode(request))
 
 
 class RelayServer:

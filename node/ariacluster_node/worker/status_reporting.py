@@ -18,6 +18,7 @@ from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster.timing import Backoff
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.member_links import MemberLinks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
@@ -197,7 +198,9 @@ class StatusReporter:
         cache_problem: Callable[[], str],
         speed_shares: SpeedShares,
         upload_shares: UploadShares,
+        member_links: MemberLinks,
     ) -> None:
+        self._member_links = member_links
         self._cache_problem = cache_problem
         self._usage = usage
         self._reserve = reserve
@@ -335,6 +338,7 @@ class StatusReporter:
             copies=self._reconciler.fetcher.progress(),
             undeleted=next(iter(self._reconciler.removals.undeleted.values()), ""),
             cache_problem=self._cache_problem(),
+            routes=self._member_links.routes(),
         )
         return self._with_time(report)
 
@@ -378,7 +382,7 @@ class StatusReporter:
 
     async def _report_to(self, leader: Member) -> None:
         """Report to this leader while it leads. Raises an `AriaClusterError` when the stream breaks."""
-        async with self._peers.report_stream(leader.api_address) as stream:
+        async with self._peers.report_stream(leader) as stream:
             # The node asks for one overview at a time, so that overviews don't pile up on a slow node.
             answered = asyncio.Event()
             answered.set()
@@ -395,9 +399,9 @@ class StatusReporter:
             await self._report_due.wait(2 * REPORT_INTERVAL_S)
 
     def _is_still_leader(self, leader: Member) -> bool:
-        """Return whether this other node is still the leader, and still has the same address."""
+        """Return whether this other node is still the leader."""
         current = self._other_leader()
-        return current is not None and (current.id, current.api_address) == (leader.id, leader.api_address)
+        return current is not None and current.id == leader.id
 
     def _needs_speeds(self) -> bool:
         """Return whether it is time to copy the leader's speed history, which is needed only while some node has traffic."""
@@ -415,7 +419,7 @@ class StatusReporter:
         if leader is None or self._report is None:
             return
         with contextlib.suppress(AriaClusterError, TimeoutError):
-            async with asyncio.timeout(STOP_TIMEOUT_S), self._peers.report_stream(leader.api_address) as stream:
+            async with asyncio.timeout(STOP_TIMEOUT_S), self._peers.report_stream(leader) as stream:
                 await stream.send(ReportFrame(msgspec.structs.replace(self._with_time(self._report), stopping=True)))
 
     async def _listen(self, stream: ReportStream, answered: asyncio.Event) -> None:

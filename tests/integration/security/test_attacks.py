@@ -39,7 +39,7 @@ from tests.support.demo import webapp
 from tests.support.fakes.site import identity_of
 from tests.support.joining import join_request
 from tests.support.nodes import Node
-from tests.support.peer_http import peer_client, served, session_as, trusting
+from tests.support.peer_http import member_at, peer_client, served, session_as, trusting
 from tests.support.servers.origin import serving
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(150)]
@@ -533,7 +533,7 @@ async def test_member_that_has_moved_to_another_cluster_gets_nothing(node: Node)
         client = HttpPeerClient(tls, cluster=partial(str, membership.fingerprint))
         await client.start()
         with pytest.raises(error):
-            await client.fetch_files(node.address, "f" * 16)
+            await client.fetch_files(member_at(identity.node_id, node.address), "f" * 16)
         await client.stop()
 
 
@@ -564,7 +564,7 @@ async def test_removed_member_is_out_although_it_knows_the_cluster_key(node: Nod
         assert status == 200, body
         assert (await asyncio.wait_for(reports.receive(), 10)).type is aiohttp.WSMsgType.CLOSED
         with pytest.raises(aiohttp.ClientConnectionError):
-            await session.get(routes.PEER_LOCATION)
+            await session.get(routes.PEER_LINK)
 
 
 async def test_home_folder_is_refused_as_download_folder(tmp_path: Path) -> None:

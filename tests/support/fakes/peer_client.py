@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
 from ariacluster.domain.errors import AriaClusterError, PayloadTooLarge, Unavailable
+from ariacluster.domain.member import Member
 from ariacluster.protocol.task_resources import LiveResource, TaskFilesResource
 from ariacluster_node.cluster.peer_client import FilesRef, PeerResponse
 from ariacluster_node.cluster.peer_messages import (
@@ -17,6 +18,7 @@ from ariacluster_node.cluster.peer_messages import (
     decode_report,
     encode,
 )
+from ariacluster_node.links.table import LinkSocket
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.storage.interface import BatchRequest, Listing, Rows, RowsRequest
 from ariacluster_node.tasks.file_pages import FileQuery
@@ -58,75 +60,78 @@ class FakePeerClient:
     async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
         return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)
 
-    async def is_private(self, api_address: str) -> bool:
-        return (await self._call("is_private", api_address)).home_networks.private
+    async def open_link(self, node: str, api_address: str) -> LinkSocket:
+        raise NotImplementedError("a link needs a client that belongs to one node")
 
-    async def locate_member(self, api_address: str) -> NodeInfo:
-        return (await self._call("locate_member", api_address)).local_node.announcement()
+    async def fetch_live(self, member: Member, task_id: str) -> LiveResource:
+        return await (await self._call("fetch_live", member.api_address)).services.live_details.fetch(
+            task_id, forwarded=True
+        )
 
-    async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
-        return await (await self._call("fetch_live", api_address)).services.live_details.fetch(task_id, forwarded=True)
-
-    async def fetch_files(self, api_address: str, task_id: str, query: str = "") -> TaskFilesResource:
-        node = await self._call("fetch_files", api_address)
+    async def fetch_files(self, member: Member, task_id: str, query: str = "") -> TaskFilesResource:
+        node = await self._call("fetch_files", member.api_address)
         given = dict(parse_qsl(query.removeprefix("?")))
         wanted = FileQuery(int(given.get("after", 0)), int(given.get("limit", 1)), given.get("status", ""))
         return await node.services.file_pages.page(node.task_actions.find(task_id), wanted, forwarded=True)
 
     def request_file(
-        self, api_address: str, method: str, path: str, headers: Mapping[str, str]
+        self, member: Member, method: str, path: str, headers: Mapping[str, str]
     ) -> AbstractAsyncContextManager[PeerResponse]:
         raise Unavailable("Files are read through real nodes only.")
 
-    async def transfer_leadership(self, api_address: str, node: str) -> None:
-        await (await self._call("transfer_leadership", api_address)).services.leadership.transfer(node, forwarded=True)
+    async def transfer_leadership(self, member: Member, node: str) -> None:
+        await (await self._call("transfer_leadership", member.api_address)).services.leadership.transfer(
+            node, forwarded=True
+        )
 
-    async def confirm_access(self, api_address: str) -> None:
-        await (await self._call("confirm_access", api_address)).services.lock.confirm()
+    async def confirm_access(self, member: Member) -> None:
+        await (await self._call("confirm_access", member.api_address)).services.lock.confirm()
 
-    async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
-        await (await self._call("send_document", api_address)).documents.accept(digest, data)
+    async def send_document(self, member: Member, digest: str, data: bytes) -> None:
+        await (await self._call("send_document", member.api_address)).documents.accept(digest, data)
 
-    async def fetch_document(self, api_address: str, digest: str) -> bytes:
-        return await (await self._call("fetch_document", api_address)).documents.read(digest)
+    async def fetch_document(self, member: Member, digest: str) -> bytes:
+        return await (await self._call("fetch_document", member.api_address)).documents.read(digest)
 
-    async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
-        return await (await self._call("fetch_listing", api_address)).transfer_server.listing(ref)
+    async def fetch_listing(self, member: Member, ref: FilesRef) -> Listing:
+        return await (await self._call("fetch_listing", member.api_address)).transfer_server.listing(ref)
 
-    async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+    async def read_data(self, member: Member, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         self._concurrent_blocks += 1
         self.max_concurrent_blocks = max(self.max_concurrent_blocks, self._concurrent_blocks)
         try:
-            data = await (await self._call("read_data", api_address)).transfer_server.read(ref, number, offset, length)
+            data = await (await self._call("read_data", member.api_address)).transfer_server.read(
+                ref, number, offset, length
+            )
             await asyncio.sleep(0)
         finally:
             self._concurrent_blocks -= 1
         self.blocks.append((ref.task_id, number, offset, length))
         return self.damage(data)
 
-    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[int, bytes]:
-        return await (await self._call("fetch_batch", api_address)).task_files.small_files(request)
+    async def fetch_batch(self, member: Member, request: BatchRequest) -> dict[int, bytes]:
+        return await (await self._call("fetch_batch", member.api_address)).task_files.small_files(request)
 
-    async def open_relay(self, api_address: str, task_id: str, request: bytes) -> PeerResponse:
+    async def open_relay(self, member: Member, task_id: str, request: bytes) -> PeerResponse:
         raise NotImplementedError("only the real gateway asks relays")
 
-    async def fetch_rows(self, api_address: str, request: RowsRequest) -> Rows:
-        return await (await self._call("fetch_rows", api_address)).task_files.own_rows(request)
+    async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
+        return await (await self._call("fetch_rows", member.api_address)).task_files.own_rows(request)
 
-    async def check_copy(self, api_address: str, task_id: str) -> None:
-        await (await self._call("check_copy", api_address)).task_files.check_copy(task_id)
+    async def check_copy(self, member: Member, task_id: str) -> None:
+        await (await self._call("check_copy", member.api_address)).task_files.check_copy(task_id)
 
-    async def check_shared(self, api_address: str, folder: str) -> None:
-        await (await self._call("check_shared", api_address)).task_files.check_shared(folder)
+    async def check_shared(self, member: Member, folder: str) -> None:
+        await (await self._call("check_shared", member.api_address)).task_files.check_shared(folder)
 
-    async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
-        return await (await self._call("fetch_digests", api_address)).transfer_server.digests(ref, number, first)
+    async def fetch_digests(self, member: Member, ref: FilesRef, number: int, first: int) -> bytes:
+        return await (await self._call("fetch_digests", member.api_address)).transfer_server.digests(ref, number, first)
 
     @asynccontextmanager
-    async def report_stream(self, api_address: str) -> AsyncIterator["FakeReportStream"]:
-        leader = await self._call("report_stream", api_address)
+    async def report_stream(self, member: Member) -> AsyncIterator["FakeReportStream"]:
+        leader = await self._call("report_stream", member.api_address)
         with leader.status_reporter.listen() as leader_stream:
-            stream = FakeReportStream(self, api_address, leader_stream)
+            stream = FakeReportStream(self, member.api_address, leader_stream)
             self._streams.add(stream)
             try:
                 yield stream

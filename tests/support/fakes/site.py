@@ -86,6 +86,7 @@ class SiteNode(Wiring):
             certificate=identity_of(node_id or name * 8).certificate,
             name=name,
             address=name,
+            addresses=(name,),
             port=8000,
             raft_address=f"{name}:8001",
             slots=2,
@@ -126,7 +127,7 @@ class SiteNode(Wiring):
             notification_sender=site.notification_sender,
             cluster_key=self._key,
             create_machine=lambda _: self.machine,
-            current_address=self._current_address,
+            current_addresses=self._current_addresses,
         )
         base = Settings(data=str(data), dir=str(self.download_folder), mdns=site.multicast, join=list(invited_by))
         super().__init__(msgspec.structs.replace(base, allow_local=True, **settings), adapters, me, membership, {})
@@ -136,8 +137,8 @@ class SiteNode(Wiring):
     def _key(self) -> bytes | None:
         return bytes.fromhex(self.local_node.membership.key) if self.local_node.membership else None
 
-    async def _current_address(self) -> str:
-        return self.address
+    async def _current_addresses(self) -> tuple[str, ...]:
+        return (self.address,)
 
     async def submit(self, create: TaskCreate, key: str | None = None) -> TaskResource:
         """Submit a task as `POST /tasks` does."""

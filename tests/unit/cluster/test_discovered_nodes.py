@@ -6,6 +6,7 @@ import pytest
 from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster_node.cluster import discovered_nodes as discovery_module
 from ariacluster_node.cluster.discovered_nodes import EXPIRE_S, MAX_CONCURRENT, DiscoveredNodes
+from ariacluster_node.links.table import LinkTable
 from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast
@@ -49,7 +50,7 @@ class Here:
         self.fake_multicast, self.api_addresses, self.clock = FakeMulticast(), FakePeers(), FakeClock()
         self.discovery = FakeDiscovery(self.fake_multicast) if multicast else None
         self.mine = ME
-        self.lan = DiscoveredNodes(self.discovery, self.api_addresses, self.clock, lambda: self.mine)
+        self.lan = DiscoveredNodes(self.discovery, self.api_addresses, self.clock, lambda: self.mine, LinkTable())
 
     def names(self) -> list[str]:
         return [other.node_id for other in self.lan.nodes()]

@@ -4,14 +4,18 @@ import asyncio
 from collections.abc import Iterable
 from ipaddress import ip_interface
 from itertools import chain, repeat
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from ariacluster.domain.errors import Conflict
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster import home_networks
 from ariacluster_node.cluster.home_networks import HomeNetworks
-from ariacluster_node.state.commands import Register, Remove, Submit
+from ariacluster_node.links.messages import Hello, Presence
+from ariacluster_node.links.table import Link
+from ariacluster_node.state.commands import Remove, Submit
 from ariacluster_node.system.attached_networks import AttachedNetwork, describe, network_of
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
@@ -37,7 +41,7 @@ class Laptop:
             node.local_node,
             node.replica,
             node.discovered,
-            site.peers,
+            node.adapters.links,
             node.data_folder,
             site.clock,
             lambda: self.networks,
@@ -119,29 +123,28 @@ async def test_new_node_is_never_private(laptop: Laptop) -> None:
 
 
 @pytest.mark.parametrize(
-    ("other", "private"), [("member", False), ("stranger", True), ("through a VPN", True), ("travels along", True)]
+    "other", ["member", "behind a router", "in a tunnel", "forwarded", "travels along", "before sleep"]
 )
 async def test_only_a_member_at_home_on_the_same_network_makes_it_home(
-    laptop: Laptop, monkeypatch: pytest.MonkeyPatch, other: str, private: bool
+    laptop: Laptop, monkeypatch: pytest.MonkeyPatch, other: str
 ) -> None:
     def on_link(_host: str, networks: Iterable[AttachedNetwork]) -> AttachedNetwork | None:
-        return None if other == "through a VPN" else next(iter(networks))
+        return None if other == "behind a router" else next(iter(networks))
 
     monkeypatch.setattr(home_networks, "network_of", on_link)
-    monkeypatch.setattr(home_networks, "SEARCH_INTERVAL_S", 0.01)
-    site, node = laptop.site, laptop.site.nodes["b"]
-    for member in (node.me, site.nodes["n"].me):
-        await site.commit(Register(msgspec.structs.replace(member, machine="laptop", port=9)))
+    node, fell_asleep_at = laptop.site.nodes["b"], loop_time()
     await laptop.node.local_node.update_membership(api_addresses={node.me.id: node.api_address})
     laptop.node.discovered.add(node.local_node.announcement())
-    node.home_networks.private = other == "travels along"
-    if other == "stranger":
-        site.peers.unreachable.add(node.api_address)  # the TLS handshake fails
     assert await laptop.is_private_on(CAFE)
+    assert not laptop.node.discovered.nodes(), "a stranger can announce the member"
+    socket = Mock(remote=("b", 8000), is_tunnel=False)
+    presence = Presence(node=node.local_node.announcement(), is_private=other == "travels along")
+    hello = Hello(presence, ("elsewhere" if other == "forwarded" else "b", 8000), is_tunnel=other == "in a tunnel")
+    began_at = fell_asleep_at if other == "before sleep" else loop_time()
+    laptop.node.adapters.links.add(Link(node.me.id, socket, hello, is_dialed=True, began_at=began_at))
     async with background_tasks(laptop.homes.run()):
-        await until(lambda: not laptop.homes.private or site.peers.calls.count(("is_private", node.api_address)) > 1)
-    assert laptop.homes.private == private
-    assert bool(laptop.node.discovered.nodes()) == (other != "stranger")
+        await until(lambda: bool(laptop.node.discovered.nodes()))
+    assert laptop.homes.private == (other != "member")
 
 
 async def test_machine_is_on_a_network_only_if_the_route_to_it_starts_there() -> None:

@@ -21,7 +21,6 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     admit_without_log(monkeypatch)
     monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
     monkeypatch.setattr(membership_module, "POLL_INTERVAL_S", 0.005)
-    monkeypatch.setattr(membership_module, "SEARCH_INTERVAL_S", 0.005)
     monkeypatch.setattr(membership_module, "ADDRESS_INTERVAL_S", 0.005)
     real = asyncio.sleep
 
@@ -87,7 +86,10 @@ async def test_found_cluster_is_joined(lan: FakeSite) -> None:
     member = await announced(SiteNode(lan, "m"))
     node = await announced(fresh(lan, "a"))
     membership = msgspec.structs.replace(
-        WELCOME, peers={member.me.id: member.me.raft_address}, api_addresses={member.me.id: member.api_address}
+        WELCOME,
+        peers={member.me.id: member.me.raft_address},
+        api_addresses={member.me.id: member.api_address},
+        addresses={member.me.id: (member.api_address,)},
     )
     assert await node.bootstrap.run() == membership, "it learns the member's Raft address"
     assert node.data_folder.memberships == [membership]
@@ -355,7 +357,11 @@ async def test_changed_peers_are_saved(site: FakeSite) -> None:
     both = {node.me.id: "a:8001", leader.me.id: "m:8001"}
     api_addresses = {node.me.id: "a:8000", leader.me.id: "m:8000"}
     assert leader.data_folder.memberships[-1] == msgspec.structs.replace(
-        WELCOME, access=leader.local_node.access, peers=both, api_addresses=api_addresses
+        WELCOME,
+        access=leader.local_node.access,
+        peers=both,
+        api_addresses=api_addresses,
+        addresses={node.me.id: ("a:8000",), leader.me.id: ("m:8000",)},
     )
     assert leader.local_node.membership == leader.data_folder.memberships[-1], (
         "the next node to join learns of all peers"
@@ -403,24 +409,6 @@ async def test_no_address_is_saved_from_outdated_log(site: FakeSite) -> None:
     assert not any(saved.peers or saved.api_addresses for saved in node.data_folder.memberships)
 
 
-async def test_consensus_gets_registered_addresses_and_no_announced_ones(
-    lan: FakeSite, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node, other = await lan.up("mn")
-    learned: list[tuple[str, str]] = []
-    monkeypatch.setattr(node.consensus, "set_address", lambda member, where: learned.append((member, where)))
-    await announced(node)
-    forged = msgspec.structs.replace(other.local_node.announcement(), address="10.0.0.9", raft_port=9001)
-    lan.fake_multicast.entries[other.me.id] = forged
-    node.local_node.exchange_nodes(forged)
-    async with background_tasks(node.local_node.run()):
-        await until(lambda: learned == [(other.me.id, "n:8001")])
-        await lan.commit(Register(msgspec.structs.replace(other.me, raft_address="10.0.0.10:8001")))
-        await until(lambda: learned[1:] == [(other.me.id, "10.0.0.10:8001")])
-        await asyncio.sleep(0.02)
-    assert len(learned) == 2, "no repeats, and no own address"
-
-
 @pytest.mark.parametrize(
     "lie", [{"port": 9}, {"address": "10.0.0.9"}, {"cluster_id": "d" * 16}, {"cluster_name": "x"}], ids=str
 )
@@ -433,27 +421,6 @@ async def test_answer_of_a_member_counts_more_than_announcements(lan: FakeSite, 
     lan.fake_multicast.entries[other.me.id] = forged
     node.local_node.exchange_nodes(forged)
     assert node.discovered.nodes() == [other.local_node.announcement()]
-
-
-async def test_moved_member_is_found_among_false_addresses_and_saved(
-    lan: FakeSite, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node, other = await lan.up("mn")
-    await announced(node)
-    await node.local_node.update_membership(api_addresses={other.me.id: other.me.api_address})
-    without_leader = msgspec.structs.replace(node.consensus.status(), leader=None, ready=False)
-    monkeypatch.setattr(node.consensus, "status", lambda: without_leader)
-    lan.peers.nodes["10.0.0.77:8000"] = lan.peers.nodes.pop(other.me.api_address)
-    other.local_node.member = msgspec.structs.replace(other.me, address="10.0.0.77")
-    assert node.discovery
-    for number in range(1, 255):
-        for watcher in node.discovery.address_watchers:
-            watcher(other.me.id, f"10.0.0.{number}")
-    async with background_tasks(node.local_node.run()):
-        await until(lambda: node.data_folder.memberships[-1].api_addresses[other.me.id] == "10.0.0.77:8000")
-    assert node.data_folder.memberships[-1].peers[other.me.id] == "10.0.0.77:8001"
-    assert node.consensus._where[other.me.id] == "10.0.0.77:8001"
-    assert lan.peers.calls[0] == ("locate_member", other.me.api_address), "the last address comes first"
 
 
 async def test_changed_address_is_announced_and_registered(lan: FakeSite) -> None:

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.member import NodeLimits
+from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.task import FailureKind
 from ariacluster_node.cluster.peer_client import FilesRef
 from ariacluster_node.files import peer_transfers
@@ -311,10 +311,10 @@ async def test_slow_network_does_not_abandon_transfer(
     source, target, _ = await site.up("abc")
     read, one = peers.read_data, asyncio.Lock()
 
-    async def slow(api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+    async def slow(member: Member, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         async with one:
             await asyncio.sleep(0.06)  # longer than the timeout in total
-        return await read(api_address, ref, number, offset, length)
+        return await read(member, ref, number, offset, length)
 
     peers.read_data = slow  # type: ignore[method-assign]
     async with working(source, target):
@@ -331,10 +331,10 @@ async def test_two_transfers_run_and_others_wait(
     source, target, _ = await site.up("abc")
     read, reading, go = peers.read_data, set[str](), asyncio.Event()
 
-    async def held(api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+    async def held(member: Member, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         reading.add(ref.task_id)
         await go.wait()
-        return await read(api_address, ref, number, offset, length)
+        return await read(member, ref, number, offset, length)
 
     peers.read_data = held  # type: ignore[method-assign]
     await site.commit(SetNodeLimits(source.me.id, NodeLimits(slots=3)))

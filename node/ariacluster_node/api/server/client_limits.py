@@ -12,7 +12,7 @@ import asyncio
 import resource
 import socket
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -32,6 +32,8 @@ from ariacluster.protocol.address_quotas import ConcurrencyLimit, Quota, oldest_
 from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster_node.api.server.https import HttpsProtocol, ServerCertificate
 from ariacluster_node.api.server.tls_transport import HANDSHAKE_RECORD, TlsTransport
+from ariacluster_node.links.call_backs import CallBacks
+from ariacluster_node.links.messages import TICKET_BYTES, TICKET_PREFIX
 from ariacluster_node.peers.mutual_tls import PeerTls
 
 MAX_CONNECTIONS = 1_500
@@ -132,6 +134,8 @@ class Listener(NamedTuple):
     """If set, the socket serves only HTTPS with this certificate, and no client counts as a member."""
     peer_tls: PeerTls | None = None
     """If set, the socket serves plain HTTP to clients, and mutual TLS to other nodes."""
+    call_backs: CallBacks | None = None
+    """If set besides `peer_tls`, the socket also takes call backs, and this server answers on those that the node makes."""
 
 
 @asynccontextmanager
@@ -171,6 +175,8 @@ async def running_server(
             stack.callback(server.close)
             if listener.peer_tls is not None:
                 stack.callback(listener.peer_tls.watch(on_members_changed))
+            if listener.call_backs is not None:
+                listener.call_backs.serve = partial(limiter.serve_call_back, listener)
         stack.callback(asyncio.create_task(limiter.sweep()).cancel)
         yield limiter
 
@@ -275,7 +281,7 @@ def release_body(request: web.Request) -> None:
         quota.release(request.remote, length)
 
 
-async def messages(request: web.Request, socket: web.WebSocketResponse) -> AsyncIterator[WSMessage]:
+async def messages(request: web.Request, socket: web.WebSocketResponse) -> AsyncGenerator[WSMessage]:
     """Yield the messages of a WebSocket. Each counts against its client's share until it has been handled."""
     connection = request.get(_CONNECTION)
     # Receiving can fail with a write error, because aiohttp answers pings meanwhile, and the client may be gone.
@@ -309,7 +315,13 @@ def take_over(request: web.Request) -> asyncio.StreamReader:
 class Connection(asyncio.Protocol):
     """One client's connection: it passes the input to aiohttp, decrypted if necessary, and keeps the limiter informed."""
 
-    def __init__(self, limiter: "ConnectionLimiter", handler: web.RequestHandler, listener: Listener) -> None:
+    def __init__(
+        self, limiter: "ConnectionLimiter", handler: web.RequestHandler, listener: Listener, called: str = ""
+    ) -> None:
+        self._called = called
+        """If this node has opened the connection as a call back: the id of the member that has asked for it."""
+        self._ticket = b""
+        """The bytes that have arrived of another node's call back, beginning with `TICKET_PREFIX`."""
         self._limiter = limiter
         self._listener = listener
         self._handler = handler
@@ -344,14 +356,28 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if not self._has_begun:
+            if self._listener.call_backs and (self._ticket or data.startswith(TICKET_PREFIX)):
+                self._read_ticket(data, self._listener.call_backs)
+                return
             self._begin(data)
         if self._tls is not None:
             data = self._tls.decrypt(data)
-        if self.tunnel is not None:
+        if data and self._called and self.member != self._called:
+            # A call back has passed this machine's firewall, so a stranger who has caught it must get nothing.
+            self.abort()
+        elif self.tunnel is not None:
             self.tunnel.feed_data(data)
         elif data:
             self._handler.data_received(data)
             self.count(len(data))
+
+    def _read_ticket(self, data: bytes, call_backs: CallBacks) -> None:
+        """Collect the ticket of a call back, and then give the connection away. Until then, it counts as silent."""
+        assert self._transport is not None
+        self._ticket += data
+        if len(ticket := self._ticket.removeprefix(TICKET_PREFIX)) >= TICKET_BYTES:
+            self._limiter.closed(self._handler)
+            call_backs.accept(ticket, self._transport)
 
     def _begin(self, data: bytes) -> None:
         """Choose between TLS and plain HTTP by the client's first bytes."""
@@ -444,6 +470,11 @@ class ConnectionLimiter:
     def __call__(self, listener: Listener) -> asyncio.Protocol:
         connection = Connection(self, self._server(), listener)
         return HttpsProtocol(connection, listener.certificate) if listener.certificate else connection
+
+    async def serve_call_back(self, listener: Listener, sock: socket.socket, member: str) -> None:
+        """Serve a socket that this node has connected as if `listener` had accepted it, but only to the member with this id."""
+        connection = Connection(self, self._server(), listener, called=member)
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: connection, sock)
 
     @property
     def connections(self) -> int:

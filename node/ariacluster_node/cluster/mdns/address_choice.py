@@ -1,8 +1,9 @@
-"""List this machine's addresses, choose those to announce, and choose an address of another node."""
+"""List this machine's addresses, choose those to announce and to register, and choose an address of another node."""
 
 import asyncio
 import contextlib
 import ipaddress
+import re
 import socket
 from collections import Counter
 from collections.abc import Iterable
@@ -11,6 +12,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psutil
+
+from ariacluster.domain.member import MAX_ADDRESSES
+from ariacluster_node.system.attached_networks import is_tunnel_address
+from ariacluster_node.system.machine import local_address
 
 _SYSTEM = Path("/sys/class/net")
 _IPV6_ADDRESSES = Path("/proc/net/if_inet6")
@@ -28,6 +33,9 @@ They are RTMGRP_LINK, RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR (rtnetlink(7)).
 
 _MAX_ADDRESSES = 20
 """Limit for the announced addresses: this many fit into one packet, and Linux lets a socket join this many groups."""
+
+_GUEST_BRIDGE = re.compile(r"docker|br-[0-9a-f]{12}|podman|cni|flannel|veth|virbr|lx[cd]br|incusbr|vboxnet|vmnet")
+"""Matches the interfaces that lead only to this machine's containers and virtual machines. A NAS may have dozens."""
 
 
 class _Rank(IntEnum):
@@ -103,6 +111,37 @@ class InterfaceCache:
             return self._events is None or bool(self._events.recv(1))
         except OSError as error:  # Any error but "no data" counts as a change: ENOBUFS means that events were lost.
             return not isinstance(error, BlockingIOError)
+
+
+class OwnAddresses:
+    """Finds the value of `Member.addresses` for a node that listens on `0.0.0.0` or `::` (`bind`)."""
+
+    def __init__(self, bind: str) -> None:
+        self._bind = bind
+        self._cache = InterfaceCache()
+        self._chosen_for: tuple[str, list[Interface]] | None = None
+        self._addresses: tuple[str, ...] = ()
+
+    async def read(self) -> tuple[str, ...]:
+        """Return at least one IP address. The first is the one for people."""
+        routed, interfaces = await asyncio.to_thread(local_address, self._bind), await self._cache.read()
+        if (routed, interfaces) != self._chosen_for:
+            self._addresses = await asyncio.to_thread(self._choose, routed, interfaces)
+            self._chosen_for = routed, interfaces
+        return self._addresses
+
+    def close(self) -> None:
+        """Stop watching the interfaces."""
+        self._cache.close()
+
+    def _choose(self, routed: str, interfaces: list[Interface]) -> tuple[str, ...]:
+        """Return the default route's address and those of the interfaces. A VPN comes last, even if it has that route."""
+        outward = usable(self._bind, [one for one in interfaces if not _GUEST_BRIDGE.match(one.name)])
+        ips = [interface.ip for interface in outward if not (interface.ip.is_link_local or interface.ip.is_loopback)]
+        # IPv4 comes first, so that the many IPv6 addresses of one interface don't push another one out.
+        ips.sort(key=lambda ip: ip.version)
+        addresses = list(dict.fromkeys([routed, *map(str, ips)]))[:MAX_ADDRESSES]
+        return tuple(sorted(addresses, key=is_tunnel_address))
 
 
 def list_interfaces() -> list[Interface]:

@@ -15,12 +15,13 @@ from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.raft.transport.connection import NOT_A_MEMBER, UNKNOWN_TO_PEER, Stream, StreamHandler, Wire
+from ariacluster_node.system import tcp
 
 DIAL_TIMEOUT_S = 3.0
-"""Seconds allowed for connecting to a node. If its name has several IP addresses, they share this time."""
+"""Seconds allowed for connecting to a node."""
 
-USER_TIMEOUT_MS = 5000
-"""The kernel closes a connection whose data stays unacknowledged for this long (RFC 5482)."""
+SILENCE_S = 5
+"""Seconds without an answer from the other machine until the kernel closes a connection."""
 
 ACCEPT_AGAIN_S = 0.2
 """Delay after `accept` has failed, usually because of too many open files."""
@@ -148,7 +149,7 @@ class Sockets(Wire):
             if self._is_closed:
                 sock.close()
                 return
-            self._admit(sock, _host(peer))
+            self._admit(sock, tcp.host_of(peer))
             await asyncio.sleep(0)  # Let other work run: during a flood of connections, `sock_accept` never yields.
 
     def _admit(self, sock: socket.socket, host: str) -> None:
@@ -158,7 +159,7 @@ class Sockets(Wire):
                     log.warning("connection refused", address=host, reason=to_text(why))
                 return
             try:
-                _tune(sock)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 connection = _Connection(self, sock, server_side=True)
             except OSError:  # the peer has closed already
                 return
@@ -171,7 +172,7 @@ class Sockets(Wire):
     async def _connect(self, address: str, handler: StreamHandler) -> None:
         try:
             async with asyncio.timeout(DIAL_TIMEOUT_S):
-                sock = await self._reach(address)
+                sock = await tcp.dial(*await self._peers.check(address))
             with sock:
                 connection = _Connection(self, sock, server_side=False)
         except (OSError, ValueError):  # includes TimeoutError, and UnicodeError for invalid names
@@ -180,28 +181,6 @@ class Sockets(Wire):
         else:
             connection.start(handler)
             connection.guarded(handler.opened, connection)
-
-    async def _reach(self, address: str) -> socket.socket:
-        """Connect to the first address that responds. Raises `OSError`, or `ValueError` for an invalid address."""
-        host, port = await self._peers.check(address)
-        found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        failure: OSError = OSError(f"{host} has no address")
-        for family, kind, protocol, _, target in found:
-            sock = socket.socket(family, kind, protocol)
-            try:
-                sock.setblocking(False)
-                _tune(sock)
-                async with asyncio.timeout(DIAL_TIMEOUT_S / len(found)):
-                    await self._loop.sock_connect(sock, target)
-            except OSError as error:
-                sock.close()
-                failure = error
-            except BaseException:
-                sock.close()
-                raise
-            else:
-                return sock
-        raise failure
 
     # Both directions.
 
@@ -232,6 +211,7 @@ class _Connection:
         self._unsent = bytearray()
         self._is_closed = False
         context = sockets._tls.server_context if server_side else sockets._tls.client_context
+        tcp.keep_alive(sock, SILENCE_S)
         sock.getpeername()  # `wrap_socket` would accept a socket that is no longer connected
         self._sock = context.wrap_socket(sock, server_side=server_side, do_handshake_on_connect=False)
         self._fd = self._sock.fileno()
@@ -341,26 +321,3 @@ def _describe_refusal(error: OSError) -> str | None:
     if reason == "TLSV1_ALERT_UNKNOWN_CA":
         return UNKNOWN_TO_PEER
     return f"TLS failed with {reason}: is it a node, and does it run the same version?"
-
-
-def _tune(sock: socket.socket) -> None:
-    """Turn off Nagle's algorithm, and let the kernel notice a dead peer within seconds."""
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in (
-        ("TCP_KEEPIDLE", 5),
-        ("TCP_KEEPINTVL", 2),
-        ("TCP_KEEPCNT", 3),
-        ("TCP_USER_TIMEOUT", USER_TIMEOUT_MS),
-    ):
-        if hasattr(socket, name):  # Not every platform has all of these options.
-            with contextlib.suppress(OSError):
-                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-
-
-def _host(peer: tuple[Any, ...]) -> str:
-    """Return the peer's IP address, without IPv4 mapping, and with the scope if it is link-local."""
-    host = str(peer[0])
-    if "." in host:
-        return host.removeprefix("::ffff:")
-    return f"{host}%{peer[3]}" if len(peer) == 4 and peer[3] and "%" not in host else host

@@ -1,0 +1,340 @@
+"""Keep a link to each member, at the best address at which its certificate answers. The package `links` says what a link is.
+
+Both members dial, so one open side is enough. Raft gets the host of the link, and needs no call back, because it dials from
+both ends, too.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack, suppress
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.timing import Backoff, loop_time
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.links import missing_paths
+from ariacluster_node.links.call_backs import CallBacks
+from ariacluster_node.links.messages import CallBack, Hello, Presence
+from ariacluster_node.links.table import Link, LinkSocket, LinkTable
+from ariacluster_node.peers.network_paths import Route
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.concurrency import WakeEvent, race, run_all, until_next
+
+log = structlog.get_logger()
+
+POLL_INTERVAL_S = 1.0
+"""Seconds between checks for changes that no event reports, such as a new leader or a new announcement."""
+
+DEBOUNCE_S = 0.1
+"""Seconds for which changes are collected. When a node starts, all its links open at once."""
+
+STAGGER_S = 0.3
+"""Seconds by which each address of a member is dialed before the next one (as in RFC 8305, section 5)."""
+
+HANDSHAKE_TIMEOUT_S = 3.0
+
+FIRST_RETRY_S, MAX_RETRY_S = 0.25, 8.0
+"""The first and the longest delay in seconds until the same addresses are dialed again."""
+
+MAX_HINTED_DIALS = 128
+"""Limit for the announced addresses that are dialed at the same time. A stranger can announce all 254 of a home network."""
+
+MAX_CALL_BACKS = 16
+"""Limit for the call backs of one link that are being dialed. Further ones wait."""
+
+
+class MemberLinks:
+    """Opens and holds the links to the other members, and passes on what they show: to Raft, the status and the members."""
+
+    def __init__(
+        self,
+        local_node: LocalNode,
+        replica: Replica,
+        node_status: NodeStatuses,
+        discovered: DiscoveredNodes,
+        peer_client: PeerClient,
+        links: LinkTable,
+        call_backs: CallBacks,
+        is_private: Callable[[], bool],
+    ) -> None:
+        self._local_node = local_node
+        self._replica = replica
+        self._node_status = node_status
+        self._discovered = discovered
+        self._peer_client = peer_client
+        self._links = links
+        self._call_backs = call_backs
+        self._is_private = is_private
+        """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
+        self._witness = missing_paths.Witness()
+        self._presence: Presence | None = None
+        """What this node tells its linked members; None while `run` doesn't run."""
+        self._presence_changed = asyncio.Event()
+        """Set and replaced with each change of `_presence`."""
+        self._named: dict[str, tuple[str, ...]] = {}
+        """The API addresses that each member has last named itself. Without a leader, it can't register them."""
+        self._hinted_dials = asyncio.Semaphore(MAX_HINTED_DIALS)
+        self._wake = WakeEvent()
+        self._wake_dialer: dict[str, WakeEvent] = {}
+        local_node.watch_access(self._wake)
+        links.watch(self._on_link_changed)
+
+    async def run(self) -> None:
+        """Keep the links until cancelled, also while this node moves to another cluster."""
+        dialers: dict[str, asyncio.Task[None]] = {}
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    others = self._local_node.access.certificates.keys() - {self._local_node.member.id}
+                    self._update(others)
+                    for node in sorted(others - dialers.keys()):
+                        dialers[node] = group.create_task(self._keep_dialing(node))
+                    for node in sorted(dialers.keys() - others):
+                        dialers.pop(node).cancel()
+                    await self._wake.wait(until_next(POLL_INTERVAL_S), at_least=DEBOUNCE_S)
+        finally:
+            self._presence = None
+            self._links.close_all()
+
+    async def accept(self, node: str, socket: LinkSocket) -> None:
+        """Hold a link that the member with the id `node` has dialed, until it ends."""
+        began_at = loop_time()
+        try:
+            with suppress(OSError):
+                async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                    sent = await self._send_hello(socket)
+                    # The member dials several addresses, and answers only on the link that it keeps.
+                    hello = await self._receive_hello(node, socket)
+                link = Link(node, socket, hello, is_dialed=False, began_at=began_at)
+                self._links.add(link)
+                await self._hold(link, sent)
+        finally:
+            await socket.close()
+
+    def routes(self) -> dict[str, Route | None]:
+        """Return the value of `StatusReport.routes`."""
+        if self._presence is None:
+            return {}
+        unusual = {}
+        for member in self._replica.state.members.values():
+            link = self._links.best(member.id)
+            route = link.route if link else None
+            if member.id != self._replica.node_id and route != Route(member.address):
+                unusual[member.id] = route
+        return unusual
+
+    def _on_link_changed(self, node: str) -> None:
+        self._wake()
+        if node in self._wake_dialer:
+            self._wake_dialer[node]()
+
+    # -- pass on what the links show ------------------------------------------------------------------------------
+
+    def _update(self, others: set[str]) -> None:
+        """Bring Raft, the status and this node's presence up to date. `others` are the ids of the other members."""
+        local_node, status, all_links = self._local_node, self._replica.status, self._links.all_best()
+        # A member that has moved to another cluster keeps its link only so that one of the two can follow the other.
+        links = {
+            node: link for node, link in all_links.items() if link.presence.node.cluster_id == local_node.cluster_id
+        }
+        self._point_raft_at(links)
+        self._note_away(links)
+        own = Presence(
+            node=local_node.announcement(),
+            api_addresses=local_node.member.api_addresses,
+            is_private=self._is_private(),
+            leader=(status.leader or "") if status else "",
+            without_link=frozenset(others - all_links.keys()),
+            without_raft=frozenset(filter(self._lacks_raft_connection, links)),
+        )
+        presences = {node: link.presence for node, link in links.items()}
+        witnessed = self._witness.observe(presences | {local_node.member.id: own}, loop_time())
+        own = msgspec.structs.replace(own, witnessed=witnessed)
+        self._node_status.missing_paths = missing_paths.combine([own, *presences.values()])
+        self._node_status.leader_of_others = max((presence.leader for presence in presences.values()), default="")
+        if own != self._presence:
+            self._presence = own
+            self._presence_changed.set()
+            self._presence_changed = asyncio.Event()
+
+    def _point_raft_at(self, links: Mapping[str, Link]) -> None:
+        if self._replica.status is None:
+            return
+        consensus = self._replica.consensus
+        known = consensus.addresses()
+        for node, best in links.items():
+            if not consensus.is_connected(node):
+                address = (self._links.dialed(node) or best).description.raft_address
+                if address and address != known.get(node):
+                    consensus.set_address(node, address)
+
+    def _has_raft_connection(self, node: str) -> bool:
+        return self._replica.status is not None and self._replica.consensus.is_connected(node)
+
+    def _lacks_raft_connection(self, node: str) -> bool:
+        """Return whether Raft should be connected to this member, but isn't. Two learners with a leader need no connection."""
+        status = self._replica.status
+        if status is None or self._has_raft_connection(node):
+            return False
+        return status.leader is None or status.me in status.voters or node in status.voters
+
+    def _note_away(self, links: Mapping[str, Link]) -> None:
+        """Update `Member.away`. It stays set until the laptop is at home, so that a flaky VPN doesn't fill the log."""
+        if not self._is_private():
+            self._local_node.set_away(False)
+        elif any(link.is_tunnel and not link.presence.is_private for link in links.values()):
+            self._local_node.set_away(True)
+
+    # -- dial -----------------------------------------------------------------------------------------------------
+
+    async def _keep_dialing(self, node: str) -> None:
+        """Dial a member for as long as a better link is possible: at once after a change, and else less and less often."""
+        wake = self._wake_dialer[node] = WakeEvent()
+        backoff, due, last_situation = Backoff(FIRST_RETRY_S, MAX_RETRY_S), 0.0, None
+        async with asyncio.TaskGroup() as holders:
+            while True:
+                if (link := self._links.dialed(node)) and not any(link.drawbacks):
+                    await link.closed.wait()
+                    last_situation = None
+                addresses, hints = self._candidates(node)
+                best, me = self._links.best(node), self._local_node.member
+                situation = (addresses, hints, best, me.addresses, self._has_raft_connection(node))
+                if situation != last_situation:
+                    last_situation, due = situation, 0.0
+                    backoff.reset()
+                if loop_time() >= due:
+                    due = loop_time() + backoff.next_delay()
+                    await self._race(node, addresses, hints, holders)
+                await wake.wait(until_next(POLL_INTERVAL_S), at_least=FIRST_RETRY_S)
+
+    def _candidates(self, node: str) -> tuple[list[str], set[str]]:
+        """Return the API addresses of a member that come from members, the best first, and those that anybody has announced."""
+        best, dialed = self._links.best(node), self._links.dialed(node)
+        # The address from which the member has dialed may be new to both nodes, such as that of a container's host.
+        seen_at = [best.description.api_address] if best else []
+        addresses = dict.fromkeys([*self._named.get(node, ()), *self._local_node.addresses_of(node), *seen_at])
+        hints = set() if best else set(self._discovered.hints_for(node)) - addresses.keys()
+        if dialed:
+            addresses.pop(dialed.description.api_address, None)
+        return list(addresses), hints
+
+    async def _race(self, node: str, addresses: list[str], hints: set[str], holders: asyncio.TaskGroup) -> None:
+        """Dial until one address gives a better link than the present one, which a task in `holders` then holds.
+
+        Whole handshakes race, and not just TCP connections: in another house, a stranger may have the member's address.
+        """
+        is_won = asyncio.Event()
+
+        async def attempt(address: str) -> None:
+            if link := await self._dial(node, address, is_hint=address in hints):
+                holders.create_task(self._hold_dialed(link))
+                is_won.set()
+
+        async def attempt_in_turn(turn: int, address: str) -> None:
+            await asyncio.sleep(turn * STAGGER_S)
+            await attempt(address)
+
+        async def attempt_hint(address: str) -> None:
+            await asyncio.sleep(len(addresses) * STAGGER_S)
+            async with self._hinted_dials:
+                await attempt(address)
+
+        async def attempt_all() -> None:
+            in_turn = [attempt_in_turn(turn, address) for turn, address in enumerate(addresses)]
+            await run_all(*in_turn, *map(attempt_hint, sorted(hints)))
+
+        if addresses or hints:
+            await race(is_won.wait(), attempt_all())
+
+    async def _dial(self, node: str, address: str, *, is_hint: bool) -> Link | None:
+        """Open a link at this address, and add it to the table. Return None if that fails, or if the link is no gain."""
+        began_at = loop_time()
+        async with AsyncExitStack() as unless_kept:
+            try:
+                async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                    socket = await self._peer_client.open_link(node, address)
+                    unless_kept.push_async_callback(socket.close)
+                    hello = await self._receive_hello(node, socket)
+            except (AriaClusterError, OSError):
+                return None
+            link, present = Link(node, socket, hello, is_dialed=True, began_at=began_at), self._links.dialed(node)
+            # A stranger can announce its own address, and forward to the member. The hello has named the true ones.
+            if is_hint and link.is_forwarded:
+                return None
+            if present and present.drawbacks <= link.drawbacks:
+                return None
+            unless_kept.pop_all()
+        self._links.add(link)
+        return link
+
+    # -- hold -----------------------------------------------------------------------------------------------------
+
+    async def _send_hello(self, socket: LinkSocket) -> Presence:
+        """Send this node's first message, and return the presence in it."""
+        if (presence := self._presence) is None:
+            raise ConnectionRefusedError
+        # A laptop may have left home since the last update, and another one must not take this network for a home.
+        presence = msgspec.structs.replace(presence, is_private=self._is_private())
+        await socket.send(Hello(presence, socket.local, socket.is_tunnel))
+        return presence
+
+    async def _receive_hello(self, node: str, socket: LinkSocket) -> Hello:
+        hello = await socket.receive()
+        if not isinstance(hello, Hello) or self._presence is None or node == self._local_node.member.id:
+            raise ConnectionRefusedError
+        self._named[node] = hello.presence.api_addresses
+        return hello
+
+    async def _hold_dialed(self, link: Link) -> None:
+        try:
+            with suppress(OSError):
+                await self._hold(link, await self._send_hello(link.socket))
+        finally:
+            self._links.close(link)
+            await link.socket.close()
+
+    async def _hold(self, link: Link, sent: Presence) -> None:
+        """Exchange messages until the link is closed. Raises `OSError` if it breaks. `sent` is the presence in the hello."""
+        facts = {"node": link.node, "host": link.socket.remote[0], "dialed": link.is_dialed, "tunnel": link.is_tunnel}
+        log.info("link opened", **facts)
+        try:
+            await race(self._send_changes(link, sent), self._receive(link), link.closed.wait())
+        finally:
+            self._links.close(link)
+            log.info("link closed", **facts)
+
+    async def _send_changes(self, link: Link, sent: Presence) -> None:
+        while self._presence is not None:
+            if self._presence == sent:
+                await self._presence_changed.wait()
+            else:
+                sent = self._presence
+                await link.socket.send(sent)
+
+    async def _receive(self, link: Link) -> None:
+        slots = asyncio.Semaphore(MAX_CALL_BACKS)
+
+        async def call_back(ticket: bytes) -> None:
+            try:
+                await self._call_backs.answer(link, ticket)
+            except OSError:
+                self._links.close(link)  # The link no longer proves that a new connection gets through.
+            finally:
+                slots.release()
+
+        async with asyncio.TaskGroup() as calls:
+            with suppress(OSError):
+                while True:
+                    match await link.socket.receive():
+                        case Presence() as presence:
+                            link.presence = presence
+                            self._named[link.node] = presence.api_addresses
+                        case CallBack(ticket):
+                            await slots.acquire()
+                            calls.create_task(call_back(ticket))
+            self._links.close(link)
