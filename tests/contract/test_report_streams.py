@@ -11,9 +11,8 @@ from urllib.parse import urlsplit
 import aiohttp
 import pytest
 
-from tests.support.peer_http import member_at
-from ariacluster.domain.member import Member
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, PayloadTooLarge, Unavailable
+from ariacluster.domain.member import Member
 from ariacluster.protocol.routes import PEER_REPORTS
 from ariacluster_node.api import peers as peers_module
 from ariacluster_node.cluster import peer_client as peer_client_module
@@ -23,7 +22,7 @@ from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker.status_reporting import LeaderStream
 from tests.support.fakes.site import FakeSite, SiteNode, turns, until
-from tests.support.peer_http import client_context, peer_client, served, session_as
+from tests.support.peer_http import client_context, member_at, peer_client, served, session_as
 
 
 class Way:
@@ -77,7 +76,7 @@ def cpu(leader: SiteNode, node: SiteNode) -> Callable[[], float | None]:
 
 
 async def test_reports_arrive_in_order_on_one_stream(way: Way) -> None:
-    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
+    async with way.link.report_stream(way.members["a"]) as stream:
         for number in range(1, 8):
             await stream.send(report_of(way.b, cpu=float(number)))
         await until(lambda: cpu(way.a, way.b)() == 7.0)
@@ -89,7 +88,7 @@ async def test_reports_arrive_in_order_on_one_stream(way: Way) -> None:
 async def test_overview_is_sent_while_watched(way: Way) -> None:
     way.a.node_status.update(StatusReport(node=way.a.me.id, cpu=5.0, tasks={"t": Progress(attempt=1, completed=7)}))
     way.site.clock.advance(3)
-    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
+    async with way.link.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b))
         coming = asyncio.ensure_future(stream.receive())
         await until(lambda: cpu(way.a, way.b)() == 1.0)
@@ -103,12 +102,12 @@ async def test_overview_is_sent_while_watched(way: Way) -> None:
 
 async def test_follower_refuses_the_stream(way: Way) -> None:
     with pytest.raises(NoLeader):
-        async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["b"]):
+        async with way.link.report_stream(way.members["b"]):
             pytest.fail("it must not open")
 
 
 async def test_stream_ends_with_leadership(way: Way) -> None:
-    async with background_tasks(way.a.status_reporter.run()), way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
+    async with background_tasks(way.a.status_reporter.run()), way.link.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: cpu(way.a, way.b)() == 1.0)
         coming = asyncio.ensure_future(stream.receive())
@@ -116,13 +115,13 @@ async def test_stream_ends_with_leadership(way: Way) -> None:
         way.site.consensus.lead(way.b.me.id)
         with pytest.raises(NoLeader):
             await asyncio.wait_for(coming, 5)
-        async with way.link_of_a.report_stream(member_at(leader[0].me.id, way.api_address)es["b"]) as other:
+        async with way.link_of_a.report_stream(way.members["b"]) as other:
             await other.send(report_of(way.a))
             await until(lambda: way.b.node_status.view(way.a.me.id).online)
 
 
 async def test_deposed_leader_refuses_the_next_report(way: Way) -> None:
-    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
+    async with way.link.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: cpu(way.a, way.b)() == 1.0)
         way.site.consensus.leaseless.add(way.a.me.id)
@@ -132,7 +131,7 @@ async def test_deposed_leader_refuses_the_next_report(way: Way) -> None:
 
 
 async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
-    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
+    async with way.link.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: len(way.a.status_reporter._follower_streams) == 1)
         await way.cut("a")
@@ -144,7 +143,7 @@ async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
 
 
 async def test_leader_notices_a_closed_stream(way: Way) -> None:
-    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
+    async with way.link.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: len(way.a.status_reporter._follower_streams) == 1)
     await until(lambda: not way.a.status_reporter._follower_streams)
@@ -157,14 +156,14 @@ async def test_unreachable_address_fails(way: Way) -> None:
 
 
 async def test_oversized_report_is_not_sent(way: Way) -> None:
-    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
+    async with way.link.report_stream(way.members["a"]) as stream:
         with pytest.raises(PayloadTooLarge):
             await stream.send(ReportFrame(StatusReport(node=way.b.me.id, problem="x" * MAX_REPORT)))
     assert cpu(way.a, way.b)() is None
 
 
 async def test_report_on_another_node_ends_the_stream(way: Way) -> None:
-    async with way.link.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
+    async with way.link.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b))
         await stream.send(report_of(way.a))
         with pytest.raises(AriaClusterError) as refused:
@@ -177,7 +176,7 @@ async def test_report_on_another_node_ends_the_stream(way: Way) -> None:
 
 @pytest.mark.parametrize("way", ["websocket"], indirect=True)
 async def test_report_counts_only_for_the_owner_of_the_certificate(way: Way) -> None:
-    async with way.link_of_a.report_stream(member_at(leader[0].me.id, way.api_address)es["a"]) as stream:
+    async with way.link_of_a.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b, watching=True))
         with pytest.raises(InvalidInput):
             await asyncio.wait_for(stream.receive(), 5)
@@ -293,7 +292,9 @@ async def test_unresponsive_leader_is_detected(leader: tuple[SiteNode, str], mon
     peers = HttpPeerClient(leader[0].adapters.peer_tls)
     await peers.start()
     try:
-        async with peers.report_stream(member_at(leader[0].me.id, f"127.0.0.1:{server.sockets[0].getsockname()[1]}")) as stream:
+        async with peers.report_stream(
+            member_at(leader[0].me.id, f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        ) as stream:
             with pytest.raises(Unavailable):
                 await asyncio.wait_for(stream.receive(), 5)
     finally:

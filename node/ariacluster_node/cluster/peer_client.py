@@ -736,7 +736,9 @@ def _no_answer(node: str, error: Exception) -> Unavailable:
         return Unavailable("peer.wrong_certificate", address=node)
     if isinstance(error, TimeoutError):  # The text of aiohttp's timeouts has a URL that means nothing to users.
         return Unavailable("peer.unreachable", address=node, error="client.timed_out")
-    return Unavailable("peer.unreachable", address=node, error=str(error) or "client.timed_out")
+    if isinstance(error, aiohttp.ClientPayloadError | ConnectionResetError):
+        return Unavailable("peer.connection_lost", address=node)
+    return Unavailable("peer.unreachable", address=node, error=str(error))
 
 
 def error_of_peer(status: int, body: bytes) -> AriaClusterError:

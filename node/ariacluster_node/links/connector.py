@@ -75,7 +75,10 @@ class MemberConnector(aiohttp.TCPConnector):
         protocol = ResponseHandler(loop)
         async with asyncio.timeout(timeout.sock_connect):
             link, plain = await self._reach(member)
-            secured = await loop.start_tls(plain, protocol, self._peer_tls.client_context)
+            try:
+                secured = await loop.start_tls(plain, protocol, self._peer_tls.client_context)
+            except ssl.SSLCertVerificationError:
+                raise WrongCertificate from None
         if secured is None or secured.is_closing():
             raise ConnectionResetError("the connection was lost")
         protocol.connection_made(secured)
