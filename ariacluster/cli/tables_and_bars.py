@@ -182,6 +182,7 @@ NODE_ICONS = {
     "draining": Icon("◐", "yellow"),
     "drained": Icon("◐", "bright_black"),
     "offline": Icon("○", "red"),
+    "unreachable": Icon("○", "yellow"),
     "asleep": Icon("☾", "bright_black"),
     "stopped": Icon("○", "bright_black"),
 }

@@ -49,6 +49,32 @@ class OnlyCopiesResource(msgspec.Struct, frozen=True, kw_only=True):
     names: list[str]
 
 
+class RouteResource(msgspec.Struct, frozen=True, kw_only=True):
+    """The way by which some nodes reach another one."""
+
+    nodes: list[NamedId]
+    """The nodes that take this way. In a large cluster, the last route leaves this empty, and stands for all others."""
+    network: str
+    """`lan`, `vpn`, or `none` if there is no path."""
+    address: str = ""
+    """The IP address of the reached node, as these nodes see it."""
+    call_back: bool = False
+    """Whether the reached node opens the connections, because it is behind a firewall or NAT."""
+
+    @property
+    def description(self) -> str:
+        """The way as a message, such as "on the LAN at 10.0.0.2"."""
+        if self.network == "none":
+            return "route.none"
+        route = message("route.vpn" if self.network == "vpn" else "route.lan", address=self.address)
+        return message("route.call_back", route=route) if self.call_back else route
+
+    @property
+    def origin(self) -> str:
+        """The nodes as a message, such as "From nas and pi"."""
+        return message("route.from", nodes=[node.name for node in self.nodes]) if self.nodes else "route.from_others"
+
+
 class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """A node of the cluster with its latest status."""
 
@@ -99,7 +125,7 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     machine: str = "server"
     """`server` if the machine is always on, else `desktop` or `laptop`."""
     offline_reason: str = ""
-    """`asleep` or `stopped` if the node is offline and that is normal, else empty."""
+    """Why the node is offline: `asleep`, `stopped`, or `unreachable` if it runs but lacks a network path. Else empty."""
     needed_for_majority: bool = False
     """Whether the other nodes would have no leader without this one, even after a normal stop.
 
@@ -118,6 +144,10 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """The seconds after which an offline node is removed, while this node is the leader."""
     aliases: list[str] = []
     """The node's former names and ids, which still mean this node in `deliver_to` and `node`."""
+    away: bool = False
+    """Whether the node is a laptop away from home that reaches its cluster through a VPN."""
+    reached_by: list[RouteResource] = []
+    """How the other nodes reach this one. It is empty for a node that doesn't run."""
 
     @property
     def stays_drained(self) -> bool:
@@ -126,7 +156,7 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def shown_status(self) -> str:
-        """`status` for people, who read `asleep` or `stopped` instead of `offline` if that is the reason."""
+        """`status` for people, who read the `offline_reason` instead of `offline` if there is one."""
         if self.status == "draining" and self.stays_drained:
             return "drained"
         return self.offline_reason or self.status

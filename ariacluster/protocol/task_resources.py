@@ -163,7 +163,7 @@ class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
     They stay as they are, and `reason` says so.
     """
     offline_reason: str = ""
-    """`asleep` or `stopped` if the node is offline and that is normal, else empty."""
+    """Why the node is offline: `asleep`, `stopped`, or `unreachable` if it runs but lacks a network path. Else empty."""
 
 
 class TransferResource(msgspec.Struct, frozen=True, kw_only=True):

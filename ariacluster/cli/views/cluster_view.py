@@ -24,7 +24,7 @@ from ariacluster.cli.tables_and_bars import (
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState, Trouble
 from ariacluster.messages import to_text
-from ariacluster.protocol.cluster_resources import NodeResource, StatusResource
+from ariacluster.protocol.cluster_resources import NodeResource, RouteResource, StatusResource
 
 FILES_MISSING = "with files missing"
 
@@ -119,6 +119,8 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("problem", Text(plain(node.problem), style="red")),
         ("role", Text(f"{LEADER} leader" if node.role == "leader" else "")),
         ("address", Text(plain(host_port(node.address, node.port)))),
+        ("location", Text("away from home" if node.away else "")),
+        *(("" if row else "reached", _route(route)) for row, route in enumerate(node.reached_by)),
         ("slots", _slots(node)),
         ("speed", Text(f"↓ {units.format_size(node.download_speed)}/s   ↑ {units.format_size(node.upload_speed)}/s")),
         ("limits", Text(_limits(node))),
@@ -171,9 +173,9 @@ def header_lines(status: StatusResource, nodes: Sequence[NodeResource], width: i
 
 
 def _absences(nodes: Sequence[NodeResource]) -> list[str]:
-    """Return phrases about the nodes that are offline, asleep or stopped, such as `laptop is asleep`."""
+    """Return phrases about the nodes that are not online, such as `laptop is asleep`."""
     phrases = []
-    for state in ("offline", "asleep", "stopped"):
+    for state in ("offline", "unreachable", "asleep", "stopped"):
         if names := [plain(node.name) for node in nodes if node.shown_status == state]:
             subject = f"{', '.join(names[:-1])} and {names[-1]}" if len(names) <= 3 else f"{len(names)} nodes"
             phrases.append(f"{names[0]} is {state}" if len(names) == 1 else f"{subject} are {state}")
@@ -289,6 +291,11 @@ def drain_lines(nodes: Sequence[NodeResource], width: int) -> list[Text]:
             head = Text.assemble(("◐ ", "yellow"), (f"{plain(node.name)}  ", "bold"))
             lines.extend([*indent_wrapped(head, Text(plain(sentence)), width), *drain_warning_lines(node, width)])
     return lines
+
+
+def _route(route: RouteResource) -> Text:
+    text = f"{to_text(route.origin)}: {to_text(route.description)}"
+    return Text(plain(text), style="yellow" if route.network == "none" else "")
 
 
 def _limits(node: NodeResource) -> str:

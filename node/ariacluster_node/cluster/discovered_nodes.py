@@ -133,6 +133,13 @@ class DiscoveredNodes:
         self._refused_at = {address: at for address, at in self._refused_at.items() if at > since}
         return [node for node in self.nodes() if node.api_address not in self._refused_at]
 
+    def announced_for(self, node: str) -> float:
+        """Return the age in seconds of a node's mDNS announcement as a member of this cluster; 0 if there is none."""
+        announced = self._read_announcements().get(node)
+        if announced is None or announced.node.cluster_id != self._announcement().cluster_id:
+            return 0.0
+        return self._clock.monotonic() - announced.at
+
     def note_refusal(self, api_address: str) -> None:
         """Leave the node at this address out of `joinable_nodes` for `EXPIRE_S` seconds."""
         if len(self._refused_at) < MAX_NODES:

@@ -74,6 +74,8 @@ class NodeStatuses:
         self._leading_since: float | None = None
         self._member_since: dict[str, float] = {}
         """When this node first saw each member in the state (monotonic seconds)."""
+        self._unlinked_since: dict[str, float] = {}
+        """Since when this node has had no link to each member that it doesn't reach (monotonic seconds)."""
         self._watched_at = self._running_at = float("-inf")
 
     def update(self, report: StatusReport) -> None:
@@ -84,6 +86,14 @@ class NodeStatuses:
         self._reported_at[report.node] = now
         self._disconnected.discard(report.node)
         self.speeds.record(report)
+        if report.node == self._replica.node_id:
+            unlinked = (node for node, route in report.routes.items() if route is None)
+            self._unlinked_since = {node: self._unlinked_since.get(node, now) for node in unlinked}
+
+    def unlinked_for(self, node: str) -> float | None:
+        """Return the seconds for which this node has had no link to a member; None if it has one."""
+        since = self._unlinked_since.get(node)
+        return None if since is None else self._clock.monotonic() - since
 
     def disconnected(self, node: str) -> None:
         """Record that a node has closed its stream of reports, which means that it has stopped.
@@ -208,7 +218,15 @@ class NodeStatuses:
             vanished = reported and not online and not is_expected
             awaited = now - max(self._leading_since, self._member_since.get(node, now))
             silent = awaited if silent is None else min(silent, awaited)
-        return NodeView(member=member, report=report, silent_for=silent, online=online, vanished=vanished)
+        is_unreachable = not online and any(node in path.nodes for path in self.missing_paths)
+        return NodeView(
+            member=member,
+            report=report,
+            silent_for=silent,
+            online=online,
+            vanished=vanished,
+            is_unreachable=is_unreachable,
+        )
 
 
 class LostNodeMonitor:

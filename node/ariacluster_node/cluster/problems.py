@@ -22,6 +22,7 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.reachability import Reachability
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView
 from ariacluster_node.state.cluster_state import ClusterState
@@ -39,6 +40,7 @@ class ClusterProblems:
         self,
         replica: Replica,
         node_status: NodeStatuses,
+        reachability: Reachability,
         local_node: LocalNode,
         discovered: DiscoveredNodes,
         home_networks: HomeNetworks,
@@ -48,6 +50,7 @@ class ClusterProblems:
     ) -> None:
         self._replica = replica
         self._node_status = node_status
+        self._reachability = reachability
         self._local_node = local_node
         self._discovered = discovered
         self._home_networks = home_networks
@@ -87,6 +90,7 @@ class ClusterProblems:
             problems = [waiting]
         else:
             problems = self._standalone_problems(cluster, other_clusters) or self._offline_problems(cluster)
+        problems += self._reachability.problems()
         if self._discovered.duplicate_ids:
             problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
         if self._local_node.membership is None:
@@ -109,6 +113,9 @@ class ClusterProblems:
         quorum_lost = self._replica.quorum_lost()
         if not (quorum_lost or cluster.standalone):
             return []
+        if cut_off := self._reachability.cut_off_reason():
+            # The missing nodes run, so a recovery would split the cluster. The next problem says how to reach them.
+            return [message("cluster.standalone", reason=cut_off, node=self._local_node.member.name)]
         reason = quorum_lost or "cluster.no_majority_some"
         alone = message("cluster.standalone", reason=reason, node=self._local_node.member.name)
         names = [node.name for node in cluster.missing] if quorum_lost or not cluster.voters else []
@@ -124,14 +131,14 @@ class ClusterProblems:
         # Reports come through the leader, so nodes look offline during an election and for a moment after it.
         if not cluster.leader:
             return []
-        gone = [view.member for view in self._node_status.views() if self._is_unexpectedly_offline(view)]
+        gone = [view.member for view in self._reachability.views() if self._is_unexpectedly_offline(view)]
         if not gone:
             return []
         return [self._with_removal_hint(self._describe_offline(gone), gone)]
 
     def _is_unexpectedly_offline(self, view: NodeView) -> bool:
-        """Return whether another member has been silent for a while, and its machine is not merely asleep."""
-        if view.online or view.member.absence != "offline" or view.member.id == self._replica.node_id:
+        """Return whether another member has been silent for a while, and is not merely asleep or unreachable."""
+        if view.online or view.absence != "offline" or view.member.id == self._replica.node_id:
             return False
         return bool(view.member.lost_since) or (view.silent_for or 0.0) >= OFFLINE_AFTER_S
 

@@ -18,6 +18,7 @@ from ariacluster.protocol.cluster_resources import (
     OnlyCopiesResource,
     OtherClusterResource,
     RecoveryResource,
+    RouteResource,
     StatusResource,
 )
 from ariacluster.time_zones import to_datetime, week_minute
@@ -30,6 +31,7 @@ from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.problems import ClusterProblems, removal_command
+from ariacluster_node.cluster.reachability import Reachability
 from ariacluster_node.cluster.voter_selection import (
     REPLACE_S,
     STABLE_S,
@@ -181,8 +183,17 @@ class ClusterStatus:
         file_problems: Callable[[], list[str]] = list,
         count_troubles: Callable[[], dict[Trouble, int]] = dict,
     ) -> None:
+        self._reachability = Reachability(replica, node_status, discovered)
         self._problems = ClusterProblems(
-            replica, node_status, local_node, discovered, home_networks, bootstrap, clock, file_problems
+            replica,
+            node_status,
+            self._reachability,
+            local_node,
+            discovered,
+            home_networks,
+            bootstrap,
+            clock,
+            file_problems,
         )
         self._count_troubles = count_troubles
         self._replica = replica
@@ -198,15 +209,20 @@ class ClusterStatus:
     def nodes(self) -> list[NodeResource]:
         """Return all members, sorted by name. A removed node lists only itself, because it no longer hears of the others."""
         replica = self._replica
-        views = sorted(self._node_status.views(), key=lambda view: (view.member.name, view.member.id))
-        return [self._node(view) for view in views if not replica.was_removed or view.member.id == replica.node_id]
+        views = sorted(self._reachability.views(), key=lambda view: (view.member.name, view.member.id))
+        routes = self._reachability.routes(views)
+        return [
+            self._node(view, routes) for view in views if not replica.was_removed or view.member.id == replica.node_id
+        ]
 
     def node(self, name_or_id: str, *, before_stop: bool = False) -> NodeResource:
         """Return a member by its id or unique name.
 
         With `before_stop`, the result also says what stopping the node would cost: the majority, or the only copy of files.
         """
-        return self._node(self._node_status.view(self._node_actions.find(name_or_id).id), before_stop=before_stop)
+        node, views = self._node_actions.find(name_or_id).id, self._reachability.views()
+        view = next(view for view in views if view.member.id == node)
+        return self._node(view, self._reachability.routes(views), before_stop=before_stop)
 
     def status(self) -> StatusResource:
         """Return a summary of the cluster and its problems."""
@@ -280,6 +296,8 @@ class ClusterStatus:
             raise NotReady("cluster.not_joined")
         missing, me = self._missing(), self._local_node.member.name
         consequences = ["home.no_recovery_needed"] if self._home_networks.private else []
+        if self._reachability.cut_off_reason() and not self._home_networks.private:
+            consequences.append(message("recover.only_cut_off", node=me))
         consequences.append(message("recover.keeps", node=me, n=len(self._replica.state.tasks)))
         if missing:
             consequences.append(message("recover.loses", node=me, nodes=[node.name for node in missing]))
@@ -328,7 +346,9 @@ class ClusterStatus:
         # An announcement outlives its node. Ignore it if the announced cluster has merged into ours, and the node was removed.
         return announced.node_id in state.removed_members and announced.cluster_id in state.merged_clusters
 
-    def _node(self, view: NodeView, *, before_stop: bool = False) -> NodeResource:
+    def _node(
+        self, view: NodeView, routes: dict[str, list[RouteResource]], *, before_stop: bool = False
+    ) -> NodeResource:
         state, node = self._replica.state, view.member.id
         waits_for = []
         if draining := view.member.drain_until is not None:
@@ -341,6 +361,7 @@ class ClusterStatus:
             waits_for=waits_for,
             now=to_datetime(self._clock.now()),
         )
+        resource = msgspec.structs.replace(resource, reached_by=routes.get(node, []))
         if resource.download_speed and view.report:
             # The state knows at once that a download was paused or removed. The report is up to two seconds older.
             reported = ((state.tasks.get(task_id), progress) for task_id, progress in view.report.tasks.items())

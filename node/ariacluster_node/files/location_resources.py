@@ -170,7 +170,8 @@ class LocationResources:
         node, progress = self._nodes.get(member.id), self._progress(task, member)
         obstacle = ""
         if node is None or not node.view.online:
-            obstacle = message("unavailable.offline", node=member.name, status=f"absence.{member.absence}")
+            absence = node.view.absence if node else member.absence
+            obstacle = message("unavailable.offline", node=member.name, status=f"absence.{absence}")
         elif member.drain_until is not None:
             obstacle = drain_reason(member)
         elif member.folder_away:

@@ -6,17 +6,27 @@ from ariacluster.messages import message
 from ariacluster_node.peers.network_paths import MissingPath
 
 
+def is_expected(path: MissingPath) -> bool:
+    """Return whether a missing path is normal: the VPN of a laptop away from home often leads to only some machines."""
+    return not path.is_raft_only and any(end.is_private for end in path.ends)
+
+
 def describe_missing_path(path: MissingPath) -> str:
     """Return the message that names both ends of a missing path, and says how to connect them."""
-    first, second = sorted(path.ends, key=lambda end: (not end.is_private, end.name))
-    if first.is_private and not path.is_raft_only:
-        # No firewall rule helps a laptop in another house.
-        return message("path.away", laptop=first.name, other=second.name)
-    return message(
-        "path.raft_only" if path.is_raft_only else "path.missing",
-        machines=[f"{end.name} ({end.address})" for end in (first, second)],
-        advice=advice_for_either_end(path),
-    )
+    if is_expected(path):
+        laptop, other = sorted(path.ends, key=lambda end: (not end.is_private, end.name))
+        return message("path.away", laptop=laptop.name, other=other.name)
+    code = "path.raft_only" if path.is_raft_only else "path.missing"
+    return message(code, machines=_machines(path), advice=advice_for_either_end(path))
+
+
+def describe_suspected_path(path: MissingPath) -> str:
+    """Return the message about two members that hear each other's announcements, but can't connect."""
+    return message("path.suspected", machines=_machines(path), advice=advice_for_either_end(path))
+
+
+def _machines(path: MissingPath) -> list[str]:
+    return sorted(f"{end.name} ({end.address})" for end in path.ends)
 
 
 def advice_for_either_end(path: MissingPath) -> str:

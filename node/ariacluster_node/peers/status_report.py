@@ -94,3 +94,10 @@ class NodeView(msgspec.Struct, frozen=True, kw_only=True):
     online: bool
     vanished: bool = False
     """Whether the member reported to this leader, and then disappeared without shutting down or going to sleep."""
+    is_unreachable: bool = False
+    """Whether the member is known to run although it is not online, because a network path is missing."""
+
+    @property
+    def absence(self) -> str:
+        """The status to show while the member is not online: `unreachable`, or else `Member.absence`."""
+        return "unreachable" if self.is_unreachable else self.member.absence

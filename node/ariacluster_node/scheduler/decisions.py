@@ -180,8 +180,8 @@ class _Decision:
                 continue
             silent = view.silent_for if view and view.silent_for else 0.0
             reason = "released.left"
-            if view and view.member.absence != "offline":
-                reason = message("released.absent", node=view.member.name, status=f"absence.{view.member.absence}")
+            if view and view.absence != "offline":
+                reason = message("released.absent", node=view.member.name, status=f"absence.{view.absence}")
             elif view:
                 reason = message("released.silent", node=view.member.name, seconds=round(silent))
             for task in self._state.assigned_to(node):

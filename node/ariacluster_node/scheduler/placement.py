@@ -238,7 +238,7 @@ def unavailable_reason(view: NodeView, settings: ClusterSettings) -> str:
     """Return why a node takes no task at all; empty if it does."""
     member, report = view.member, view.report
     if not view.online or report is None:
-        return message("unavailable.offline", node=member.name, status=f"absence.{member.absence}")
+        return message("unavailable.offline", node=member.name, status=f"absence.{view.absence}")
     if member.drain_until is not None:
         return drain_reason(member)
     if settings.slots_of(member) < 1:
@@ -375,7 +375,7 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
         if (copy := copies.get(view.member.folder)) is None:
             continue
         if not view.online:
-            obstacle = message("waiting.keeper", node=view.member.name, status=f"absence.{view.member.absence}")
+            obstacle = message("waiting.keeper", node=view.member.name, status=f"absence.{view.absence}")
         elif view.report and view.report.problem.startswith(_FOLDER_PROBLEM):
             problem = message("unavailable.problem", node=view.member.name, problem=view.report.problem)
             obstacle = message("waiting.unavailable", reasons=[problem])
@@ -444,11 +444,9 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
     if not with_room:
         return "waiting.busy"
     if offline := [
-        candidate.view.member
-        for candidate in candidates
-        if candidate.id == task.data_node and not candidate.view.online
+        candidate.view for candidate in candidates if candidate.id == task.data_node and not candidate.view.online
     ]:
-        return message("waiting.data", node=offline[0].name, status=f"absence.{offline[0].absence}")
+        return message("waiting.data", node=offline[0].member.name, status=f"absence.{offline[0].absence}")
     return "waiting.scheduler"
 
 

@@ -188,6 +188,7 @@ def node_resource(
         download_folder=member.download_folder,
         hf_cache=member.hf_cache,
         machine=member.machine,
+        away=member.away,
         aliases=list(member.aliases),
         offline_reason=offline_reason(view),
     )
@@ -207,8 +208,8 @@ def valid_https_url(member: Member) -> str:
 
 
 def offline_reason(view: NodeView) -> str:
-    """Return `asleep` or `stopped` if the node is offline for that harmless reason; otherwise an empty string."""
-    return "" if view.online or view.member.absence == "offline" else view.member.absence
+    """Return `asleep`, `stopped` or `unreachable` if the node is offline for that reason; otherwise an empty string."""
+    return "" if view.online or view.absence == "offline" else view.absence
 
 
 def last_seen(view: NodeView, now: datetime) -> datetime | None:

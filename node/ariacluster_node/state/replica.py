@@ -114,6 +114,8 @@ class Replica:
         """
         self.exclusion = ""
         """The message with which the members refuse this node, for example after its removal; empty if they don't."""
+        self.cut_off_reason: Callable[[], str] = str
+        """Returns a message if a missing network path keeps this node from having a leader. `Reachability` sets this."""
         self.knows_time = asyncio.Event()
         """Set once this node has compared its clock with those of the other nodes. A starting node clears it.
 
@@ -301,7 +303,7 @@ class Replica:
 
     def needs_cluster(self) -> str:
         """Return the message for a change that is refused because there is no leader."""
-        lost = self.exclusion or self.quorum_lost()
+        lost = self.exclusion or self.cut_off_reason() or self.quorum_lost()
         return message("cluster.nothing_changed", reason=lost) if lost else "cluster.no_leader"
 
     def _time_left(self, deadline: float, fall_back: bool) -> float:
@@ -380,6 +382,8 @@ class Replica:
         status = self.status
         if status is None or status.has_quorum or not status.voters:
             return ""
+        if reason := self.cut_off_reason():
+            return reason
         names = [self.state.name_of(node) for node in status.missing]
         if not names:
             return "cluster.no_majority_some"

@@ -82,7 +82,7 @@ class TestProblems:
             status, problems=[to_text(text)], problem_codes=[code], problem_values=[values]
         )
         [problem] = cluster.problems(status, {"id-nas": node("nas", status="offline")})
-        assert (problem["remove"], problem["command"]) == ({"id": "id-nas", "name": "nas"}, None)
+        assert (problem["remove"], problem["commands"]) == ({"id": "id-nas", "name": "nas"}, [])
         assert to_text(problem["text"]).startswith("nas is offline. Remove nas")
 
     def test_sentence_of_the_node_links_to_the_node_it_is_about(self, status: StatusResource) -> None:

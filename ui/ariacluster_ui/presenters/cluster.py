@@ -30,6 +30,9 @@ MISSING_TARGETS = {
 DISK_PROBLEMS = ("health.disk", "health.folder_full")
 """The codes of a node's problems for which the banner offers ways to free disk space."""
 
+MISSING_PATH = "path."
+"""The prefix of the problem codes about two nodes that can't reach each other."""
+
 JOIN_PROBLEMS = ("cluster.other", "join.")
 """The prefixes of the problem codes that get a Join button: there is another cluster, or this node was removed from its own."""
 
@@ -83,7 +86,7 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
 
     Some rows also have these:
         name: The part of the text that is printed in bold.
-        command: The part of the text that the user can copy.
+        commands: The parts of the text that the user can copy.
         full_disk: The id of the node that lacks disk space.
         setting: The name of the setting that is wrong.
         remove: The id and name of a node that may never come back, so that the banner offers to remove it.
@@ -102,13 +105,14 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
         gone = next((nodes[node.id] for node in status.cluster.missing if node.id in nodes), None)
         if gone:
             found[0] |= _removal(status.problem_values[0], gone)
-    return found
+    # A missing path goes first, because it is the reason why a node works alone, and only it says what to do.
+    return sorted(found, key=lambda problem: not problem["text"].startswith(MISSING_PATH))
 
 
 def _removal(values: Values, node: NodeResource) -> dict[str, Any]:
     """Return the keys of a problem's row that offer to remove a node in a dialog, instead of with a command."""
     text = message("problem.gone_for_good", reason=values["reason"], node=node.name)
-    return {"text": text, "command": None, "remove": {"id": node.id, "name": node.name}}
+    return {"text": text, "commands": [], "remove": {"id": node.id, "name": node.name}}
 
 
 def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
@@ -119,8 +123,10 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
         "text": message_or_text(code, values, text.replace("`", "")),
         "to": None,
     }
-    if command := re.search(r"`(ariacluster [\w .:=,'-]+)`", text):
-        problem["command"] = command[1]
+    if commands := re.findall(r"`(ariacluster [\w .:=,'-]+|sudo (?:ufw|firewall-cmd) [\w ,/=&-]+)`", text):
+        problem["commands"] = commands
+    if code.startswith(MISSING_PATH):
+        return problem | {"icon": "unplug", "to": "/nodes"}
     if setting := MISSING_TARGETS.get(code):
         return problem | {"setting": setting}
     if code.startswith(JOIN_PROBLEMS):

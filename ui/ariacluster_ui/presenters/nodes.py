@@ -46,6 +46,10 @@ def node_row(node: NodeResource, *, leader: str | None, color: int) -> dict[str,
         "drain_until": node.drain_until.timestamp() if node.drain_until else None,
         "problem": message_or_text(node.problem_code, node.problem_values, node.problem),
         "version": node.version,
+        "away": node.away,
+        "routes": [
+            {"from": route.origin, "text": route.description, "network": route.network} for route in node.reached_by
+        ],
     }
 
 

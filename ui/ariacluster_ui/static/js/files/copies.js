@@ -13,6 +13,7 @@ const COPY_STATES = {
   waiting: { icon: "clock", tone: "warn" },
   away: { icon: "unplug", tone: "warn" },
   offline: { icon: "cloud-off", tone: "plain" },
+  unreachable: { icon: "unplug", tone: "warn" },
   asleep: { icon: "moon", tone: "plain" },
   stopped: { icon: "power-off", tone: "plain" },
   dropping: { icon: "trash-2", tone: "plain" },

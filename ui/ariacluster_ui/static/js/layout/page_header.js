@@ -17,6 +17,13 @@ import { largestFilesUrl } from "ariacluster/nodes/status_and_menu.js";
 
 let lastTopics = null;
 
+// Return the pieces of a text, with prose and commands in turn. The first and the last piece are prose.
+function splitAtCommands(text, commands) {
+  const pieces = [text];
+  for (const command of commands) pieces.push(...format.splitAround(pieces.pop(), command));
+  return pieces;
+}
+
 export default {
   components: { Copyable, Icon },
   props: { title: String, topics: Array, showSpeed: Boolean, showAttention: Boolean, back: String, backText: String },
@@ -57,8 +64,8 @@ export default {
       if (this.isLost) return [];
       return (state.summary.problems || []).map((problem) => {
         const text = translate(problem.text);
-        const [start, command, end] = format.splitAround(text, problem.command);
-        return { ...problem, text, parts: format.splitAround(start, problem.name), command, end };
+        const [start, ...rest] = splitAtCommands(text, problem.commands || []);
+        return { ...problem, text, parts: format.splitAround(start, problem.name), rest };
       });
     },
   },
@@ -108,13 +115,13 @@ export default {
   <div v-if="problemRows.length" :class="'ac-problems ac-problem-' + problemRows[0].tone" role="region" :aria-label="t('problem.label')">
     <div v-for="(problem, row) in expanded ? problemRows : problemRows.slice(0, 1)" :key="problem.text" class="ac-problem">
       <Icon :name="problem.icon"/>
-      <p><template v-for="(part, i) in problem.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><Copyable v-if="problem.command" :text="problem.command"/>{{ problem.end }}</p>
+      <p><template v-for="(part, i) in problem.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><template v-for="(part, i) in problem.rest"><template v-if="i % 2">{{ part }}</template><Copyable v-else-if="part" :text="part"/></template></p>
       <template v-if="problem.full_disk"><a :href="largestFilesUrl(problem.name)">{{ t('problem.largest_files') }}</a><a :href="url('/settings?focus=min_free')">{{ t('problem.min_free') }}</a></template>
       <a v-else-if="problem.setting" :href="url('/settings?focus=' + problem.setting)">{{ t('problem.setting') }}</a>
       <a v-else-if="problem.remove" :href="url('/nodes/' + problem.remove.id + '/remove')">{{ t('problem.remove', {node: problem.remove.name}) }}</a>
       <a v-else-if="problem.to" :href="url(problem.to)">{{ problem.name ? t('problem.view') : t('problem.view_all') }}</a>
       <button v-if="problem.join" type="button" @click="$emit('join')">{{ t('join_dialog.title') }}</button>
-      <button v-if="!row && summary.away" type="button" @click="$emit('home')">{{ t('problem.home') }}</button>
+      <button v-if="summary.away && problem.tone === 'plain'" type="button" @click="$emit('home')">{{ t('problem.home') }}</button>
       <button v-if="!row && problemRows.length > 1" type="button" :aria-expanded="expanded" @click="expanded = !expanded">{{ t('problem.more', {n: problemRows.length - 1}) }}</button>
     </div>
   </div>

@@ -11,7 +11,7 @@ export function nodeColor(id) {
 
 export const nodeName = (id) => state.nodes[id]?.name || state.summary.removed_names?.[id] || id || "";
 
-// Return the key of the word for why a node is away: "asleep", "stopped" or "offline". Texts take it as `{status:text}`.
+// Return the key of the word for why a node is away, such as "asleep" or "offline". Texts take it as `{status:text}`.
 export const absenceOf = (id) => `absence.${state.nodes[id]?.shown_status}`;
 
 // Whether a node is offline although it should be on. It is false while our own node is cut off and works standalone,

@@ -3,12 +3,13 @@ import { Icon, Menu, format, state, t, translate, url } from "ariacluster";
 import { LoadBars, Slots, largestFilesUrl, nodeActions, nodeView } from "ariacluster/nodes/status_and_menu.js";
 
 const BUTTONS = ["drain", "undrain", "limits"]; // These actions have their own buttons, so the menu leaves them out.
+const ROUTE_ICONS = { lan: "network", vpn: "shield", none: "unplug" };
 
 export default {
   components: { Icon, LoadBars, Menu, Slots },
   props: { node: String },
   emits: ["action"],
-  data: () => ({ state }),
+  data: () => ({ state, ROUTE_ICONS }),
   computed: {
     view() {
       return state.nodes[this.node] ? nodeView(this.node) : null;
@@ -51,7 +52,7 @@ export default {
 <div v-if="view" class="ac-card ac-node-header">
   <div class="ac-node-header-top">
     <span class="ac-letter-tile ac-large" :style="{background: view.fill}">{{ view.letter }}</span>
-    <div class="ac-node-header-name"><span class="ac-tags"><span :class="'ac-pill ac-tone-' + view.pill.tone"><Icon :name="view.pill.icon"/>{{ view.pill.text }}</span><span v-for="tag in view.tags" :key="tag" class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi></span></span>
+    <div class="ac-node-header-name"><span class="ac-tags"><span :class="'ac-pill ac-tone-' + view.pill.tone"><Icon :name="view.pill.icon"/>{{ view.pill.text }}</span><span v-if="view.away" class="ac-pill ac-tone-plain"><Icon name="map-pin"/>{{ t('status.away') }}</span><span v-for="tag in view.tags" :key="tag" class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi></span></span>
       <small class="ac-muted">{{ view.uptimeText }}</small></div>
     <div class="ac-node-header-speeds"><span class="ac-down"><Icon name="arrow-down"/>{{ speed(view.down) }}</span><span class="ac-up"><Icon name="arrow-up"/>{{ speed(view.up) }}</span><Slots :node="view"/></div>
     <div class="ac-node-header-actions">
@@ -66,6 +67,8 @@ export default {
   <p v-if="draining" class="ac-warning">{{ [draining, ...view.stop_warnings.map(translate)].join(' ') }}</p>
   <div class="ac-node-header-body"><LoadBars :node="view"/>
     <dl class="ac-facts"><div v-for="fact in facts" :key="fact.name" :class="fact.wide && 'ac-wide-field'"><dt>{{ fact.name }}</dt><dd :class="['ac-truncate', fact.mono && 'ac-mono']" :title="fact.text">{{ fact.text }}</dd></div></dl></div>
+  <section v-if="view.routes.length" class="ac-routes"><h2>{{ t('route.title') }}</h2>
+    <p v-for="route in view.routes" :key="route.text" :class="route.network === 'none' && 'ac-no-path'"><Icon :name="ROUTE_ICONS[route.network]"/><span><b>{{ translate(route.from) }}:</b> {{ translate(route.text) }}</span></p></section>
 </div>
 <div v-else-if="state.ready" class="ac-card ac-empty"><Icon name="server"/><b>{{ t('node.not_found') }}</b><p>{{ t('node.not_found_text') }}</p><a class="ac-button" :href="url('/nodes')">{{ t('nodes.back') }}</a></div>`,
 };

@@ -8,6 +8,7 @@ const OFFLINE_ICONS = { offline: "cloud-off", asleep: "moon", stopped: "power-of
 
 function statusPill(node) {
   const shown = node.shown_status;
+  if (shown === "unreachable") return { tone: "warn", icon: "unplug", text: t("status.unreachable") };
   if (node.status === "offline")
     return { tone: isMissing(node) ? "error" : "plain", icon: OFFLINE_ICONS[shown], text: t(`status.${shown}`) };
   if (node.problem) return { tone: "warn", icon: "triangle-alert", text: t("status.problem") };
