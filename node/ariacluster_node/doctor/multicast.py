@@ -340,7 +340,7 @@ def other_nodes(announcements: Iterable[Announcement], own_id: str) -> list[Node
 
 
 def evaluate_directions(result: MulticastResult, reached: Collection[tuple[str, str, str]]) -> list[Finding]:
-    """Check that multicast works in both directions between this machine and each node whose API answers.
+    """Check that multicast works in both directions between this machine and each node that it reaches.
 
     `reached` has the id, name and address of each such node. Nodes on other networks are skipped, because routers don't
     forward multicast.
@@ -378,7 +378,7 @@ def evaluate_directions(result: MulticastResult, reached: Collection[tuple[str, 
             findings.append(
                 warning(
                     CHECK,
-                    f"Multicast between this machine and {name} works in neither direction, though its API answers.",
+                    f"Multicast between this machine and {name} works in neither direction, though they are connected.",
                     f"{_FIREWALL} on both machines, and turn off client isolation on the Wi-Fi access point. Or start the "
                     f"nodes with --join. Ignore this if {name} runs with --no-mdns.",
                 )

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable, Mapping
 from datetime import UTC
 from email.utils import parsedate_to_datetime
+from itertools import zip_longest
 from statistics import median
 from typing import TypeVar
 
@@ -18,11 +19,11 @@ from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header
 from ariacluster.domain.errors import Unauthorized, Unavailable
-from ariacluster.domain.member import host_port, is_address
+from ariacluster.domain.member import is_address
 from ariacluster.protocol import routes
-from ariacluster.protocol.cluster_resources import NamedId
+from ariacluster.protocol.cluster_resources import NamedId, RouteResource
 from ariacluster.protocol.lock import AccessResource
-from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
+from ariacluster_node.doctor.finding import Finding, has_problem, join_names, ok, problem, warning
 from ariacluster_node.peers.node_info import Membership, NodeInfo
 
 T = TypeVar("T")
@@ -58,6 +59,7 @@ class StatusFields(msgspec.Struct, frozen=True, kw_only=True):
     cluster: ClusterFields
     version: str = ""
     problems: list[str] = []
+    problem_codes: list[str] = []
     locked_out: bool = False
     """True if the node has refused its status for lack of a token. Only node, version and cluster id are known then."""
 
@@ -67,10 +69,12 @@ class MemberFields(msgspec.Struct, frozen=True, kw_only=True):
 
     id: str
     name: str
-    address: str
     port: int
-    status: str = ""
+    ui_port: int = 0
+    version: str = ""
     offline_reason: str = ""
+    away: bool = False
+    reached_by: list[RouteResource] = []
 
 
 class NodeResponse(msgspec.Struct, frozen=True, kw_only=True):
@@ -125,7 +129,9 @@ class NodeApi:
         url, token = await asyncio.to_thread(local_nodes.owner_access, f"http://{api_address}")
         try:
             async with self._session.get(url + path, headers=bearer_header(token), allow_redirects=False) as response:
-                body = await response.content.read(_MAX_RESPONSE_BYTES)
+                body = b""
+                while chunk := await response.content.read(_MAX_RESPONSE_BYTES - len(body)):
+                    body += chunk
                 if response.status != 200:
                     refusal = _LockedOut if response.status == Unauthorized.status else Unavailable
                     raise refusal(f"answers with HTTP status {response.status}")
@@ -201,9 +207,7 @@ class KnownNode(msgspec.Struct, frozen=True, kw_only=True):
     raft_address: str | None = None
     """`host:port`, or None if unknown."""
     expected_online: bool = False
-    """Whether the node should answer: it has just announced itself, its cluster calls it online, or the user named it."""
-    offline_reason: str = ""
-    """Why the node is offline on purpose, such as `asleep`; otherwise empty."""
+    """Whether the node should answer: it has just announced itself, or the user named it."""
 
 
 class ProbeResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -225,13 +229,12 @@ class ProbeResult(msgspec.Struct, frozen=True, kw_only=True):
 def known_nodes(
     own_id: str,
     discovered: Iterable[NodeInfo],
-    members: Iterable[MemberFields],
     membership: Membership | None,
     join: Iterable[str],
 ) -> list[KnownNode]:
     """Return the nodes to probe, each once.
 
-    They come from these sources, the most reliable first: mDNS, the cluster's members, the data folder, and `--join`.
+    They come from these sources, the most reliable first: mDNS, the data folder, and `--join`.
     """
     raft_addresses, api_addresses = (membership.peers, membership.api_addresses) if membership else ({}, {})
     nodes: dict[str, KnownNode] = {}
@@ -243,18 +246,6 @@ def known_nodes(
             raft_address=node.raft_address or raft_addresses.get(node.node_id),
             expected_online=True,
         )
-    for member in members:
-        known = KnownNode(
-            id=member.id,
-            name=member.name,
-            api_address=host_port(member.address, member.port),
-            raft_address=raft_addresses.get(member.id),
-            expected_online=member.status != "offline",
-            offline_reason=member.offline_reason,
-        )
-        # mDNS remembers a machine for minutes after it has gone to sleep.
-        if member.offline_reason or member.id not in nodes:
-            nodes[member.id] = known
     for node_id, api_address in api_addresses.items():
         known = KnownNode(
             id=node_id, name=api_address, api_address=api_address, raft_address=raft_addresses.get(node_id)
@@ -293,9 +284,7 @@ def evaluate_reachability(probes: Iterable[ProbeResult]) -> list[Finding]:
     findings, reached = [], []
     for probe in probes:
         node = probe.node
-        if probe.api_error and node.offline_reason:
-            findings.append(ok(CHECK, f"{node.name} is {node.offline_reason}."))
-        elif probe.api_error:
+        if probe.api_error:
             report = problem if node.expected_online else warning
             address = "" if node.name == node.api_address else f" at {node.api_address}"
             findings.append(report(CHECK, f"{node.name}{address} {probe.api_error}.", _reachability_advice(probe)))
@@ -305,7 +294,7 @@ def evaluate_reachability(probes: Iterable[ProbeResult]) -> list[Finding]:
                 problem(
                     CHECK,
                     f"The API of {probe.name} answers, but its port for other nodes at {node.raft_address} {probe.raft_error}.",
-                    f"Allow TCP port {port} in the firewall of {probe.name}. Without it, the cluster can't work.",
+                    f"Allow TCP port {port} in the firewall of {probe.name}, unless it can connect to this machine.",
                 )
             )
         else:
@@ -322,7 +311,7 @@ def _reachability_advice(probe: ProbeResult) -> str:
     if probe.api_error == REFUSED:
         return f"No node listens on port {port} there. Start it, or check its log.{remove}"
     if probe.node.expected_online:
-        return f"Allow TCP port {port} in the firewall of that machine. Nodes use it to talk to each other."
+        return f"Allow TCP port {port} in the firewall of that machine. Two nodes need open ports on at least one side."
     return f"Check that the machine is on and that its firewall allows TCP port {port}.{remove}"
 
 
@@ -409,12 +398,17 @@ def evaluate_cluster(status: StatusFields) -> list[Finding]:
                 status.problems[0] if status.problems else "Run this command again in a few seconds.",
             )
         ]
-    reported = [Finding(CLUSTER, "warning", text) for text in status.problems]
+    reported = [
+        Finding(CLUSTER, "problem" if code.startswith("path.") else "warning", text)
+        for text, code in zip_longest(status.problems, status.problem_codes, fillvalue="")
+    ]
     if cluster.private and reported:
         # The first problem only says that this laptop is away from home, which is no fault.
         return [ok(CLUSTER, reported[0].message), *reported[1:]]
     if (cluster.standalone or not cluster.has_quorum) and reported:
         # The first problem already says that the node works on its own, and names the missing voters.
+        return reported
+    if has_problem(reported):
         return reported
     members = f"{cluster.members} node{'' if cluster.members == 1 else 's'}"
     if cluster.leader is None:

@@ -13,10 +13,10 @@ from ariacluster import node_settings
 from ariacluster.client import local_nodes
 from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable
 from ariacluster.node_settings import ENVIRONMENT, NOT_SETTINGS, Settings
-from ariacluster_node.doctor import multicast, other_nodes, this_machine
+from ariacluster_node.doctor import links, multicast, other_nodes, this_machine
 from ariacluster_node.doctor.finding import Finding, ok, problem, skipped, warning
 from ariacluster_node.doctor.multicast import MulticastResult
-from ariacluster_node.doctor.other_nodes import NodeApi, NodeResponse, ProbeResult
+from ariacluster_node.doctor.other_nodes import MemberFields, NodeApi, NodeResponse, ProbeResult
 from ariacluster_node.doctor.this_machine import DataFolderInfo, Folder
 from ariacluster_node.system import listening_sockets
 
@@ -131,7 +131,11 @@ class Doctor:
                 on_progress("Listening for other nodes")
             result = await multicast_task
             if response and response.status.cluster.private:
-                yield skipped(other_nodes.CHECK, "Skipped: this laptop is not on its home network.")
+                members = await self._inspect(other_nodes.CHECK, api.members(api_address), [])
+                linked = [member for member in members if links.route_from(own.id, member)]
+                away = skipped(other_nodes.CHECK, "Skipped: this laptop is not on its home network.")
+                for finding in links.evaluate_links(own.id, linked) or [away]:
+                    yield finding
             else:
                 for finding in self._evaluate(multicast.CHECK, lambda: _evaluate_multicast(result, settings, own)):
                     yield finding
@@ -147,15 +151,18 @@ class Doctor:
         return self._evaluate(this_machine.PORTS, lambda: this_machine.evaluate_ports(ports, own.data, own.running_id))
 
     async def _check_nodes(self, api: NodeApi, own: _OwnNode, result: MulticastResult) -> list[Finding]:
-        """Probe the other nodes of the cluster, from all sources that know some."""
-        members = await self._inspect(other_nodes.CHECK, api.members(own.api_address), []) if own.response else []
+        """Show the links of the running node to its members, and probe the other nodes that are known."""
         announced = multicast.other_nodes(result.announcements, own.id)
         discovered = [node for node in announced if node.cluster_name == self.settings.cluster]
-        known = other_nodes.known_nodes(
-            own.id, discovered, members, own.data.membership, list(self.settings.join_codes)
-        )
+        if own.response and (cluster_id := own.response.status.cluster.id):
+            members = await self._inspect(other_nodes.CHECK, api.members(own.api_address), [])
+            outsiders = [node for node in discovered if node.cluster_id != cluster_id]
+            known = other_nodes.known_nodes(own.id, outsiders, None, [])
+        else:
+            members = []
+            known = other_nodes.known_nodes(own.id, discovered, own.data.membership, list(self.settings.join_codes))
         probes = await self._inspect(other_nodes.CHECK, other_nodes.probe_nodes(api, known), [])
-        return self._evaluate(other_nodes.CHECK, lambda: _evaluate_nodes(probes, result, own))
+        return self._evaluate(other_nodes.CHECK, lambda: _evaluate_nodes(members, probes, result, own))
 
     async def _listen(self) -> MulticastResult:
         if not self.settings.mdns:
@@ -244,7 +251,9 @@ def _evaluate_cluster(own: _OwnNode) -> list[Finding]:
     return other_nodes.evaluate_cluster(own.response.status)
 
 
-def _evaluate_nodes(probes: list[ProbeResult], result: MulticastResult, own: _OwnNode) -> list[Finding]:
+def _evaluate_nodes(
+    members: list[MemberFields], probes: list[ProbeResult], result: MulticastResult, own: _OwnNode
+) -> list[Finding]:
     responses = {
         probe.name: probe.response for probe in probes if probe.response and probe.response.status.node.id != own.id
     }
@@ -255,9 +264,14 @@ def _evaluate_nodes(probes: list[ProbeResult], result: MulticastResult, own: _Ow
     ]
     versions = {name: response.status.version for name, response in responses.items()}
     offsets = {name: response.clock_offset for name, response in responses.items() if response.clock_offset is not None}
+    linked = [(member, route) for member in members if (route := links.route_from(own.id, member))]
+    reached += [(member.id, member.name, route.address) for member, route in linked if route.network == "lan"]
+    versions |= {member.name: member.version for member, _ in linked}
     return [
         *multicast.evaluate_directions(result, reached),
+        *links.evaluate_links(own.id, members),
         *other_nodes.evaluate_reachability(probes),
         *other_nodes.evaluate_versions(versions, own.response.status.version if own.response else None),
+        *(links.evaluate_member_clocks(own.response.status) if own.response and linked else []),
         *other_nodes.evaluate_clocks(offsets),
     ]

@@ -28,7 +28,6 @@ from ariacluster_node.doctor.other_nodes import (
     REFUSED,
     ClusterFields,
     KnownNode,
-    MemberFields,
     NodeResponse,
     ProbeResult,
     StatusFields,
@@ -412,18 +411,12 @@ def node_response() -> NodeResponse:
 
 
 def test_known_nodes_are_merged_from_all_sources() -> None:
-    members = [
-        MemberFields(id=ME, name="me", address="10.0.0.1", port=8000, status="online"),
-        MemberFields(id=NAS, name="nas", address="10.0.0.9", port=8000, status="online"),
-        MemberFields(id=ATTIC, name="attic", address="10.0.0.3", port=8000, status="offline"),
-    ]
-    known = other_nodes.known_nodes(ME, [node_info()], members, MEMBERSHIP, ["10.0.0.2:8000", "vpn:8000"])
+    known = other_nodes.known_nodes(ME, [node_info()], MEMBERSHIP, ["10.0.0.2:8000", "vpn:8000"])
     assert [(node.name, node.api_address, node.raft_address, node.expected_online) for node in known] == [
-        ("attic", "10.0.0.3:8000", None, False),
         ("nas", "10.0.0.2:8000", "10.0.0.2:8001", True),
         ("vpn:8000", "vpn:8000", None, True),
     ]
-    [saved] = other_nodes.known_nodes(ME, [], [], MEMBERSHIP, [])
+    [saved] = other_nodes.known_nodes(ME, [], MEMBERSHIP, [])
     assert (saved.api_address, saved.expected_online) == ("10.0.0.2:8000", False)
 
 
@@ -438,12 +431,6 @@ def test_known_nodes_are_merged_from_all_sources() -> None:
 def test_unreachable_node_is_reported(online: bool, api_error: str, state: str, texts: list[str]) -> None:
     probe = ProbeResult(node=known_node(online), api_error=api_error)
     assert_finding(other_nodes.evaluate_reachability([probe]), state, *texts)
-
-
-def test_sleeping_node_is_ok() -> None:
-    probe = ProbeResult(node=msgspec.structs.replace(known_node(False), offline_reason="asleep"), api_error=REFUSED)
-    [finding] = other_nodes.evaluate_reachability([probe])
-    assert (finding.state, finding.message) == ("ok", "nas is asleep.")
 
 
 def test_unreachable_consensus_port_is_a_problem() -> None:
