@@ -48,7 +48,7 @@ from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import LostNodeMonitor, NodeStatuses
 from ariacluster_node.cluster.node_removal import NodeRemoval
 from ariacluster_node.cluster.peer_client import FilesKind, PeerClient
-from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService

@@ -16,7 +16,7 @@ from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_removal import NodeRemoval
 from ariacluster_node.cluster.speed_history import SpeedHistory
-from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications

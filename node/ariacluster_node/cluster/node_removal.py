@@ -31,7 +31,7 @@ from ariacluster.protocol.removal import RemovalResource
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.cluster.status import MAX_NAMED_COPIES, ClusterStatus
+from ariacluster_node.cluster.status.resources import MAX_NAMED_COPIES, ClusterStatus
 from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
 from ariacluster_node.state.commands import Redirect, Refusal, SetRemoving, Unregister
 from ariacluster_node.state.delivery_rules import Redirection, can_redirect

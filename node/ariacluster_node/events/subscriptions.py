@@ -22,7 +22,7 @@ from ariacluster.protocol.events import PERIOD, Bye, Frame, Hello, History, Node
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.events.history_query import HistoryService, history_entry
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.history import Entry

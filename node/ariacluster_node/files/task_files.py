@@ -17,7 +17,7 @@ from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResou
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader, file_gid
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse
-from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.files.folder_reconciler import TASKS_PER_STEP, FolderReconciler
 from ariacluster_node.files.location_resources import holder_gone
 from ariacluster_node.files.running_files import RunningFile, RunningGroupFile, next_gap, pieces_of, read_blocks

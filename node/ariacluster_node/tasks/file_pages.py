@@ -19,7 +19,7 @@ from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.state.file_locations import folders_of, size_of
 from ariacluster_node.state.replica import Replica

@@ -10,7 +10,7 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyState
 from ariacluster.protocol.cluster_resources import OnlyCopiesResource
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
-from ariacluster_node.cluster.status import OnlyCopies
+from ariacluster_node.cluster.status.resources import OnlyCopies
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import MarkLost, Register, ReleaseVote, Remove

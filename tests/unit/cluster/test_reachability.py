@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.messages import to_text
-from ariacluster_node.cluster.reachability import ANNOUNCEMENT_LINGERS_S, MAX_LISTED_PATHS
+from ariacluster_node.cluster.status.reachability import ANNOUNCEMENT_LINGERS_S, MAX_LISTED_PATHS
 from ariacluster_node.peers.network_paths import Endpoint, MissingPath, Route
 from ariacluster_node.peers.path_advice import describe_missing_path
 from ariacluster_node.peers.status_report import StatusReport

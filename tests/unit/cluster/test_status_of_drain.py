@@ -2,7 +2,7 @@ import pytest
 
 from ariacluster.domain.task import FailureKind, Result
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster_node.cluster.status import DrainProgress
+from ariacluster_node.cluster.status.resources import DrainProgress
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,

@@ -17,7 +17,7 @@ from ariacluster.protocol.cluster_resources import (
     StatusResource,
 )
 from ariacluster.protocol.requests import NodePatch, SettingsPatch, TaskFilter
-from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_ui.actions.node_dialogs import parse_limits
 from ariacluster_ui.presenters import activity, cluster, nodes, settings
 from ariacluster_ui.presenters.allowed_actions import matching_filter

@@ -30,8 +30,8 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.cluster.problems import ClusterProblems, removal_command
-from ariacluster_node.cluster.reachability import Reachability
+from ariacluster_node.cluster.status.problems import ClusterProblems, removal_command
+from ariacluster_node.cluster.status.reachability import Reachability
 from ariacluster_node.cluster.voter_selection import (
     REPLACE_S,
     STABLE_S,

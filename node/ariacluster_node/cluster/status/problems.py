@@ -22,7 +22,7 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.cluster.reachability import Reachability
+from ariacluster_node.cluster.status.reachability import Reachability
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView
 from ariacluster_node.state.cluster_state import ClusterState
