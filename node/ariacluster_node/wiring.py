@@ -214,6 +214,7 @@ class Wiring:
             self.event_hub.run,
             self.counters.run,
             incidents.run,
+            self.cluster_status.reachability.log_problems,
             arrivals.run,
             self.hf_cache_reconciler.run,
             self.home_networks.run,

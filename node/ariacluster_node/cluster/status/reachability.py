@@ -3,14 +3,16 @@
 This is for display only. It includes a guess from mDNS, which anybody can forge, so no decision may depend on it.
 """
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import islice
 
+import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.messages import message
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.cluster_resources import NamedId, RouteResource
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.node_liveness import NodeStatuses
@@ -18,6 +20,11 @@ from ariacluster_node.peers.network_paths import MISSING_AFTER_S, Endpoint, Miss
 from ariacluster_node.peers.path_advice import describe_missing_path, describe_suspected_path, is_expected
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.concurrency import until_next
+
+log = structlog.get_logger()
+
+LOG_INTERVAL_S = 5.0
 
 ANNOUNCEMENT_LINGERS_S = 75.0
 """Seconds for which a dead node may still be announced: its records last 60 s, and expired ones are dropped every 10 s."""
@@ -37,6 +44,17 @@ class Reachability:
         self._node_status = node_status
         self._discovered = discovered
         replica.cut_off_reason = self.cut_off_reason
+
+    async def log_problems(self) -> None:
+        """Warn once of each missing path, in the log or the terminal. Runs until cancelled."""
+        logged: list[str] = []
+        while True:
+            await asyncio.sleep(until_next(LOG_INTERVAL_S))
+            problems = self.problems()
+            for problem in problems:
+                if problem not in logged:
+                    log.warning("no path between nodes", reason=to_text(problem))
+            logged = problems
 
     def problems(self) -> list[str]:
         """Return a message for each missing path that the user should open. Those to the leader come first."""

@@ -183,11 +183,11 @@ class ClusterStatus:
         file_problems: Callable[[], list[str]] = list,
         count_troubles: Callable[[], dict[Trouble, int]] = dict,
     ) -> None:
-        self._reachability = Reachability(replica, node_status, discovered)
+        self.reachability = Reachability(replica, node_status, discovered)
         self._problems = ClusterProblems(
             replica,
             node_status,
-            self._reachability,
+            self.reachability,
             local_node,
             discovered,
             home_networks,
@@ -209,8 +209,8 @@ class ClusterStatus:
     def nodes(self) -> list[NodeResource]:
         """Return all members, sorted by name. A removed node lists only itself, because it no longer hears of the others."""
         replica = self._replica
-        views = sorted(self._reachability.views(), key=lambda view: (view.member.name, view.member.id))
-        routes = self._reachability.routes(views)
+        views = sorted(self.reachability.views(), key=lambda view: (view.member.name, view.member.id))
+        routes = self.reachability.routes(views)
         return [
             self._node(view, routes) for view in views if not replica.was_removed or view.member.id == replica.node_id
         ]
@@ -220,9 +220,9 @@ class ClusterStatus:
 
         With `before_stop`, the result also says what stopping the node would cost: the majority, or the only copy of files.
         """
-        node, views = self._node_actions.find(name_or_id).id, self._reachability.views()
+        node, views = self._node_actions.find(name_or_id).id, self.reachability.views()
         view = next(view for view in views if view.member.id == node)
-        return self._node(view, self._reachability.routes(views), before_stop=before_stop)
+        return self._node(view, self.reachability.routes(views), before_stop=before_stop)
 
     def status(self) -> StatusResource:
         """Return a summary of the cluster and its problems."""
@@ -296,7 +296,7 @@ class ClusterStatus:
             raise NotReady("cluster.not_joined")
         missing, me = self._missing(), self._local_node.member.name
         consequences = ["home.no_recovery_needed"] if self._home_networks.private else []
-        if self._reachability.cut_off_reason() and not self._home_networks.private:
+        if self.reachability.cut_off_reason() and not self._home_networks.private:
             consequences.append(message("recover.only_cut_off", node=me))
         consequences.append(message("recover.keeps", node=me, n=len(self._replica.state.tasks)))
         if missing:
