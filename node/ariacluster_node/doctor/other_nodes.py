@@ -20,11 +20,13 @@ from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header
 from ariacluster.domain.errors import Unauthorized, Unavailable
 from ariacluster.domain.member import is_address
+from ariacluster.messages import to_text
 from ariacluster.protocol import routes
 from ariacluster.protocol.cluster_resources import NamedId, RouteResource
 from ariacluster.protocol.lock import AccessResource
 from ariacluster_node.doctor.finding import Finding, has_problem, join_names, ok, problem, warning
 from ariacluster_node.peers.node_info import Membership, NodeInfo
+from ariacluster_node.peers.path_advice import firewall_advice
 
 T = TypeVar("T")
 
@@ -294,7 +296,7 @@ def evaluate_reachability(probes: Iterable[ProbeResult]) -> list[Finding]:
                 problem(
                     CHECK,
                     f"The API of {probe.name} answers, but its port for other nodes at {node.raft_address} {probe.raft_error}.",
-                    f"Allow TCP port {port} in the firewall of {probe.name}, unless it can connect to this machine.",
+                    to_text(firewall_advice(probe.name, [int(port)])),
                 )
             )
         else:
@@ -311,7 +313,8 @@ def _reachability_advice(probe: ProbeResult) -> str:
     if probe.api_error == REFUSED:
         return f"No node listens on port {port} there. Start it, or check its log.{remove}"
     if probe.node.expected_online:
-        return f"Allow TCP port {port} in the firewall of that machine. Two nodes need open ports on at least one side."
+        addresses = filter(None, (probe.node.api_address, probe.node.raft_address))
+        return to_text(firewall_advice(probe.name, [int(address.rpartition(":")[2]) for address in addresses]))
     return f"Check that the machine is on and that its firewall allows TCP port {port}.{remove}"
 
 

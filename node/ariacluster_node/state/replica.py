@@ -484,7 +484,7 @@ class Replica:
                 if self.quorum_lost():
                     raise NoQuorum(self.needs_cluster()) from None
             await asyncio.sleep(RETRY_DELAY_S)
-        raise NoLeader("cluster.no_leader")
+        raise NoLeader(self.needs_cluster())
 
     async def propose(self, commands: Sequence[Command], *, timeout: float = PROPOSE_TIMEOUT) -> list[Outcome]:
         """Commit the commands in order, in as few log entries as possible. Return their outcomes once applied here.
@@ -634,7 +634,7 @@ class Replica:
                     return waiter.result()
                 await asyncio.sleep(delay)
                 delay = RETRY_DELAY_S
-            raise unknown_outcome or NoLeader("cluster.no_leader")
+            raise unknown_outcome or NoLeader(self.needs_cluster())
         finally:
             self._waiting.pop(proposal.id, None)
             waiter.cancel()

@@ -423,7 +423,7 @@ def test_known_nodes_are_merged_from_all_sources() -> None:
 @pytest.mark.parametrize(
     ("online", "api_error", "state", "texts"),
     [
-        (True, "does not answer in time", "problem", ["nas at 10.0.0.2:8000 does not answer in time", "TCP port 8000"]),
+        (True, "does not answer in time", "problem", ["nas at 10.0.0.2:8000 does not answer in time", "8000,8001/tcp"]),
         (False, "does not answer in time", "warning", ["machine is on"]),
         (False, REFUSED, "warning", ["Start it", "node rm"]),
     ],

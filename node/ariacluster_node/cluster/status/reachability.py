@@ -80,7 +80,9 @@ class Reachability:
         names = {end.id: end.name for path in self._paths() if status.me in path.nodes for end in path.ends}
         names.pop(status.me, None)
         if leader := self._unreached_leader():
-            return message("cluster.unreached", nodes=[names.get(leader) or self._replica.state.name_of(leader)])
+            member = self._replica.state.members.get(leader)
+            name = member.name if member else names.get(leader)
+            return message("cluster.unreached", nodes=[name]) if name else "cluster.unreached_leader"
         needed = sorted(name for node, name in names.items() if node in status.missing or not status.voters)
         return message("cluster.unreached", nodes=needed) if needed else ""
 
