@@ -154,7 +154,7 @@ class Reachability:
 
 
 def _path_between(*members: Member) -> MissingPath:
-    first, second = sorted(Endpoint(one.id, one.name, one.address, one.port, one.raft_port) for one in members)
+    first, second = sorted(Endpoint(end.id, end.name, end.address, end.port, end.raft_port) for end in members)
     return MissingPath((first, second))
 
 
