@@ -16,6 +16,11 @@ tc qdisc add dev probe1 root tbf rate 1mbit burst 64kb latency 100ms
 nft 'add table bridge probe; add chain bridge probe f { type filter hook forward priority 0; };
      add rule bridge probe f udp dport 5353 numgen random mod 100 < 30 drop'
 """
+_NETWORKS_PROBE = """
+ip tuntap add probe mode tun
+nft 'add table ip probe; add chain ip probe n { type nat hook postrouting priority 100; };
+     add rule ip probe n ct state new masquerade'
+"""
 _PACKAGES = {"unshare": "util-linux", "ip": "iproute2", "tc": "iproute2", "nft": "nftables"}
 _SBIN = ":/usr/sbin:/sbin"
 
@@ -39,9 +44,23 @@ def available() -> str | None:
         return "the lab needs Linux: its hosts are network namespaces"
     if missing := {package for program, package in _PACKAGES.items() if not shutil.which(program, path=path())}:
         return f"the lab needs more programs: apt-get install {' '.join(sorted(missing))}"
+    return _probe(_PROBE, "network namespaces")
+
+
+@functools.cache
+def networks_available() -> str | None:
+    """Return why a lab can't have firewalls, NAT and VPNs, or None."""
+    if reason := available():
+        return reason
+    if not all(shutil.which(program, path=path()) for program in ("wireguard-go", "wg")):
+        return "the lab needs more programs: apt-get install wireguard-go wireguard-tools"
+    return _probe(_NETWORKS_PROBE, "tunnels and NAT")
+
+
+def _probe(script: str, what: str) -> str | None:
     try:
         tried = subprocess.run(
-            [*namespaces(), "sh", "-ec", _PROBE],
+            [*namespaces(), "sh", "-ec", script],
             env={**os.environ, "PATH": path()},
             capture_output=True,
             text=True,
@@ -49,13 +68,16 @@ def available() -> str | None:
             timeout=20,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return f"the lab cannot make network namespaces here: {error}"
+        return f"the lab cannot make {what} here: {error}"
     if tried.returncode != 0:
         text = tried.stderr.strip().splitlines()
         hint = "" if os.geteuid() == 0 else " (try as root)"
-        return f"the lab cannot make network namespaces here{hint}: {text[0] if text else tried.returncode}"
+        return f"the lab cannot make {what} here{hint}: {text[0] if text else tried.returncode}"
     return None
 
 
 needed = pytest.mark.skipif(available() is not None, reason=available() or "")
 """The mark of tests that need a lab."""
+
+networks_needed = pytest.mark.skipif(networks_available() is not None, reason=networks_available() or "")
+"""The mark of tests that use `networks/equipment.py`."""

@@ -23,7 +23,7 @@ from typing import Any
 from . import control, kernel
 from .control import LabError
 from .machine import Child, Machine
-from .switch import Switch
+from .switch import Switch, wire
 
 Files = list[int]
 _SOCKETS = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
@@ -62,6 +62,8 @@ class Holder:
             "clone": lambda source, target: self._at(target).copy_data(self._at(source)),
             "split": lambda hosts: self.switch.split(self._at(host).name for host in hosts),
             "bridge": self.switch.bridge,
+            "plug_in": self.plug_in,
+            "wire": self.wire,
         }
 
     def serve(self) -> None:
@@ -113,6 +115,14 @@ class Holder:
         self.switch.plug_in(name, machine.hardware, machine.network)
         machine.connect()
         self.machines[name] = machine
+
+    def plug_in(self, host: str, interface: str) -> None:
+        """Connect a second interface of the host to the first switch."""
+        machine = self._at(host)
+        self.switch.plug_in(f"second{machine.number}", machine.second_hardware, machine.network, interface)
+
+    def wire(self, host: str, interface: str, other: str, other_interface: str) -> None:
+        wire(self._at(host).network, interface, self._at(other).network, other_interface)
 
     def start(self, host: str, module: str, flags: list[str], environment: dict[str, str]) -> None:
         machine = self._at(host)

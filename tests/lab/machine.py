@@ -58,6 +58,7 @@ class Machine:
         self.number = number
         self.files = files
         self.hardware = f"02:00:0a:4d:00:{number:02x}"
+        self.second_hardware = f"02:00:0a:4d:01:{number:02x}"
         self.address = f"{SUBNET}.{number}" if ipv4 else None
         self.ula = f"{ULA}::{number:x}" if ula else None
         self.paused = False

@@ -43,6 +43,15 @@ def run(*command: str, stdin: str = "", pass_fds: Sequence[int] = ()) -> None:
         raise LabError(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
 
 
+def wire(network: int, interface: str, other_network: int, other_interface: str) -> None:
+    """Connect two new interfaces directly. The networks are file descriptors of namespaces."""
+    run(
+        *f"ip link add {interface} netns /proc/self/fd/{network} type veth".split(),
+        *f"peer name {other_interface} netns /proc/self/fd/{other_network}".split(),
+        pass_fds=[network, other_network],
+    )
+
+
 class Switch:
     """Two switches. Hosts use the first unless they are split off. Ports are named after their hosts."""
 
@@ -59,10 +68,10 @@ class Switch:
         commands += [f"link set {name} up" for name in ("lo", *LANS)]
         run("ip", "-batch", "-", stdin="\n".join(commands))
 
-    def plug_in(self, host: str, hardware: str, network: int) -> None:
-        """Connect the first switch to `eth0` in the namespace of the file descriptor `network`."""
+    def plug_in(self, host: str, hardware: str, network: int, interface: str = PORT_OF_HOST) -> None:
+        """Connect the first switch to a new interface in the namespace of the file descriptor `network`."""
         run(
-            *f"ip link add {host} type veth peer name {PORT_OF_HOST}".split(),
+            *f"ip link add {host} type veth peer name {interface}".split(),
             *f"address {hardware} netns /proc/self/fd/{network}".split(),
             pass_fds=[network],
         )

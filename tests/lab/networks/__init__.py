@@ -1,0 +1,1 @@
+"""Clusters behind firewalls, VPNs and NAT. `equipment.py` builds these networks."""
