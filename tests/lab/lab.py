@@ -134,11 +134,12 @@ class Lab:
         """Replace the data folder of `target` with a copy of that of `source`."""
         await self.call("clone", source=source.name, target=target.name)
 
-    async def origin(self) -> LanOrigin:
-        """Return the lab's web server, which has its own host. `Host.shape` limits its uplink."""
+    async def origin(self, on: Host | None = None) -> LanOrigin:
+        """Return the lab's web server, by default on a host of its own. `Host.shape` limits its uplink."""
         if self._origin is None:
-            host = await self.add(ORIGIN)
-            self.hosts.remove(host)
+            host = on or await self.add(ORIGIN)
+            if on is None:
+                self.hosts.remove(host)
             self._origin = LanOrigin(host, await host.socket("tcp", ipv6=self._ipv6_only))
             await self._origin.open()
         return self._origin

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import NamedTuple, Self
 
 from tests.lab.control import LabError
-from tests.lab.host import Host
+from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
 from tests.lab.machine import SUBNET
 from tests.lab.switch import MDNS, PORT_OF_HOST
@@ -106,6 +106,7 @@ class Internet:
     ) -> Self:
         """Build both houses, and move these hosts in."""
         server = await lab.add("internet")
+        await server.readdress(_VPN_SERVER)
         await pull_cable(server)
         await shell(server, _FORWARD, f"ip addr add {_VPN_SERVER}/32 dev lo")
         houses = House(await lab.add("router1"), SUBNET), House(await lab.add("router2"), other_subnet)
@@ -125,6 +126,10 @@ class Internet:
         await internet._start_wireguard(server)
         await shell(server, f"wg set {TUNNEL} listen-port {_VPN_PORT}")
         return internet
+
+    async def origin(self) -> LanOrigin:
+        """Return the lab's web server, at an address that both houses reach."""
+        return await self._lab.origin(on=self.server)
 
     async def move(self, host: Host, house: House, number: int | None = None) -> None:
         """Connect the host in this house. Its address ends with `number`, by default with that of the host."""
