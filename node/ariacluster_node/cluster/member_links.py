@@ -78,6 +78,8 @@ class MemberLinks:
         """Set and replaced with each change of `_presence`."""
         self._named: dict[str, tuple[str, ...]] = {}
         """The API addresses that each member has last named itself. Without a leader, it can't register them."""
+        self._forwarded: list[dict[str, str]] = []
+        """The `Presence.forwarded` of the linked members that have any."""
         self._hinted_dials = asyncio.Semaphore(MAX_HINTED_DIALS)
         self._wake = WakeEvent()
         self._wake_dialer: dict[str, WakeEvent] = {}
@@ -151,8 +153,14 @@ class MemberLinks:
             leader=(status.leader or "") if status else "",
             without_link=frozenset(others - all_links.keys()),
             without_raft=frozenset(filter(self._lacks_raft_connection, links)),
+            forwarded={
+                node: link.description.api_address
+                for node, link in links.items()
+                if link.is_dialed and link.is_forwarded
+            },
         )
         presences = {node: link.presence for node, link in links.items()}
+        self._forwarded = [presence.forwarded for presence in presences.values() if presence.forwarded]
         witnessed = self._witness.observe(presences | {local_node.member.id: own}, loop_time())
         own = msgspec.structs.replace(own, witnessed=witnessed)
         self._node_status.missing_paths = missing_paths.combine([own, *presences.values()])
@@ -217,6 +225,7 @@ class MemberLinks:
         best, dialed = self._links.best(node), self._links.dialed(node)
         # The address from which the member has dialed may be new to both nodes, such as that of a container's host.
         seen_at = [best.description.api_address] if best else []
+        seen_at += [forwarded[node] for forwarded in self._forwarded if node in forwarded]
         addresses = dict.fromkeys([*self._named.get(node, ()), *self._local_node.addresses_of(node), *seen_at])
         hints = set() if best else set(self._discovered.hints_for(node)) - addresses.keys()
         if dialed:

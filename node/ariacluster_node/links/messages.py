@@ -32,6 +32,11 @@ class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
     """The ids of the members with which it has a link, but not the Raft connection that it needs."""
     witnessed: tuple[MissingPath, ...] = ()
     """The missing paths of which it has heard from both ends."""
+    forwarded: dict[ShortText, ShortText] = {}
+    """The API addresses at which it reaches members through another machine, by id.
+
+    A container doesn't know the address at which its host publishes it, and can't show it to a member behind a firewall.
+    """
 
     @property
     def endpoint(self) -> Endpoint:
