@@ -370,7 +370,7 @@ class Wiring:
             self.credentials,
             self.standalone.move_to,
         )
-        self.voter_changes = VoterChanges(replica, clock)
+        self.voter_changes = VoterChanges(replica, self.node_status, clock)
         self.lost_node_monitor = LostNodeMonitor(
             replica,
             self.node_status,

@@ -1,6 +1,7 @@
 """Voter changes never endanger the quorum and always converge."""
 
 from collections.abc import Sequence
+from itertools import combinations
 
 import msgspec
 import pytest
@@ -17,7 +18,9 @@ from ariacluster_node.cluster.voter_selection import (
     TransferLeadership,
     next_voter_change,
     voter_count,
+    with_paths,
 )
+from tests.support.missing_paths import missing_path
 
 NAMES = "abcdefghij"
 
@@ -127,3 +130,29 @@ def test_steps_converge_to_the_desired_voters(nodes: list[PeerStatus]) -> None:
     assert all(s.is_eligible for s in voters) or (not there and len(voters) == 1), "an ineligible node votes"
     if len(voters) == 1 and any(s.machine == "server" for s in steady):
         assert voters[0].machine == "server"
+
+
+@given(clusters(), st.dictionaries(st.sampled_from(list(combinations(NAMES, 2))), st.booleans(), min_size=4))
+def test_steps_converge_with_missing_paths(nodes: list[PeerStatus], is_lasting: dict[tuple[str, str], bool]) -> None:
+    names = {s.node for s in nodes}
+    paths = [missing_path(*pair, is_lasting=lasts) for pair, lasts in is_lasting.items() if names >= set(pair)]
+    nodes = with_paths([msgspec.structs.replace(s, silent_for=0.0) if s.steady_for else s for s in nodes], paths)
+
+    def seen_by(leader: str) -> list[PeerStatus]:
+        silent = {"connected": False, "silent_for": REPLACE_S, "steady_for": 0.0}
+        return [msgspec.structs.replace(s, **silent) if leader in s.no_path_to else s for s in nodes]
+
+    assume(majority(seen_by(LEADER)))
+    leader, seen = LEADER, set()
+    while step := next_voter_change(leader, seen_by(leader)):
+        electorate = (leader, *(s.node for s in nodes if s.voter))
+        assert electorate not in seen, "the steps form a cycle"
+        seen.add(electorate)
+        if isinstance(step, TransferLeadership):
+            leader = step.node
+        else:
+            nodes = taken(nodes, step)
+        assert majority(seen_by(leader))
+    # A leader that is leaving keeps its vote while no other voter reaches a majority.
+    voters = {s.node for s in nodes if s.voter and (s.is_eligible or s.node != leader)}
+    assert not any(path.is_lasting and voters >= set(path.nodes) for path in paths), "both ends of a path vote"

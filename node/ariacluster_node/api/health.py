@@ -55,6 +55,6 @@ async def readyz(request: web.Request) -> web.Response:
         return json_response(Health("ready"))
     if not (services.replica.ready and services.replica.knows_time.is_set()):
         raise NotReady("cluster.catching_up")
-    if status.leader is not None and services.local_node.is_joining:
+    if status.leader is not None and services.local_node.is_joining(services.node_status.lacking_paths):
         raise NotReady("cluster.joining")
     return json_response(Health("ready"))

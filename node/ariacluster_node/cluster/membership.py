@@ -2,7 +2,7 @@
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Any
 
@@ -252,11 +252,11 @@ class LocalNode:
             await self._replica.change(Drain(self.member.id, DRAINED_AT_START))
         await self._replica.change(Register(self.member))
 
-    @property
-    def is_joining(self) -> bool:
-        """Whether this node is not a full member yet, or the cluster is still on its way to three voters.
+    def is_joining(self, lacking_paths: Collection[str]) -> bool:
+        """Return whether this node is not a full member yet, or the cluster is still on its way to three voters.
 
-        Three voters are the fewest that survive the failure of one.
+        Three voters are the fewest that survive the failure of one. The members in `lacking_paths` may never get a vote, so
+        nobody waits for them.
         """
         status, members, me = self._replica.status, self._replica.committed.members, self.member.id
         if status is None or me not in members:
@@ -265,7 +265,8 @@ class LocalNode:
             return True
         # A machine that sleeps may be gone long before it counts as lost.
         others = [member for member in members.values() if member.id != me and not member.sleeps]
-        possible_voters = 1 + sum(not (member.lost_since or member.vote_released) for member in others)
+        present = [members[me], *(member for member in others if not (member.lost_since or member.vote_released))]
+        possible_voters = sum(not member.away and member.id not in lacking_paths for member in present)
         is_only_voter = status.voters == (me,)
         return not is_only_voter and len(status.voters) < 3 <= possible_voters
 

@@ -18,7 +18,7 @@ from ariacluster.timing import loop_time
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.peer_messages import Overview
 from ariacluster_node.cluster.speed_history import SpeedHistory
-from ariacluster_node.peers.network_paths import MissingPath
+from ariacluster_node.peers.network_paths import MissingPath, other_ends
 from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView, Progress, StatusReport
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Command, MarkLost, RecordLeader, Unregister
@@ -62,8 +62,8 @@ class NodeStatuses:
         self._replica = replica
         self._clock = clock
         self.speeds = SpeedHistory(clock)
-        self.missing_paths: tuple[MissingPath, ...] = ()
-        """The pairs of members that can't reach each other, sorted. `MemberLinks` keeps this current, also without a leader."""
+        self._missing_paths: tuple[MissingPath, ...] = ()
+        self._no_path_to = other_ends(())
         self.leader_of_others = ""
         """The id of the leader that the linked members follow, or empty. It is known even if this node can't reach it."""
         self._reports: dict[str, LatestReport] = {}
@@ -77,6 +77,22 @@ class NodeStatuses:
         self._unlinked_since: dict[str, float] = {}
         """Since when this node has had no link to each member that it doesn't reach (monotonic seconds)."""
         self._watched_at = self._running_at = float("-inf")
+
+    @property
+    def missing_paths(self) -> tuple[MissingPath, ...]:
+        """The pairs of members that can't reach each other, sorted. `MemberLinks` keeps this current, also without a leader."""
+        return self._missing_paths
+
+    @missing_paths.setter
+    def missing_paths(self, paths: tuple[MissingPath, ...]) -> None:
+        self._missing_paths = paths
+        self._no_path_to = other_ends(path for path in paths if not path.is_raft_only)
+        self._replica.no_path_to = self._no_path_to[self._replica.node_id]
+
+    @property
+    def lacking_paths(self) -> set[str]:
+        """The ids of the members at the ends of the missing paths. They are running, even if they seem offline."""
+        return {node for path in self._missing_paths for node in path.nodes}
 
     def update(self, report: StatusReport) -> None:
         """Store a report that a node sent to this one."""
@@ -226,6 +242,7 @@ class NodeStatuses:
             online=online,
             vanished=vanished,
             is_unreachable=is_unreachable,
+            no_path_to=self._no_path_to[node],
         )
 
 
@@ -248,6 +265,8 @@ class LostNodeMonitor:
         self._is_private = is_private
         """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
         self._private_at = -math.inf
+        self._cut_off_at: dict[str, float] = {}
+        """When each member was last known to run with a missing path (monotonic seconds)."""
         self._node_timeout = node_timeout
         """Seconds of silence until a member is lost, unless the cluster's settings have a value."""
         self._forget_after = forget_after
@@ -285,12 +304,16 @@ class LostNodeMonitor:
         # Away from home, a leader can't see the nodes that stayed there, so only its time at home counts.
         if self._clock.monotonic() - self._private_at <= min(forget_after, MIN_OFFLINE_S):
             forget_after = math.inf
+        # A missing path is known only while a third node is awake, so the time until a removal counts from then.
+        now = self._clock.monotonic()
+        self._cut_off_at |= dict.fromkeys(self._node_status.lacking_paths, now)
         commands = find_lost_members(
             self._node_status.views(),
             self._clock.now(),
             voters=status.voters,
             node_timeout=self._node_timeout if node_timeout is None else node_timeout,
             forget_after=forget_after,
+            cut_off=[node for node, at in self._cut_off_at.items() if now - at <= forget_after],
         )
         if status.term > state.term:
             commands.insert(0, RecordLeader(status.me, status.term))
@@ -298,12 +321,18 @@ class LostNodeMonitor:
 
 
 def find_lost_members(
-    nodes: Iterable[NodeView], now: int, *, voters: Collection[str], node_timeout: float, forget_after: float
+    nodes: Iterable[NodeView],
+    now: int,
+    *,
+    voters: Collection[str],
+    node_timeout: float,
+    forget_after: float,
+    cut_off: Collection[str] = (),
 ) -> list[Command]:
     """Return the commands that mark members as lost or back, or remove them. `now` in ms, the timeouts in seconds.
 
     At most one member is removed at a time, and only if a majority of the remaining voters is online. A node that is
-    asleep stays: it would have to be restarted to join again.
+    asleep stays: it would have to be restarted to join again. So do the nodes that run, but are `cut_off` from the leader.
     """
     views = list(nodes)
     commands: list[Command] = []
@@ -319,7 +348,8 @@ def find_lost_members(
         seen_offline = (view.silent_for or 0.0) >= min(forget_after, MIN_OFFLINE_S)
         is_overdue = since and seen_offline and now - since > forget_after * 1000
         is_asleep = view.member.suspended if view.member.vote_released else view.member.sleeps
-        if is_overdue and not is_asleep and node in offline and _keeps_majority(node, voters, offline):
+        stays = is_asleep or node in cut_off
+        if is_overdue and not stays and node in offline and _keeps_majority(node, voters, offline):
             return [*commands, Unregister(node)]
     return commands
 

@@ -6,6 +6,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster_node.cluster import voter_selection
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.voter_selection import (
     MAX_LAG_ENTRIES,
     PeerStatus,
@@ -46,8 +47,9 @@ delays a suspend.
 class VoterChanges:
     """Keeps the set of Raft voters in line with the nodes that are present. Runs on every node, but acts only on the leader."""
 
-    def __init__(self, replica: Replica, clock: Clock) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
+        self._node_status = node_status
         self._clock = clock
         self._steady_since: dict[str, float] = {}
         self._last_message = ""
@@ -141,9 +143,10 @@ class VoterChanges:
                     vote_released=member is not None and member.vote_released,
                     machine=member.machine if member else "server",
                     booted_at=member.booted_at if member else 0,
+                    away=member is not None and member.away,
                 )
             )
-        return peers
+        return voter_selection.with_paths(peers, self._node_status.missing_paths)
 
     async def _apply_step(self, step: VoterChange) -> None:
         consensus = self._replica.consensus

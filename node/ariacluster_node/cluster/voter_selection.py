@@ -3,6 +3,9 @@
 Two voters fail twice as often as one. So there are two only for a moment: on the way to another number, or while the single
 vote moves. For that move, the leader promotes the successor and hands over the lead, and the successor removes the old
 leader's vote.
+
+A node without a path to the leader gets no work. So the lead goes to a voter that more members reach, and the only vote, which
+is also the lead, does the same. Apart from that, only a lasting missing path between two voters costs one of them its vote.
 """
 
 from collections.abc import Collection, Iterable
@@ -11,6 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from ariacluster.domain.member import MachineKind, Member
+from ariacluster_node.peers.network_paths import MissingPath, other_ends
 
 STABLE_S = 3.0
 """Seconds that a learner must stay connected and up to date before it becomes a voter.
@@ -50,6 +54,16 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the node has given up its vote, because it stops or goes to sleep."""
     machine: MachineKind = "server"
     booted_at: int = 0
+    away: bool = False
+    """Whether the node is a laptop away from home, whose tunnel is too unreliable for a voter."""
+    no_path_to: frozenset[str] = frozenset()
+    """The members at home to which the node has no path."""
+    lasting_no_path_to: frozenset[str] = frozenset()
+    """The members in `no_path_to` for which that is more than a short outage."""
+    no_path_to_away: frozenset[str] = frozenset()
+    """The laptops away from home to which the node has no path. They count for the lead, but never for a vote."""
+    is_barred: bool = False
+    """Whether the node must leave the vote to a member to which it has no path. `next_voter_change` decides this."""
 
     @property
     def is_asleep(self) -> bool:
@@ -58,8 +72,8 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_eligible(self) -> bool:
-        """Whether the node may vote: it is a member that has neither stopped nor gone to sleep."""
-        return self.member and not self.vote_released and not self.is_asleep
+        """Whether the node may vote: it is a member that runs at home, and no missing path bars it."""
+        return self.member and not (self.vote_released or self.is_asleep or self.away or self.is_barred)
 
 
 class PromoteVoter(NamedTuple):
@@ -103,12 +117,32 @@ def keeps_vote_over_restart(me: str, members: Collection[Member], voters: Collec
     return len(members) == 2 and list(voters) == [me] and always_on == [me]
 
 
+def with_paths(peers: list[PeerStatus], missing: Collection[MissingPath]) -> list[PeerStatus]:
+    """Return the peers with the fields about their missing paths filled in."""
+    if not missing:
+        return peers
+    # A laptop without a path to the leader can't register that it is away, so the paths say that, too.
+    away = {peer.node for peer in peers if peer.away}
+    away |= {end.id for path in missing for end in path.ends if end.is_private}
+    ends, lasting_ends = other_ends(missing), other_ends(path for path in missing if path.is_lasting)
+    return [
+        msgspec.structs.replace(
+            peer,
+            away=peer.node in away,
+            no_path_to=ends[peer.node] - away,
+            lasting_no_path_to=lasting_ends[peer.node] - away,
+            no_path_to_away=ends[peer.node] & away,
+        )
+        for peer in peers
+    ]
+
+
 def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange | None:
     """Return the next change of the voters, or None if no change is needed or safe.
 
     `peers` must list every voter, member and learner, including the leader.
     """
-    nodes = sorted(peers, key=lambda peer: peer.node)
+    nodes = _bar_one_of_each_pair(sorted(peers, key=lambda peer: peer.node), leader)
     voters = [peer for peer in nodes if peer.voter]
     wanted = _wanted_count(nodes, leader)
     chosen = [_single_voter(nodes, leader)] if wanted == 1 else _several_voters(nodes, leader, wanted)
@@ -116,7 +150,7 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
     surplus = sorted(
         (peer for peer in voters if peer not in chosen), key=lambda peer: (peer.connected, -peer.silent_for)
     )
-    successor = next((peer for peer in chosen if peer.voter and _is_responsive(peer, leader)), None)
+    successor = next((peer for peer in chosen if _could_lead(peer, voters, leader)), None)
     for voter in surplus:
         if voter.node == leader and successor is not None:
             return TransferLeadership(successor.node, _removal_reason(voter, wanted))
@@ -127,6 +161,8 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
     if learner := next((peer for peer in chosen if not peer.voter), None):
         why = f"it replaces {surplus[0].node}" if surplus else f"only {len(voters)} of {wanted} voters are set"
         return PromoteVoter(learner.node, why)
+    if better := _better_leader(chosen, leader):
+        return TransferLeadership(better.node, "more members have a path to it")
     return None
 
 
@@ -147,6 +183,34 @@ def is_needed_for_majority(node: str, peers: Iterable[PeerStatus]) -> bool:
     return 2 * sum(peer.node != node and _is_responsive(peer, leader) for peer in voters) <= len(voters)
 
 
+def _bar_one_of_each_pair(nodes: list[PeerStatus], leader: str) -> list[PeerStatus]:
+    """Return the nodes with `is_barred` set, so that at most one of two members without a path may vote.
+
+    Voters come first, so a learner never bars one. A voter is barred only by a lasting missing path, but a learner by any.
+    """
+
+    def rank(peer: PeerStatus) -> tuple[int, ...]:
+        is_silent = not _is_responsive(peer, leader)
+        return not peer.voter, is_silent, len(peer.no_path_to), _ABSENCE[peer.machine], peer.node != leader
+
+    allowed: set[str] = set()
+    barred: set[str] = set()
+    for peer in sorted((peer for peer in nodes if peer.is_eligible and peer.no_path_to), key=rank):
+        rivals = peer.lasting_no_path_to if peer.voter else peer.no_path_to
+        if rivals.isdisjoint(allowed):
+            allowed.add(peer.node)
+        else:
+            barred.add(peer.node)
+    return [msgspec.structs.replace(peer, is_barred=True) if peer.node in barred else peer for peer in nodes]
+
+
+def _better_leader(voters: list[PeerStatus], leader: str) -> PeerStatus | None:
+    """Return a voter that reaches all members that the leader reaches, and more. So the lead never moves in a circle."""
+    cut_off = {peer.node: peer.no_path_to | peer.no_path_to_away for peer in voters}
+    better = (peer for peer in voters if cut_off[peer.node] < cut_off.get(leader, frozenset()))
+    return next((peer for peer in better if _is_responsive(peer, leader) and peer.steady_for >= STABLE_S), None)
+
+
 def _wanted_count(nodes: Collection[PeerStatus], leader: str) -> int:
     """Return how many nodes should vote.
 
@@ -159,14 +223,16 @@ def _wanted_count(nodes: Collection[PeerStatus], leader: str) -> int:
 
 
 def _single_voter(nodes: Collection[PeerStatus], leader: str) -> PeerStatus:
-    """Return the node that should have the only vote: the one that is most likely to stay.
+    """Return the node that should have the only vote: the one that is most likely to stay, and cuts nobody off.
 
     If all nodes are stopping, one of the present voters has to keep its vote.
     """
+    cut_off_now = next(peer.no_path_to for peer in nodes if peer.node == leader)
 
     def rank(peer: PeerStatus) -> tuple[int, ...]:
-        stays = (not peer.member, not peer.is_eligible, _ABSENCE[peer.machine], peer.booted_at)
-        return (*stays, peer.node != leader, not peer.voter)
+        obstacles = (not peer.member, not peer.is_eligible, len(peer.no_path_to - cut_off_now))
+        drawbacks = (_ABSENCE[peer.machine], len(peer.lasting_no_path_to), peer.booted_at)
+        return (*obstacles, *drawbacks, peer.node != leader, not peer.voter)
 
     voters = [peer for peer in nodes if peer.node == leader or (peer.voter and _is_responsive(peer, leader))]
     learners = _ready_learners(nodes, leader, is_urgent=not any(peer.is_eligible for peer in voters))
@@ -186,7 +252,7 @@ def _several_voters(nodes: Collection[PeerStatus], leader: str, wanted: int) -> 
             has_surplus and not _is_responsive(peer, leader),
             _ABSENCE[peer.machine],
         )
-        return (*absence, not peer.voter, peer.node != leader)
+        return (*absence, not peer.voter, peer.node != leader, len(peer.no_path_to))
 
     voters = [peer for peer in nodes if peer.voter and peer.is_eligible]
     # Don't wait for learners to become stable if there are fewer than three voters, which can't survive a failure, or if
@@ -210,6 +276,10 @@ def _removal_reason(voter: PeerStatus, wanted: int) -> str:
         return "it is not a member of the cluster"
     if voter.vote_released:
         return "it has given up its vote"
+    if voter.away:
+        return "it is away from home"
+    if voter.is_barred:
+        return "it has no path to another voter"
     if voter.silent_for >= UNRESPONSIVE_S:
         return f"it has been silent for {voter.silent_for:.0f} s"
     return "one voter is enough" if wanted == 1 else f"{wanted} voters are enough"
@@ -219,6 +289,15 @@ def _leaves_majority(gone: PeerStatus, voters: Collection[PeerStatus], leader: s
     """Return whether the other voters would have a responsive majority without `gone`."""
     remaining = [voter for voter in voters if voter.node != gone.node]
     return 2 * sum(_is_responsive(voter, leader) for voter in remaining) > len(remaining)
+
+
+def _could_lead(peer: PeerStatus, voters: Collection[PeerStatus], leader: str) -> bool:
+    """Return whether the node is a responsive voter that no missing path keeps from a majority."""
+    if not (peer.voter and _is_responsive(peer, leader)):
+        return False
+    cut_off = peer.no_path_to | peer.no_path_to_away
+    reached = sum(_is_responsive(voter, leader) and voter.node not in cut_off for voter in voters)
+    return not cut_off or 2 * reached > len(voters)
 
 
 def _is_responsive(peer: PeerStatus, leader: str) -> bool:

@@ -1,5 +1,8 @@
 """How members reach each other, and which of them can't. `cluster/member_links.py` finds that out."""
 
+from collections import defaultdict
+from collections.abc import Iterable
+
 import msgspec
 
 from ariacluster_node.peers.node_info import ShortText
@@ -51,3 +54,12 @@ class MissingPath(msgspec.Struct, frozen=True, array_like=True, order=True):
     def nodes(self) -> tuple[str, str]:
         """The ids of the two members."""
         return self.ends[0].id, self.ends[1].id
+
+
+def other_ends(paths: Iterable[MissingPath]) -> defaultdict[str, frozenset[str]]:
+    """Return, for the id of any member, the ids of the members to which it lacks one of these paths."""
+    ends: defaultdict[str, frozenset[str]] = defaultdict(frozenset)
+    for node, other in (path.nodes for path in paths):
+        ends[node] |= {other}
+        ends[other] |= {node}
+    return ends

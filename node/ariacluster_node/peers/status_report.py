@@ -101,3 +101,5 @@ class NodeView(msgspec.Struct, frozen=True, kw_only=True):
     def absence(self) -> str:
         """The status to show while the member is not online: `unreachable`, or else `Member.absence`."""
         return "unreachable" if self.is_unreachable else self.member.absence
+    no_path_to: frozenset[str] = frozenset()
+    """The ids of the running members with which this one can't exchange files."""

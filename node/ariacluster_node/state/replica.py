@@ -116,6 +116,8 @@ class Replica:
         """The message with which the members refuse this node, for example after its removal; empty if they don't."""
         self.cut_off_reason: Callable[[], str] = str
         """Returns a message if a missing network path keeps this node from having a leader. `Reachability` sets this."""
+        self.no_path_to: frozenset[str] = frozenset()
+        """The ids of the running members that this node can't reach. `NodeStatuses` keeps this current."""
         self.knows_time = asyncio.Event()
         """Set once this node has compared its clock with those of the other nodes. A starting node clears it.
 
@@ -269,7 +271,9 @@ class Replica:
         return task is None or (self.fallback is not None and self.fallback.runs(task))
 
     def is_cut_off_from(self, node: str) -> bool:
-        """Return whether this node is standalone and has no connection to `node`, so that a request would only time out."""
+        """Return whether a request to `node` would only time out: it has no path, or this node is standalone without it."""
+        if node in self.no_path_to:
+            return True
         if self.mode is not Mode.STANDALONE or node == self.node_id:
             return False
         return self._consensus is None or not self._consensus.is_connected(node)

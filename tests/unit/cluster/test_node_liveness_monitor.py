@@ -11,6 +11,7 @@ from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Admit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import FakeSite, SiteNode, until
+from tests.support.missing_paths import missing_path
 
 TIMEOUT, FORGET = 20.0, 100.0
 
@@ -201,3 +202,23 @@ async def test_failed_mark_is_retried(site: FakeSite, monkeypatch: pytest.Monkey
     assert missed(site, "c") == 0
     site.consensus.full = False
     await until(lambda: missed(site, "c") == since)
+
+
+async def test_running_member_without_path_to_leader_is_not_removed(
+    site: FakeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, cut_off = site.leader(), site.nodes["c"].me.id
+    looks = Looks(leader, monkeypatch)
+
+    async def stays_for(seconds: float) -> bool:
+        site.clock.advance(seconds)
+        send_reports(site, "ab")
+        enough = looks.count + 4
+        await until(lambda: looks.count > enough)
+        return cut_off in leader.replica.state.members
+
+    leader.node_status.missing_paths = (missing_path(leader.me.id, cut_off),)
+    assert await stays_for(2 * FORGET)
+    leader.node_status.missing_paths = ()
+    assert await stays_for(FORGET - 1), "the node between the two may only be restarting"
+    assert not await stays_for(2)

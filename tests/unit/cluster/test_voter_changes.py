@@ -13,6 +13,7 @@ from ariacluster_node.cluster.voter_selection import REPLACE_S, STABLE_S, PeerSt
 from ariacluster_node.state.commands import Register, SetFolder, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import FakeSite, SiteNode, turns, until
+from tests.support.missing_paths import missing_path
 
 
 @pytest.fixture(autouse=True)
@@ -308,10 +309,10 @@ async def test_returning_node_votes_again() -> None:
         await seen()
         site.clock.advance(STABLE_S * 2)
         await until(lambda: voting(site) == "m")
-        assert back.local_node.is_joining and not site.nodes["o"].local_node.is_joining
+        assert back.local_node.is_joining(()) and not site.nodes["o"].local_node.is_joining(())
         await back.local_node.register()
         await until(lambda: voting(site) == "mno")
-        assert not back.local_node.is_joining
+        assert not back.local_node.is_joining(())
 
 
 @pytest.mark.parametrize("situation", ["alone", "no majority", "no cluster"])
@@ -382,3 +383,24 @@ async def test_silence_of_a_machine_that_sleeps_is_no_crash(machine: MachineKind
     site.report_from("n")
     site.clock.advance(60)
     assert leader.node_status.view(other.me.id).vanished == crashed
+
+
+@pytest.mark.parametrize("is_away", [False, True])
+async def test_nobody_waits_for_the_vote_of_a_node_that_is_away_or_lacks_a_path(site: FakeSite, is_away: bool) -> None:
+    await three_vote(site)
+    a, b = site.nodes["a"], site.nodes["b"]
+    if is_away:
+        await site.commit(Register(msgspec.structs.replace(b.me, away=True)))
+    else:
+        for node in site.nodes.values():
+            node.node_status.missing_paths = (missing_path(a.me.id, b.me.id, is_lasting=True),)
+    await until(lambda: voting(site) == "m")
+    assert not any(node.local_node.is_joining(node.node_status.lacking_paths) for node in (a, b))
+
+
+async def test_only_voter_is_needed_if_the_other_node_is_away(site: FakeSite) -> None:
+    other, status = await learner(site, "a"), site.nodes["m"].cluster_status
+    site.report_from("m", "a")
+    assert not status.node("m", before_stop=True).needed_for_majority
+    await site.commit(Register(msgspec.structs.replace(other.me, away=True)))
+    assert status.node("m", before_stop=True).needed_for_majority

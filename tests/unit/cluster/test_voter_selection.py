@@ -1,6 +1,7 @@
 """The rules for choosing voters."""
 
 import pytest
+from msgspec.structs import replace
 
 from ariacluster_node.cluster.voter_selection import (
     REPLACE_S,
@@ -12,7 +13,9 @@ from ariacluster_node.cluster.voter_selection import (
     TransferLeadership,
     next_voter_change,
     voter_count,
+    with_paths,
 )
+from tests.support.missing_paths import missing_path
 
 
 def node(name: str, what: str = "") -> PeerStatus:
@@ -168,3 +171,59 @@ def test_decision_reason(nodes: list[PeerStatus], why: str) -> None:
     decided = next_voter_change("l", nodes)
     assert decided is not None
     assert decided.why == why
+
+
+def outcome(nodes: list[PeerStatus]) -> str:
+    """Return the leader and then the other voters, once no step is left. At first, `l` leads."""
+    leader = "l"
+    for _ in range(20):
+        match next_voter_change(leader, nodes):
+            case None:
+                return leader + "".join(sorted(peer.node for peer in nodes if peer.voter and peer.node != leader))
+            case TransferLeadership(successor):
+                leader = successor
+            case change:
+                nodes = [replace(peer, voter=not peer.voter) if peer.node == change.node else peer for peer in nodes]
+    raise AssertionError("The voters keep changing.")
+
+
+@pytest.mark.parametrize(
+    ("what", "nodes", "pairs", "at_first", "when_lasting"),
+    [
+        ("two of three voters", [L, A, B], "ab", "lab", "l"),
+        ("only one of the two is replaced", [L, A, B, node("x")], "ab", "lab", "lax"),
+        ("the server stays", [L, node("a", "voter laptop"), B, node("x", "laptop")], "ab", "lab", "lbx"),
+        ("the one that lacks most paths goes", [L, A, B, C, D], "ab ac ad", "labcd", "lbc"),
+        ("the leader and a voter", [L, node("a", "voter silent"), B], "al", "bal", "b"),
+        ("the leader and a learner", [L, A, B, node("x", "silent")], "lx ax", "bal", "bal"),
+        ("each voter cuts somebody off", [L, A, B, node("x", "silent"), node("y")], "lx ay by", "lab", "lab"),
+        ("a learner on a better machine", [L, A, node("b", "voter laptop"), node("x")], "bx", "lab", "lab"),
+        ("a crash, and the learner lacks a path", [L, A, node("b", "voter silent"), node("x")], "ax", "lab", "lab"),
+        ("two learners", [L, node("x"), node("y")], "xy", "l", "l"),
+        ("two of three learners", [L, node("x"), node("y"), node("z")], "xy", "lxz", "lxz"),
+        ("a better machine would cut one off", [node("l", "voter laptop"), node("x"), node("y")], "xy", "l", "l"),
+        ("the only voter cuts one off", [L, node("x"), node("y", "silent")], "ly", "l", "x"),
+        ("but a laptop doesn't get its vote", [L, node("x", "laptop"), node("y", "silent")], "ly", "l", "l"),
+        ("the node between the two stops", [LEADER_RESIGNED, node("x"), node("y")], "xy", "x", "x"),
+    ],
+)
+def test_voters_with_missing_paths(
+    what: str, nodes: list[PeerStatus], pairs: str, at_first: str, when_lasting: str
+) -> None:
+    for is_lasting, expected in ((False, at_first), (True, when_lasting)):
+        paths = [missing_path(*pair, is_lasting=is_lasting) for pair in pairs.split()]
+        assert outcome(with_paths(nodes, paths)) == expected
+
+
+def test_away_laptop_votes_only_if_nobody_else_can() -> None:
+    laptop = replace(node("l", "voter laptop old"), away=True)
+    assert outcome([laptop, A, B, node("x", "laptop")]) == "abx"
+    assert outcome([laptop, node("x", "laptop")]) == "x"
+    assert outcome([laptop, node("x", "silent")]) == "l"
+
+
+def test_away_laptop_moves_the_lead_but_no_vote() -> None:
+    laptop = node("z", "laptop silent")
+    paths = [missing_path(other, "z", is_lasting=True, away="z") for other in "la"]
+    assert outcome(with_paths([L, A, B, laptop], paths)) == "bal"
+    assert outcome(with_paths([L, node("x"), laptop], paths[:1])) == "l"

@@ -38,6 +38,7 @@ from ariacluster_node.cluster.voter_selection import (
     PeerStatus,
     is_needed_for_majority,
     keeps_vote_over_restart,
+    with_paths,
 )
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.peers.status_report import NodeView
@@ -391,7 +392,9 @@ class ClusterStatus:
                 steady_for=STABLE_S,
                 vote_released=view.member.vote_released,
                 machine=view.member.machine,
+                away=view.member.away,
             )
             for view in self._node_status.views()
         ]
+        peers = with_paths(peers, self._node_status.missing_paths)
         return keeps_vote_over_restart(node, members.values(), voters) or is_needed_for_majority(node, peers)
