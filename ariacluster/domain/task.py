@@ -62,6 +62,8 @@ class Trouble(StrEnum):
     """The task's `deliver_to` matches no node."""
     NO_NODE = "no_node"
     """No node has the name or the tags that the task requires."""
+    NO_PATH = "no_path"
+    """The nodes that have the task's files, or could download them, have no network path to the task's target."""
     NO_ROOM = "no_room"
     NO_SERVER = "no_server"
     """The task's server has been unreachable for long, or the server's name is probably misspelled."""

@@ -379,8 +379,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     attention: str | None = None
     """Why the download needs your attention, if it does.
 
-    The values are `failed`, `login`, `lost` (its files), `no_target`, `no_node`, `no_room`, `no_server`, `held` (paused by the
-    cluster), `choice` (of its files) and `outdated` (see `group.sync`).
+    The values are `failed`, `login`, `lost` (its files), `no_target`, `no_node`, `no_path` (between two nodes), `no_room`,
+    `no_server`, `held` (paused by the cluster), `choice` (of its files) and `outdated` (see `group.sync`).
     """
 
     @property

@@ -7,12 +7,14 @@ from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState, name_of
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import has_document_link
+from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, Retry, WantCopy
 from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.state.file_locations import (
     Folders,
     copies_with_files,
+    folders_with_files,
     has_nothing_to_deliver,
     is_awaited,
     is_awaited_in,
@@ -30,8 +32,13 @@ MIN_FOLLOWED_BYTES = 8_000_000
 SOURCE_ERROR = "copy.source_error"
 """The message code that wraps an error of the node that sends a copy. Choosing another receiver would not help."""
 
+_ALL_PATHS = DeliveryPaths()
+"""The paths of a cluster in which none is missing."""
 
-def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyCommand | Retry]:
+
+def plan(
+    task: Task, folders: Folders, free: Mapping[str, int], paths: DeliveryPaths = _ALL_PATHS
+) -> list[CopyCommand | Retry]:
     """Return the next commands that bring one task's files to the folders that should have them.
 
     `free` has the free disk space in bytes by folder id, for the folders whose nodes report no problem.
@@ -41,7 +48,7 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
     if has_nothing_to_deliver(task, folders):
         return [FinishDelivery(task.id)]
     if task.listing:
-        return _plan_group(task, folders, free)
+        return _plan_group(task, folders, free, paths)
     is_delivering = task.delivery_due or task.result is None
     named = target_folders(task, folders) if is_delivering else []
     stored = stored_folders(task, folders)
@@ -68,10 +75,12 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
         return [WantCopy(task.id, folder, CopyJob.DELIVERY) for folder in unserved]
     if task.delivery_due and is_delivered(task, folders):
         return [FinishDelivery(task.id)]
-    return [WantCopy(task.id, folder, CopyJob.RULE) for folder in _for_rule(task, folders, free, stored)]
+    return [WantCopy(task.id, folder, CopyJob.RULE) for folder in _for_rule(task, folders, free, stored, paths)]
 
 
-def _plan_group(group: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyCommand | Retry]:
+def _plan_group(
+    group: Task, folders: Folders, free: Mapping[str, int], paths: DeliveryPaths
+) -> list[CopyCommand | Retry]:
     """Return the next commands for a group. Its keepers are chosen before the download, and get the files while it runs."""
     if group.state is TaskState.CANCELED:
         return []
@@ -89,7 +98,7 @@ def _plan_group(group: Task, folders: Folders, free: Mapping[str, int]) -> list[
         needless = for_rule
     if needless:
         return [CancelCopy(group.id, folder, CopyJob.RULE) for folder in needless]
-    if lacking := _for_rule(group, folders, free, stored):
+    if lacking := _for_rule(group, folders, free, stored, paths):
         return [WantCopy(group.id, folder, CopyJob.RULE) for folder in lacking]
     return [FinishDelivery(group.id)] if group.delivery_due and is_delivered(group, folders) else []
 
@@ -144,10 +153,12 @@ def stored_folders(task: Task, folders: Folders) -> set[str]:
     return {folder for folder in stored if folder in folders and not folders[folder].is_lost}
 
 
-def _for_rule(task: Task, folders: Folders, free: Mapping[str, int], stored: set[str]) -> list[str]:
+def _for_rule(
+    task: Task, folders: Folders, free: Mapping[str, int], stored: set[str], paths: DeliveryPaths
+) -> list[str]:
     """Return the folders that should get a copy because the task has fewer than its `copies` asks for.
 
-    Folders that already have some of the files come first, then those with the most free space.
+    Folders that already have some of the files come first, then those at home, and then those with the most free space.
     """
     damaged = {copy.folder for copy in task.copies if copy.state is CopyState.DAMAGED}
     # Damaged copies that have lost different files can repair each other.
@@ -160,13 +171,15 @@ def _for_rule(task: Task, folders: Folders, free: Mapping[str, int], stored: set
     candidates = [folder for folder in folders if folder not in busy | stored and (has_source or folder in damaged)]
     if task.spec.copies == ALL:
         return [folder for folder in candidates if not folders[folder].stays_drained]
-    expected = stored | _coming(task, folders)
+    blocked = paths.blocked_folders(stored | folders_with_files(task))
+    expected = stored | _coming(task, folders).difference(blocked)
+    candidates = [folder for folder in candidates if folder not in blocked]
     candidates = [
         folder
         for folder in candidates
         if folders[folder].takes_files and free.get(folder, -1) >= (0 if folder in begun else size_of(task))
     ]
-    candidates.sort(key=lambda folder: (folder not in begun, -free[folder], folder))
+    candidates.sort(key=lambda folder: (folder not in begun, folders[folder].members[0].away, -free[folder], folder))
     return candidates[: max(0, int(task.spec.copies) - len(expected))]
 
 

@@ -425,7 +425,9 @@ class CopyFetcher:
     def _locate(self, task_id: str) -> tuple[FilesRef, list[Member]]:
         """Return the reference for requesting the task's files, and the nodes with other folders that can send them now."""
         task = self._current(task_id)
-        senders = [member for member in senders_of(task, self._folders()) if member.folder != self._files.folder]
+        reachable = senders_of(task, self._folders(), self._replica.no_path_to)
+        senders = [member for member in reachable if member.folder != self._files.folder]
+        senders.sort(key=lambda member: member.away)  # The LAN is faster than a tunnel.
         if task.result is None:
             return FilesRef(task.id, FilesKind.RUNNING, str(task.attempt)), senders
         return FilesRef(task.id, FilesKind.STORED, task.result.manifest), senders
@@ -433,8 +435,8 @@ class CopyFetcher:
     def _upstream(self, task_id: str) -> list[Member]:
         """Return the nodes that receive the task's files ahead of this node and can pass them on, the nearest first.
 
-        The receivers form a chain, in which deliveries come before other copies. Nodes with speed limits are left out, so
-        that they hold nobody up. Small files need no chain.
+        The receivers form a chain, in which deliveries come before other copies. Nodes with speed limits or away from home
+        are left out, so that they hold nobody up. Small files need no chain.
         """
         task, folders = self._current(task_id), self._folders()
         if size_of(task) < MIN_FOLLOWED_BYTES:
@@ -445,11 +447,11 @@ class CopyFetcher:
                 break
             if copy.folder in folders and folders[copy.folder].takes_files and not copy.error:
                 node = folders[copy.folder].node_for(task)
-                is_limited = node.limits.download_limit or node.limits.upload_limit
+                is_limited = node.limits.download_limit or node.limits.upload_limit or node.away
                 is_downloader = copy.original or (task.listing is not None and node.id == task.node)
                 if copy.state in (*INCOMPLETE, CopyState.STORED) and not (is_limited or is_downloader or copy.surplus):
                     chain.insert(0, node)
-        return chain
+        return [node for node in chain if node.id not in self._replica.no_path_to]
 
     def _folders(self) -> Folders:
         return folders_of(self._replica.state.members)

@@ -112,6 +112,8 @@ class FolderReconciler:
         self._needs_scan = False
         """Whether changes of the state may have been missed, so that all manifests must be compared with it."""
         self._members_changed = False
+        self._no_path_to = replica.no_path_to
+        """The members that this node couldn't reach when it last retried all open work."""
         self._enqueued: dict[str, None] = {}
         """The ids of the enqueued tasks that are not sorted into a lane (a work queue) yet, as an ordered set."""
         self._restarted: set[str] = set()
@@ -341,9 +343,9 @@ class FolderReconciler:
         if self._needs_scan:
             with suppress(AriaClusterError):
                 await self._scan()
-        # Retry all open work: a folder may be back, or another of its nodes may be responsible now.
-        if self._members_changed:
-            self._members_changed = False
+        # Retry all open work: a folder or a path may be back, or another of a folder's nodes may be responsible now.
+        if self._members_changed or self._no_path_to != self._replica.no_path_to:
+            self._members_changed, self._no_path_to = False, self._replica.no_path_to
             self.removals.wake()
             self._enqueued |= dict.fromkeys(self._delays.reset_all())
             for count, task_id in enumerate(list(self._replica.state.watched), 1):

@@ -238,5 +238,5 @@ class GroupCopy:
                 raise NotReady("file_error.outdated")
 
     def _senders(self, group: Task) -> list[Member]:
-        members = senders_of(group, folders_of(self._replica.state.members))
+        members = senders_of(group, folders_of(self._replica.state.members), self._replica.no_path_to)
         return [member for member in members if member.folder != self._files.folder]

@@ -12,6 +12,7 @@ from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions
+from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.commands import Command, Dismiss, WantCopy
 from ariacluster_node.state.file_locations import folders_of, folders_with_files, has_duties, size_of
@@ -61,6 +62,8 @@ class CopyLeaderLoop:
         """The tasks that have too few copies, by id. The value says whether any copy is left."""
         self._available: set[str] | None = None
         """The folders that accepted tasks at the last full check. None if this node was not the leader then."""
+        self._missing_paths = node_status.missing_paths
+        """The paths that were missing at the last pass."""
         self._next_full_check = 0.0
         """The loop time of the next full check. 0 makes the next pass check all tasks in `ClusterState.watched`, too."""
         self._wake = WakeEvent()
@@ -103,6 +106,8 @@ class CopyLeaderLoop:
         state, now, leads = self._replica.state, loop_time(), self._replica.leads_tasks
         free = free_space(decisions.candidates(state, self._node_status.views())) if leads else {}
         available = set(free) if leads else None
+        if self._missing_paths != self._node_status.missing_paths:
+            self._missing_paths, self._next_full_check = self._node_status.missing_paths, 0.0
         if now >= self._next_full_check or available != self._available:
             if not self._next_full_check or available != self._available:
                 due.update(state.watched)
@@ -118,7 +123,7 @@ class CopyLeaderLoop:
     def _decide(self, task_ids: list[str], free: dict[str, int], leads: bool) -> list[Command]:
         """Return the commands for these tasks, note which of them lack copies, and subtract their new copies from `free`."""
         state = self._replica.state
-        folders = folders_of(state.members)
+        folders, paths = folders_of(state.members), DeliveryPaths(self._node_status.views())
         commands: list[Command] = []
         for task_id in task_ids:
             with self._errors.guard(task_id):
@@ -127,7 +132,7 @@ class CopyLeaderLoop:
                 else:
                     self._lacking.pop(task_id, None)
                 if task and leads and self._replica.leads_tasks:
-                    planned = copy_placement.plan(task, folders, free)
+                    planned = copy_placement.plan(task, folders, free, paths)
                     commands += planned
                     receivers = {command.folder for command in planned if isinstance(command, WantCopy)}
                     for folder in free.keys() & receivers:

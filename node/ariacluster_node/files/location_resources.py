@@ -14,6 +14,7 @@ from ariacluster.time_zones import to_datetime
 from ariacluster_node.files import copy_placement
 from ariacluster_node.files.leader_loop import free_space
 from ariacluster_node.peers.status_report import Progress
+from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import Candidate, drain_reason
 from ariacluster_node.state.api_resources import last_seen, offline_message, offline_reason
 from ariacluster_node.state.cluster_state import ClusterState
@@ -41,6 +42,7 @@ class LocationResources:
         self._folders = folders_of(state.members)
         self._nodes = {candidate.id: candidate for candidate in candidates}
         self._free = free_space(candidates)
+        self._paths = DeliveryPaths(candidate.view for candidate in candidates)
         self._now = to_datetime(now)
 
     def describe(self, task: Task) -> tuple[str, dict[str, Any]]:
@@ -150,7 +152,7 @@ class LocationResources:
         if task.id in self._state.watched:
             # An error in one task's plan must not make the whole list of tasks fail. The leader reports that error.
             with suppress(Exception):
-                for command in copy_placement.plan(task, self._folders, self._free):
+                for command in copy_placement.plan(task, self._folders, self._free, self._paths):
                     if isinstance(command, WantCopy):
                         jobs.setdefault(command.folder, Copy(folder=command.folder, job=command.job))
                     elif isinstance(command, CancelCopy):
@@ -176,9 +178,11 @@ class LocationResources:
             obstacle = drain_reason(member)
         elif member.folder_away:
             obstacle = message("file_error.folder_away", node=member.name)
-        running = progress if progress and progress.active and not obstacle else None
+        # A missing path leaves the transfer `reachable`, so that a client that waits for the files doesn't report success.
+        no_path = self._paths.blocked_folders(folders_with_files(task)).get(copy.folder, "")
+        running = progress if progress and progress.active and not (obstacle or no_path) else None
         node_problem = node.problem if node else ""
-        reason = "" if running else obstacle or unavailable or copy.error or node_problem
+        reason = "" if running else no_path or obstacle or unavailable or copy.error or node_problem
         if running:
             status = "running"
         elif reason and reason == copy.error:

@@ -246,7 +246,9 @@ class ProvenDeletion:
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")
         contents, fingerprints = _digests_of(own), set[str]()
-        for folder in folders:
+        members = self._replica.state.members.values()
+        cut_off = {member.folder for member in members if member.id in self._replica.no_path_to}
+        for folder in sorted(folders, key=lambda folder: folder in cut_off):
             if len(proven) < needed and folder not in proven:
                 try:
                     theirs = await self._proven_files(task, folder, own)

@@ -240,6 +240,7 @@ class TaskFiles:
         if not (task.listing or _has_files(task)):
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [node for node in nodes if node == me or (not forwarded and self._node_status.is_reachable(node))]
+        online = [node for node in online if node not in self._replica.no_path_to]
         if not online:
             raise self._unreachable(nodes[0]) if nodes else Unavailable(holder_gone(self._replica.state, task))
         return online
@@ -474,6 +475,9 @@ class TaskFiles:
         if node not in self._replica.state.members:
             return Unavailable("file_error.node_removed")
         seen = self._cluster_status.node(node)
+        if node in self._replica.no_path_to:
+            me = self._replica.state.name_of(self._replica.node_id)
+            return Unavailable("file_error.no_path", node=seen.name, other=me)
         return Unavailable(offline_message(seen.name, seen.offline_reason, seen.last_seen))
 
 

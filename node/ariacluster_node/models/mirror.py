@@ -251,7 +251,8 @@ class _Reading:
                 await self._output.add(block)
 
     async def _until_unreachable(self, node: str) -> None:
-        while self._mirror.node_status.is_reachable(node):  # noqa: ASYNC110
+        mirror = self._mirror
+        while mirror.node_status.is_reachable(node) and node not in mirror.replica.no_path_to:  # noqa: ASYNC110
             await asyncio.sleep(1)
 
     async def _ensure_download(self, places: list[Place], problems: dict[str, str]) -> str:

@@ -231,6 +231,9 @@ class MirrorDownloads:
         is_hub_here = self.localhost_permits and await self.localhost_permits.own_servers(spec)
         if is_hub_here or self.replica.standalone:
             nodes = [node for node in nodes if node.id == self.replica.node_id or node.id in keepers]
+        # This node must read the files from the chosen one. A laptop that is away downloads only for itself.
+        nodes = [node for node in nodes if node.id not in self.replica.no_path_to]
+        nodes = [node for node in nodes if node.id == self.replica.node_id or not node.view.member.away]
         # A node with a full disk takes no tasks. It stays in the list, so that the error is about space.
         usable = [node for node in nodes if not node.unavailable_reason or _is_full(node)]
         if not usable:

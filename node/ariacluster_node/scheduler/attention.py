@@ -14,8 +14,9 @@ from typing import NamedTuple
 
 from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.name_conflicts import OTHER_COMMIT
-from ariacluster.domain.task import DOWNLOADED, CopyState, Task, TaskState, Trouble, name_of
+from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.messages import message
+from ariacluster_node.scheduler.delivery_paths import NO_PATH, DeliveryPaths
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.delivery_rules import parse_rules, targets
@@ -64,6 +65,10 @@ class Concern(NamedTuple):
     """
     is_outdated: bool = False
     """For a completed group: whether its last scheduled check of the source has found a problem."""
+    receivers: frozenset[str] = frozenset()
+    """For a downloaded task: the folders that wait for a delivery, or for a copy that a user has asked for."""
+    holders: frozenset[str] = frozenset()
+    """The folders from which the `receivers` can get the files."""
 
 
 def concern_of(task: Task) -> Concern | None:
@@ -77,14 +82,30 @@ def concern_of(task: Task) -> Concern | None:
     if task.state is TaskState.PAUSED:
         return _concern_of_paused(task)
     deliver_to = task.spec.deliver_to if _is_undelivered(task) else None
+    receivers = frozenset(copy.folder for copy in task.copies if _is_awaited_by_user(task, copy))
+    holders = frozenset(folders_with_files(task) if receivers else ())
     if task.state is TaskState.COMPLETED:
         folders = None if _was_taken_by_client(task) else frozenset(folders_with_files(task))
-        return Concern(folders=folders, deliver_to=deliver_to, is_outdated=bool(task.sync_problem))
+        return Concern(
+            folders=folders,
+            deliver_to=deliver_to,
+            is_outdated=bool(task.sync_problem),
+            receivers=receivers,
+            holders=holders,
+        )
     if task.state is TaskState.DELIVERING:
         lacks_room = any(copy.job and copy.error.startswith(NO_ROOM) for copy in task.copies)
-        return Concern(Trouble.NO_ROOM if lacks_room else None, deliver_to=deliver_to)
+        return Concern(
+            Trouble.NO_ROOM if lacks_room else None, deliver_to=deliver_to, receivers=receivers, holders=holders
+        )
     requirements = requirements_of(task) if task.state is TaskState.PENDING else NO_REQUIREMENTS
     return Concern(deliver_to=deliver_to, requirements=requirements, server_due=_server_due(task))
+
+
+def _is_awaited_by_user(task: Task, copy: Copy) -> bool:
+    """Return whether a user waits for this copy. One that only serves `copies` counts while a group waits for it."""
+    holds_up_group = task.listing is not None and task.state is TaskState.DELIVERING
+    return bool(copy.job) and (copy.job is not CopyJob.RULE or holds_up_group)
 
 
 def _is_undelivered(task: Task) -> bool:
@@ -151,6 +172,7 @@ class Judge:
         self._state = state
         self._nodes = candidates
         self._folders = folders_of(state.members)
+        self._paths = DeliveryPaths(candidate.view for candidate in candidates)
         self._now = now
 
     def trouble_of(self, concern: Concern) -> Trouble | None:
@@ -163,14 +185,32 @@ class Judge:
             return Trouble.NO_TARGET
         if concern.is_outdated:
             return Trouble.OUTDATED
+        if self.why_blocked(concern):
+            return Trouble.NO_PATH
         requirements = concern.requirements
         nodes = [node for node in self._nodes if node.matches(requirements)]
         if not nodes and (requirements.node or requirements.tags):
             return Trouble.NO_NODE
+        if self._lack_paths(nodes, requirements):
+            return Trouble.NO_PATH
         has_size = bool(requirements.room or requirements.needed_space)
         if nodes and has_size and all(self._lacks_room(node, requirements) for node in nodes):
             return Trouble.NO_ROOM
         return Trouble.NO_SERVER if 0 < concern.server_due <= self._now else None
+
+    def why_blocked(self, concern: Concern) -> str:
+        """Return the message that a missing path keeps downloaded files from their receivers; empty if none does."""
+        blocked = self._paths.blocked_folders(concern.holders) if concern.receivers else {}
+        stuck, others = concern.receivers.intersection(blocked), concern.receivers.difference(blocked)
+        # Another receiver may be able to pass the files on, once it has them.
+        if not stuck or any(folder in self._folders and self._folders[folder].takes_files for folder in others):
+            return ""
+        return message("copy.no_path", reason=blocked[min(stuck)])
+
+    def _lack_paths(self, nodes: Sequence[Candidate], requirements: Requirements) -> bool:
+        """Return whether none of the nodes can run a task, and one of them could if it had a path to the task's target."""
+        obstacles = [node.obstacle(requirements) for node in nodes if not node.unavailable_reason]
+        return all(obstacles) and any(obstacle.startswith(NO_PATH) for obstacle in obstacles)
 
     def are_gone(self, origins: tuple[str, ...], *, has_answered: bool) -> bool:
         """Return whether all these servers have been unreachable for so long that their tasks have `Trouble.NO_SERVER`."""

@@ -20,6 +20,7 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView, StatusReport
+from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import (
     MAX_PREFETCH_TASKS,
     PREFETCH_S,
@@ -31,6 +32,7 @@ from ariacluster_node.scheduler.placement import (
     hold_for,
     keeper_wait_reason,
     penalties,
+    reserved_for,
     stays_on,
 )
 from ariacluster_node.state.cluster_state import ClusterState
@@ -81,6 +83,7 @@ LONG_HOLD_MS = 10_000
 def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate]:
     """Return each node with its current load and free space, as input for `placement.choose`."""
     views = list(nodes)
+    paths = DeliveryPaths(views)
     fastest = max((view.report.peak_speed for view in views if view.report), default=0)
     return [
         build_candidate(
@@ -91,6 +94,7 @@ def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate
             settings=state.settings,
             fastest=fastest,
             unsized=state.unsized_count(view.member.id),
+            paths=paths,
         )
         for view in views
     ]
@@ -230,8 +234,10 @@ class _Decision:
                 continue
             for task_id, size in view.report.spares.items():
                 task = self._state.tasks.get(task_id)
+                if task is None or task.assigned_to in view.no_path_to:
+                    continue
                 with self._guard(task_id):
-                    if task and task.assigned_to and node in task.spare_nodes and size > self._expected_bytes(task):
+                    if task.assigned_to and node in task.spare_nodes and size > self._expected_bytes(task):
                         yield UseSpare(task.id, task.attempt, node)
 
     def _expected_bytes(self, task: Task) -> float:
@@ -334,7 +340,7 @@ class _Decision:
                     choice.node,
                     message("placement.moved", choice=choice.reason, reason=why),
                     connections=task.connections,
-                    transfer=self._can_hand_off(task.data_node),
+                    transfer=self._can_hand_off(task.data_node, choice.node),
                     only_if_idle=idle,
                 )
 
@@ -356,7 +362,7 @@ class _Decision:
             return
         walk = self._state.queue.walk(self._now)
         for queued in islice(walk, MAX_LOOKAHEAD):
-            if not any(candidate.matches(queued.requirements) for candidate in self._nodes.values()):
+            if not any(candidate.suits(queued.requirements) for candidate in self._nodes.values()):
                 walk.skip_bucket(queued.requirements)
                 continue
             task = self._state.tasks[queued.task_id]
@@ -416,11 +422,13 @@ class _Decision:
         self._record(choice.node, task)
         for origin in origins:
             self._opened[origin] = self._opened.get(origin, 0) + (connections or wanted_connections(task.spec))
-        transfer = task.data_node != choice.node and self._can_hand_off(task.data_node)
+        transfer = task.data_node != choice.node and self._can_hand_off(task.data_node, choice.node)
         return Assign(task.id, task.attempt + 1, choice.node, choice.reason, connections=connections, transfer=transfer)
 
     def _choose(self, task: Task, origins: Origins, nodes: Collection[Candidate]) -> Choice | None:
         """Return the best node that can reach the task's servers. If none is known to, return one that may test them."""
+        if laptop := reserved_for(self._state, task, self._nodes.values()):
+            nodes = [candidate for candidate in nodes if candidate.id == laptop.id]
         if not self._state.outages:
             return choose(task, nodes, self._strategy)
         if counts_tries(task):
@@ -447,7 +455,7 @@ class _Decision:
     def _is_worth_a_try(self, task: Task, origins: Origins, candidate: Candidate) -> bool:
         """Return whether the node could run the task, and has a chance to reach its servers despite earlier outages."""
         if candidate.unavailable_reason or not (
-            candidate.matches(requirements_of(task)) and candidate.has_space_for(task)
+            candidate.suits(requirements_of(task)) and candidate.has_space_for(task)
         ):
             return False
         outage = self._state.outage_of(candidate.id, origins)
@@ -576,10 +584,10 @@ class _Decision:
         view = self._views.get(node) if node else None
         return view is not None and not view.online and node not in self._lost
 
-    def _can_hand_off(self, node: str | None) -> bool:
-        """Return whether `node` can send its partial download to another node: it is online and not lost."""
+    def _can_hand_off(self, node: str | None, receiver: str) -> bool:
+        """Return whether `node` can send its partial download to `receiver`: it is online, not lost, and has a path."""
         view = self._views.get(node) if node else None
-        return view is not None and view.online and node not in self._lost
+        return view is not None and view.online and node not in self._lost and receiver not in view.no_path_to
 
 
 class _LocalDecision(_Decision):

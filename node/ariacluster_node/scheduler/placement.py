@@ -13,6 +13,7 @@ from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
 from ariacluster.messages import message, parse
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.peers.status_report import NodeView
+from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.file_locations import NO_ROOM_BESIDE_OLDER
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
@@ -84,6 +85,8 @@ class Candidate(NamedTuple):
     """The number of tasks that the node runs at a time."""
     rate: int = DEFAULT_SPEED
     """The node's expected download speed in bytes per second."""
+    paths: DeliveryPaths = DeliveryPaths()
+    """The ways between all nodes, which the candidates of one decision share."""
 
     @property
     def id(self) -> str:
@@ -132,6 +135,20 @@ class Candidate(NamedTuple):
         """Return whether the node has the required tags and, for a pinned task, is that node."""
         return self.view.member.may_run(requirements.node, requirements.tags)
 
+    def obstacle(self, requirements: Requirements) -> str:
+        """Return the message that the node is away from home, or can't deliver such a task; empty if neither is in the way."""
+        return self.paths.obstacle(self.view, requirements)
+
+    def suits(self, requirements: Requirements) -> bool:
+        """Return whether the node matches the requirements, and is in the right place for such a task."""
+        return self.matches(requirements) and not self.obstacle(requirements)
+
+    def awaits_away_from_home(self, task: Task) -> bool:
+        """Return whether the node is a laptop away from home, and the task is meant only for it and has not failed yet."""
+        if not self.view.member.away or task.failures:
+            return False
+        return self.paths.is_only_target(self.view.member, requirements_of(task))
+
     def has_space_for(self, task: Task) -> bool:
         """Return whether the node's disk has room for the whole task."""
         return self.has_space(requirements_of(task))
@@ -176,6 +193,7 @@ def build_candidate(
     settings: ClusterSettings,
     fastest: int = 0,
     unsized: int = 0,
+    paths: DeliveryPaths | None = None,
 ) -> Candidate:
     """Describe a node for placement, from its latest report and the tasks that are assigned to it.
 
@@ -215,6 +233,7 @@ def build_candidate(
         remaining_bytes=remaining,
         slots=slots,
         rate=rate,
+        paths=paths or DeliveryPaths(),
     )
 
 
@@ -265,12 +284,24 @@ def choose(task: Task, candidates: Iterable[Candidate], strategy: Strategy = Str
     available = [
         candidate
         for candidate in candidates
-        if candidate.accepts(task) and candidate.matches(requirements) and candidate.has_space(requirements)
+        if candidate.accepts(task) and candidate.suits(requirements) and candidate.has_space(requirements)
     ]
     if not available:
         return None
     best = min(available, key=lambda candidate: _rank(task, candidate, strategy))
     return Choice(best.id, _placement_reason(task, best, strategy))
+
+
+def reserved_for(state: ClusterState, task: Task, candidates: Iterable[Candidate]) -> Candidate | None:
+    """Return the laptop away from home for whose next free slot the task waits, because the files are meant only for it.
+
+    From another node, they would have to pass the home's slow uplink. But any node may step in after a failure, because the
+    server may be within reach only at home.
+    """
+    laptop = next((candidate for candidate in candidates if candidate.awaits_away_from_home(task)), None)
+    if laptop is None or laptop.unavailable_reason or state.outage_of(laptop.id, origins_of(task.spec)):
+        return None
+    return laptop if laptop.matches(requirements_of(task)) and laptop.has_space_for(task) else None
 
 
 def penalties(task: Task, candidate: Candidate) -> tuple[int, int, int]:
@@ -288,10 +319,13 @@ def penalties(task: Task, candidate: Candidate) -> tuple[int, int, int]:
 
 
 def _distance(task: Task, candidate: Candidate) -> int:
-    """Return how far the node is from where a group's files belong, from 0 to 3; always 0 for a single download.
+    """Return how far the node is from where the task's files belong, from -1 to 3.
 
-    A keeper that has had the files before gets 0, a new target 1, a keeper chosen for `copies` 2, and any other node 3.
+    The only target gets -1 while it is away from home. Otherwise, all nodes get 0 for a single download. For a group, a keeper
+    that has had the files before gets 0, a new target 1, a keeper chosen for `copies` 2, and any other node 3.
     """
+    if candidate.awaits_away_from_home(task):
+        return -1
     if task.listing is None:
         return 0
     copy = task.copy_in(candidate.view.member.folder)
@@ -305,10 +339,11 @@ def _distance(task: Task, candidate: Candidate) -> int:
 def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object, ...]:
     """Return the key by which nodes are compared for a task. The node with the lowest key gets it.
 
-    In this order, it prefers few penalties, a free slot, and a machine that is always on. Then the strategy decides. The
-    default one prefers the node with partial data, then the least work, and then much more free disk space.
+    In this order, it prefers few penalties, a path to the partial data, a free slot, and a machine that is always on. Then the
+    strategy decides. The default one prefers the node with partial data, then the least work, and then much more free space.
     """
-    first = (*penalties(task, candidate), candidate.is_full, candidate.sleeps)
+    starts_over = task.data_node in candidate.view.no_path_to
+    first = (*penalties(task, candidate), starts_over, candidate.is_full, candidate.sleeps)
     match strategy:
         case Strategy.ROUND_ROBIN:
             return (*first, candidate.last_assignment, candidate.id)
@@ -388,7 +423,7 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
 
 def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool:
     """Return whether the task should wait for the node with its partial data while the origin server is briefly down."""
-    if node.id != task.data_node or node.unavailable_reason or not node.matches(requirements_of(task)):
+    if node.id != task.data_node or node.unavailable_reason or not node.suits(requirements_of(task)):
         return False
     origins = origins_of(task.spec)
     outage = state.outage_of(node.id, origins)
@@ -421,9 +456,12 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
     if not matching:
         tags = [f"{key}={value}" for key, value in requirements.tags]
         return message("waiting.tags", n=len(tags), tags=tags)
-    usable = [candidate for candidate in matching if not candidate.unavailable_reason]
+    reasons = {candidate.id: candidate.obstacle(requirements) or candidate.unavailable_reason for candidate in matching}
+    usable = [candidate for candidate in matching if not reasons[candidate.id]]
     if not usable:
-        return message("waiting.unavailable", reasons=[candidate.unavailable_reason for candidate in matching])
+        return message("waiting.unavailable", reasons=list(reasons.values()))
+    if laptop := reserved_for(state, task, usable):
+        usable = [laptop]
     with_space = [candidate for candidate in usable if candidate.has_space(requirements)]
     if not with_space:
         available = [

@@ -40,6 +40,8 @@ def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
         owner is not None
         and DEFAULT_UPLINK not in (uplink_of(owner), uplink_of(node))
         and node.may_run(task.spec.node, task.spec.tags.items())
+        # Between a laptop that is away and its home, the bytes would pass both uplinks, so a relay gains nothing.
+        and not (owner.away or state.members.get(node.id, node).away)
         and state.access_of(node.id, origins, now) is OriginAccess.FREE
         and not any(hold_for(state, task, origin, now) for origin in origins)
         # The task must be allowed parallel ranges, which it isn't if they have made an earlier attempt fail.

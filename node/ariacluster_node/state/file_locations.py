@@ -131,10 +131,13 @@ def readers_of(task: Task, folders: Folders) -> list[Member]:
     return [member for copy in copies for member in folders[copy.folder].members]
 
 
-def senders_of(task: Task, folders: Folders) -> list[Member]:
-    """Return the nodes from which another node can fetch the task's files now: those of `readers_of` that are available."""
+def senders_of(task: Task, folders: Folders, no_path_to: Collection[str] = ()) -> list[Member]:
+    """Return the nodes from which another node can fetch the task's files now: those of `readers_of` that are available.
+
+    `no_path_to` has the ids of the nodes that the fetching node can't reach.
+    """
     away = {copy.folder for copy in task.copies if copy.state is CopyState.AWAY}
-    readers = readers_of(task, folders)
+    readers = (reader for reader in readers_of(task, folders) if reader.id not in no_path_to)
     return [reader for reader in readers if not (_is_lost(reader) or reader.vote_released or reader.folder in away)]
 
 

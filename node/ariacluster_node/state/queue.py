@@ -1,6 +1,6 @@
 """The queue of pending tasks, indexed so that the cost of scheduling depends on the tasks assigned, not on those waiting.
 
-Tasks with the same requirements (tags, pinned node, disk space) form a bucket: if no node can take one of them, the whole
+Tasks with the same requirements (tags, pinned node, target, disk space) form a bucket: if no node can take one of them, the
 bucket is skipped. Within a bucket, tasks with the same origin servers form a line: while those servers are busy, the line is
 skipped.
 """
@@ -106,15 +106,20 @@ class Requirements(NamedTuple):
     """The folders that keep the task, if it is a group. They need no `room`, because they may have most files already."""
     needed_space: tuple[tuple[str, int], ...] = ()
     """The nodes that have given the task back for lack of space, each with the bytes that it needs there instead of `room`."""
+    deliver_to: str | None = None
+    """The target of the task's files, to which the node needs a path."""
+    preferred_tags: tuple[tuple[str, str], ...] = ()
+    """The tags that the task prefers. A laptop with one of them may run the task even away from home."""
 
 
 NO_REQUIREMENTS = Requirements((), None)
-"""The most common case: no tags, no pinned node, unknown size."""
+"""The most common case: no tags, no pinned node, no target, unknown size."""
 
 
 def requirements_of(task: Task) -> Requirements:
     """Return the conditions that a node must meet to run the task."""
-    if not (task.size or task.needed_space or task.spec.tags or task.spec.node or task.spec.from_rpc):
+    names_nodes = task.spec.tags or task.spec.prefer_tags or task.spec.node or task.spec.deliver_to or task.listing
+    if not (task.size or task.needed_space or names_nodes or task.spec.from_rpc):
         return NO_REQUIREMENTS
     room = room_for(task.size)
     return Requirements(
@@ -125,6 +130,8 @@ def requirements_of(task: Task) -> Requirements:
         counts_tries(task),
         tuple(sorted(copy.folder for copy in task.copies if not copy.surplus)) if task.listing else (),
         task.needed_space,
+        task.spec.deliver_to,
+        tuple(sorted(task.spec.prefer_tags.items())),
     )
 
 

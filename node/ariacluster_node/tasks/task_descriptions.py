@@ -24,7 +24,7 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.location_resources import LocationResources
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler import decisions, placement
-from ariacluster_node.scheduler.attention import Judge, why_outdated
+from ariacluster_node.scheduler.attention import Judge, concern_of, why_outdated
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
 from ariacluster_node.state.api_resources import task_resource
 from ariacluster_node.state.file_locations import (
@@ -89,6 +89,8 @@ class TaskResources:
             fields["attention"] = trouble.value
         if trouble is Trouble.NO_TARGET:
             reason = message("file_error.no_target", node=self._state.name_of(task.spec.deliver_to or ""))
+        if trouble is Trouble.NO_PATH and (concern := concern_of(task)):
+            reason = self._judge.why_blocked(concern)
         if trouble is Trouble.OUTDATED:
             reason = why_outdated(task)
         reason = reason or self._reason(task, progress)

@@ -113,7 +113,8 @@ class GroupPeers:
         """
         if self._replica.standalone:
             return []
-        by_folder = {member.folder: member for member in senders_of(source, folders_of(self._replica.state.members))}
+        senders = senders_of(source, folders_of(self._replica.state.members), self._replica.no_path_to)
+        by_folder = {member.folder: member for member in senders}
         if source.id == self._group.id:
             by_folder.pop(self._files.folder, None)
         return list(by_folder.values())

@@ -48,6 +48,9 @@ class HandoffTarget:
             member = self._replica.state.members.get(task.holder or "")
             if member is None or member.lost_since:
                 raise NotFound("handoff.node_left")
+            if member.id in self._replica.no_path_to:
+                me = self._replica.state.name_of(self._replica.node_id)
+                raise NotFound("file_error.no_path", node=member.name, other=me)
             return FilesRef(task.id, FilesKind.PARTIAL, str(task.attempt)), [member]
 
         async def watch_holder() -> None:

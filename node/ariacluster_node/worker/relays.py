@@ -57,7 +57,8 @@ class RelayClient(Relays):
 
     def available(self, task_ids: Sequence[str]) -> dict[str, list[str]]:
         state = self._replica.state
-        idle = idle_nodes(state, self._node_status.views())
+        views = (view for view in self._node_status.views() if view.member.id not in self._replica.no_path_to)
+        idle = idle_nodes(state, views)
         tasks = (state.tasks.get(task_id) for task_id in task_ids) if idle else ()
         return {task.id: choose_relays(state, task, idle, self._clock.now()) for task in tasks if task}
 

@@ -43,7 +43,7 @@ class FileReuse:
             current = self._replica.state.tasks.get(task.source)
             if current is None or result is None or current.result != result:
                 raise NotFound("failure.copy")
-            senders = senders_of(current, folders_of(self._replica.state.members))
+            senders = senders_of(current, folders_of(self._replica.state.members), self._replica.no_path_to)
             return FilesRef(current.id, FilesKind.STORED, result.manifest), senders
 
         def limit() -> int:

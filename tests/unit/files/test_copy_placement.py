@@ -205,3 +205,10 @@ def test_first_matching_rule_replaces_the_default(fields: dict[str, Any], expect
 def test_malformed_rule_is_refused(text: str) -> None:
     with pytest.raises(InvalidInput):
         parse_rules(text)
+
+
+@pytest.mark.parametrize(("copies", "expected"), [(2, "ac"), (3, "abc"), ("all", "abc")])
+def test_away_laptop_is_the_last_choice_for_a_copy(copies: int | str, expected: str) -> None:
+    cluster = CopyCluster("abc", b={"away": True})
+    cluster.download(copies=copies)
+    assert cluster.settle() == expected

@@ -11,6 +11,7 @@ from ariacluster.protocol.requests import SettingsPatch, TaskCreate, TaskPatch
 from ariacluster_node.state.commands import Assign, Complete, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import ROOM, FakeSite, until
+from tests.support.missing_paths import missing_path
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
 
@@ -87,3 +88,15 @@ async def test_setting_with_unknown_node_is_refused(site: FakeSite, fields: dict
     with pytest.raises(InvalidInput) as refused:
         await site.nodes["m"].services.settings.change(SettingsPatch(**fields))
     assert refused.value.field in fields
+
+
+async def test_copy_goes_to_another_folder_if_its_path_is_missing(site: FakeSite) -> None:
+    node = site.leader()
+    async with background_tasks(node.copy_leader_loop.run()):
+        await until(lambda: len(node.task(A).copies) == 2)
+        first = node.task(A).copies[1].folder
+        [receiver] = (member for member in node.replica.state.members.values() if member.folder == first)
+        node.node_status.missing_paths = (missing_path("n" * 8, receiver.id),)
+        await download(site, B, 100)
+        await until(lambda: len(node.task(A).copies) == 3 and len(node.task(B).copies) == 2)
+    assert node.task(B).copy_in(first) is None

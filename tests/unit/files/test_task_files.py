@@ -5,10 +5,13 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady, Unavailable
+from ariacluster.domain.task import Copy, Task
 from ariacluster_node.aria2.interface import Job
 from ariacluster_node.state.commands import Assign, SetFolder, Start, Submit
+from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker.attempt_results import attempt_completed
-from tests.support.fakes.site import SPEC, FakeSite
+from tests.support.fakes.site import SPEC, FakeSite, until
+from tests.support.missing_paths import missing_path
 from tests.support.single_calls import add
 
 A, N = "a" * 16, "n" * 8
@@ -92,3 +95,36 @@ async def test_changed_file_is_not_opened(site: FakeSite) -> None:
 async def test_archive_needs_completed_task(site: FakeSite) -> None:
     with pytest.raises(Conflict, match="not completed"):
         await site.nodes["n"].task_files.archive(site.nodes["n"].task(A), ())
+
+
+async def test_node_without_path_is_not_asked_for_files(site: FakeSite) -> None:
+    await complete(site, "f")
+    node = site.nodes["m"]
+    node.node_status.missing_paths = (missing_path(node.me.id, N, is_raft_only=True),)
+    assert node.task_files.nodes_to_ask(node.task(A), forwarded=False) == [N]
+    node.node_status.missing_paths = (missing_path(node.me.id, N),)
+    with pytest.raises(Unavailable, match="on n, which m can't reach"):
+        node.task_files.nodes_to_ask(node.task(A), forwarded=False)
+
+
+async def test_copy_waits_for_its_path_and_then_arrives(site: FakeSite) -> None:
+    await complete(site, "f")
+    node = site.nodes["m"]
+    fetcher, folder = node.folder_reconciler.fetcher, node.adapters.stored_files.folder
+    node.node_status.missing_paths = (missing_path(node.me.id, N),)
+    await site.commit(SetFolder(node.me.id, folder, False))
+    await node.task_actions.copy(A, node.replica.state.members[node.me.id])
+    fetch, tries = fetcher.fetch, []
+
+    async def counted(task: Task, copy: Copy) -> None:
+        await fetch(task, copy)
+        tries.append(task.id)
+
+    fetcher.fetch = counted  # type: ignore[method-assign]
+    async with background_tasks(node.folder_reconciler.run()):
+        await until(lambda: bool(tries))
+        waiting = node.task_actions.show(A)
+        assert (waiting.attention, waiting.delivering) == ("no_path", True)
+        assert waiting.transfers[0].reason_code == "unavailable.no_path"
+        node.node_status.missing_paths = ()
+        await until(lambda: len(node.task_actions.show(A).locations) == 2)

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Copy, CopyState, FailureKind, FileEntry, Result, Task, TaskState, Trouble
+from ariacluster.domain.task import Copy, CopyJob, CopyState, FailureKind, FileEntry, Result, Task, TaskState, Trouble
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster.protocol.requests import BulkRequest, TaskFilter
@@ -27,12 +27,14 @@ from ariacluster_node.state.commands import (
     Submit,
     Unregister,
     UpdateSettings,
+    WantCopy,
 )
 from ariacluster_node.state.file_locations import copy_hash
 from ariacluster_node.state.retry import LOGIN_FAILED, NO_CONNECTION, NOT_FOUND, UNKNOWN_HOST
 from ariacluster_node.tasks import attention_index
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from tests.support.fakes.site import ROOM, FakeSite
+from tests.support.missing_paths import missing_path
 
 NAS = "nas-id"
 NEEDS_ATTENTION = TaskFilter(status=["attention"])
@@ -237,3 +239,18 @@ async def test_index_reads_a_large_state_in_chunks_and_counts_without_reading_ta
     assert len(await index.seqs()) == 2
     monkeypatch.delattr(attention, "concern_of")
     assert index.counts() == {Trouble.NO_NODE: 2}
+
+
+async def test_missing_path_to_target_is_trouble_until_it_is_back(home: Home) -> None:
+    await home.complete("delivering", home.node.me.id, deliver_to="nas")
+    await home.commit(WantCopy("delivering", NAS, CopyJob.DELIVERY))
+    await home.add("pending", deliver_to="nas")
+    await home.add("plain")
+    home.site.report_from("a")
+    home.node.node_status.missing_paths = (missing_path(home.node.me.id, NAS),)
+    assert await home.troubles() == {"delivering": "no_path", "pending": "no_path"}
+    for name in ("delivering", "pending"):
+        assert "a and nas can't reach each other" in home.services.task_actions.show(name).reason
+
+    home.node.node_status.missing_paths = ()
+    assert await home.troubles() == {}
