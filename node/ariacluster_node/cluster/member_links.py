@@ -185,11 +185,12 @@ class MemberLinks:
         return self._replica.status is not None and self._replica.consensus.is_connected(node)
 
     def _lacks_raft_connection(self, node: str) -> bool:
-        """Return whether Raft should be connected to this member, but isn't. Two learners with a leader need no connection."""
+        """Return whether Raft should be connected to this member, but isn't. Raft's `_update_connections` has the same rule."""
         status = self._replica.status
         if status is None or self._has_raft_connection(node):
             return False
-        return status.leader is None or status.me in status.voters or node in status.voters
+        wants_everybody = status.leader is None or status.me in status.voters or len(status.voters) <= 1
+        return wants_everybody or node in status.voters
 
     def _note_away(self, links: Mapping[str, Link]) -> None:
         """Update `Member.away`. It stays set until the laptop is at home, so that a flaky VPN doesn't fill the log."""

@@ -150,7 +150,8 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
     surplus = sorted(
         (peer for peer in voters if peer not in chosen), key=lambda peer: (peer.connected, -peer.silent_for)
     )
-    successor = next((peer for peer in chosen if _could_lead(peer, voters, leader)), None)
+    successors = (peer for peer in chosen if _could_lead(peer, voters, leader))
+    successor = min(successors, key=lambda peer: len(peer.no_path_to), default=None)
     for voter in surplus:
         if voter.node == leader and successor is not None:
             return TransferLeadership(successor.node, _removal_reason(voter, wanted))
@@ -252,7 +253,10 @@ def _several_voters(nodes: Collection[PeerStatus], leader: str, wanted: int) -> 
             has_surplus and not _is_responsive(peer, leader),
             _ABSENCE[peer.machine],
         )
-        return (*absence, not peer.voter, peer.node != leader, len(peer.no_path_to))
+        if not peer.voter:
+            return (*absence, True, len(peer.no_path_to))
+        # If a missing path shrinks five voters to three, it must not cost both of its ends their votes.
+        return (*absence, False, peer.node != leader, not peer.lasting_no_path_to)
 
     voters = [peer for peer in nodes if peer.voter and peer.is_eligible]
     # Don't wait for learners to become stable if there are fewer than three voters, which can't survive a failure, or if

@@ -149,9 +149,12 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         self._update_connections()
 
     def _update_connections(self) -> None:
-        """Connect voters to all nodes. Learners connect to the voters, or to all nodes while they have no leader."""
+        """Connect voters to all nodes. Learners connect to the voters, or to all nodes while they have no leader.
+
+        The learners of a single voter also connect to all nodes, because two of them get votes only if they reach each other.
+        """
         voters = self._configurations.latest.voters
-        everybody = self._me in voters or not voters or self.__raftLeader is None
+        everybody = self._me in voters or len(voters) <= 1 or self.__raftLeader is None
         self._links.want(None if everybody else voters)
 
     def _update_progress(self) -> None:

@@ -192,6 +192,7 @@ def outcome(nodes: list[PeerStatus]) -> str:
     [
         ("two of three voters", [L, A, B], "ab", "lab", "l"),
         ("only one of the two is replaced", [L, A, B, node("x")], "ab", "lab", "lax"),
+        ("two of five voters", [L, A, B, C, D], "cd", "labcd", "lac"),
         ("the server stays", [L, node("a", "voter laptop"), B, node("x", "laptop")], "ab", "lab", "lbx"),
         ("the one that lacks most paths goes", [L, A, B, C, D], "ab ac ad", "labcd", "lbc"),
         ("the leader and a voter", [L, node("a", "voter silent"), B], "al", "bal", "b"),
