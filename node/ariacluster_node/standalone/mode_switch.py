@@ -42,6 +42,9 @@ RETURN_S = 5.0
 A leader that still considers the node lost would take its running downloads away at once.
 """
 
+UNHEARD_AFTER_S = 15.0
+"""Seconds for which a node may follow a leader that has it as lost, before it works alone. A returning node needs less."""
+
 POLL_INTERVAL_S = 0.1
 """Seconds between two checks while the node is about to enter or leave standalone mode."""
 
@@ -86,7 +89,14 @@ class Standalone(Fallback):
         """For each member that has not answered since this node lost its leader: since when, on the event loop's clock."""
         self._lock = asyncio.Lock()
         """A lock that is held while the local changes are made, saved, copied or handed over."""
+        self._unheard_since: float | None = None
+        """Since when this node follows a leader that has it as lost, on the event loop's clock."""
         self._wake = WakeEvent()
+        replica.watch(self._on_applied)
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        if applied is None or applied.members_changed:
+            self._wake()
 
     @property
     def has_handed_over(self) -> bool:
@@ -124,6 +134,7 @@ class Standalone(Fallback):
             await self._load()
         had_leader, since, last_error = replica.has_leader, now(), ""
         while True:
+            replica.is_unheard = self._unheard_for() >= UNHEARD_AFTER_S
             if replica.has_leader != had_leader:
                 had_leader, since = replica.has_leader, now()
             try:
@@ -138,10 +149,26 @@ class Standalone(Fallback):
                 last_error = error.detail
             await self._wake.wait(self._pause())
 
+    def _unheard_for(self) -> float:
+        """Return the seconds for which the leader has had this node as lost, although it sends the log to it.
+
+        That happens if a firewall lets only Raft through. Such a node would never get any work.
+        """
+        status, me = self._replica.status, self._replica.committed.members.get(self._replica.node_id)
+        is_follower = status is not None and status.ready and status.leader not in (None, status.me)
+        # A node that has stopped counts as lost until it has registered again, for which it needs the leader.
+        if not (is_follower and me and me.lost_since and not me.vote_released):
+            self._unheard_since = None
+            return 0.0
+        if self._unheard_since is None:
+            self._unheard_since = loop_time()
+        return loop_time() - self._unheard_since
+
     def _pause(self) -> float:
         if self._replica.is_switching:
             return POLL_INTERVAL_S
-        return until_next(REACH_INTERVAL_S) if self._replica.standalone else IDLE_INTERVAL_S
+        is_cut_off = self._replica.standalone or self._unheard_since is not None
+        return until_next(REACH_INTERVAL_S) if is_cut_off else IDLE_INTERVAL_S
 
     async def apply(self, proposal: Proposal) -> tuple[Outcome, ...] | None:
         async with self._lock:
@@ -195,7 +222,7 @@ class Standalone(Fallback):
             state = await self._copy_state()
             table = await finish_in_thread(LocalTable, state, self._local_node.member, self._changes)
             status = self._replica.status
-            if status is not None and status.leader is None and status.applied == before.applied:
+            if status is not None and not self._replica.has_leader and status.applied == before.applied:
                 self._table = table
                 self.follow()
                 self._replica.use_local(table.state)

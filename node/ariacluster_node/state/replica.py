@@ -116,6 +116,8 @@ class Replica:
         """The message with which the members refuse this node, for example after its removal; empty if they don't."""
         self.cut_off_reason: Callable[[], str] = str
         """Returns a message if a missing network path keeps this node from having a leader. `Reachability` sets this."""
+        self.is_unheard = False
+        """Whether this node's status reports don't reach the leader, although Raft does. The `fallback` keeps this current."""
         self.no_path_to: frozenset[str] = frozenset()
         """The ids of the running members that this node can't reach. `NodeStatuses` keeps this current."""
         self.knows_time = asyncio.Event()
@@ -360,9 +362,9 @@ class Replica:
 
     @property
     def has_leader(self) -> bool:
-        """Whether this node currently knows a Raft leader."""
+        """Whether this node currently knows a Raft leader, from which it can get work."""
         status = self.status
-        return status is not None and status.leader is not None
+        return status is not None and status.leader is not None and not self.is_unheard
 
     @property
     def is_active_leader(self) -> bool:
