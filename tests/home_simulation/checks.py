@@ -14,6 +14,7 @@ from ariacluster_node.state.state_machine import apply
 
 from .group_checks import GroupChecks
 from .machine import SLOTS, HomeNode, Machine
+from .path_checks import PathChecks
 
 if TYPE_CHECKING:
     from .rounds import Round
@@ -28,6 +29,8 @@ class Checks:
     def __init__(self, home: "Round") -> None:
         self._home = home
         self.groups = GroupChecks(home)
+        self.paths = PathChecks(home)
+        self.voter_changes = 0
         self.truth = ClusterState()
         self.voters: set[str] = set()
         self.submitted: dict[str, Machine] = {}
@@ -80,12 +83,13 @@ class Checks:
         if is_new or before == self.voters:
             return
         self._home.on_commit("voters")
+        self.voter_changes += 1
         if len(before ^ self.voters) > 1:
             self._home.fail("several voters have changed at once")
         # A silent desktop or laptop counts as asleep, so the promise is only about servers.
         servers = {one.id for one in self.truth.members.values() if one.machine == "server" and not one.vote_released}
-        if len(self.voters) < len(before) == 3 and before <= servers:
-            self._home.fail("a crash has shrunk three voters")
+        if len(self.voters) < len(before) == 3 and before <= servers and not self.paths.may_cost_a_vote(before):
+            self._home.fail("a crash has shrunk three voters, or a short outage, or a learner")
 
     def on_download(self, machine: Machine, task: str, pieces: int) -> None:
         """Judge the start of a download, which has found this many pieces."""
@@ -102,6 +106,7 @@ class Checks:
     def every_second(self) -> None:
         waited_s, self._waited_s = self._waited_s, {}
         self.groups.every_second()
+        self.paths.every_second()
         for machine in self._home.machines.values():
             if not machine.is_up or (node := machine.node) is None:
                 continue

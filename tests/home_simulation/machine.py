@@ -39,7 +39,7 @@ from tests.support.raft.certificates import certificates_of
 from tests.support.raft.power import Killed, PowerDisk
 
 from .loop import SleepingProcess
-from .network import Peers, Sockets
+from .network import API_PORT, RAFT_PORT, Peers, Sockets
 
 if TYPE_CHECKING:
     from .rounds import Round
@@ -60,6 +60,11 @@ class Machine:
         self.home, self.name, self.kind, self.folder = home, name, kind, folder
         self.id = name * 16 if name < "g" else "9" * 16
         self.network = 0
+        self.closed_ports: set[int] = set()
+        """The ports at which its firewall drops incoming connections."""
+        self.no_route_to: set[Machine] = set()
+        self.is_away = False
+        """Whether it is a laptop that reaches the others through a tunnel."""
         self.log_disk = PowerDisk(random.Random(home.latency()))
         self.node: HomeNode | None = None
         self.join: list[str] = []
@@ -89,8 +94,20 @@ class Machine:
         """Return what measures this machine and its disk."""
         return FakeMachine()
 
-    def reaches(self, other: "Machine") -> bool:
-        return self.network == other.network and self.asleep_since is None and other.asleep_since is None
+    def reaches(self, other: "Machine", port: int = API_PORT) -> bool:
+        """Return whether at least one of the two can connect to this port of the other."""
+        are_awake = self.asleep_since is None and other.asleep_since is None
+        return self.network == other.network and are_awake and not self._is_blocked(other, port)
+
+    def works_with(self, other: "Machine") -> bool:
+        return self.reaches(other) and not self.lacks_path_to(other)
+
+    def lacks_path_to(self, other: "Machine") -> bool:
+        return self._is_blocked(other, API_PORT) or self._is_blocked(other, RAFT_PORT)
+
+    def _is_blocked(self, other: "Machine", port: int) -> bool:
+        is_closed = port in self.closed_ports and port in other.closed_ports
+        return other is not self and (is_closed or other in self.no_route_to or self in other.no_route_to)
 
     def start(self) -> None:
         """Start the node, or wake the machine."""
@@ -205,6 +222,7 @@ class HomeNode(Node):
         saved = self._data_folder._load("membership.json", _SavedMembership)
         self.wiring = self._wiring = Wiring(settings, adapters, me, saved.membership if saved else admitted, {})
         self.wiring.replica.knows_time.clear()
+        self.wiring.member_links._is_private = lambda: machine.is_away
         self.main = self.process.spawn(self.run())
 
     def trust_all(self) -> None:

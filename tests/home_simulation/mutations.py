@@ -1,6 +1,7 @@
 """Mutations that each take one safeguard out of a function of the node. The simulation must notice all of them."""
 
 from ariacluster_node.cluster import voter_selection
+from ariacluster_node.cluster.member_links import MemberLinks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.raft import voter_configuration
@@ -27,6 +28,47 @@ MUTATIONS = {
     ),
     "crashed-voters-count": Mutation(
         voter_selection._wanted_count, "min(crashed, present - 1)", "0", "a crash has shrunk", "sss crash wait"
+    ),
+    "one-vote-without-path": Mutation(
+        voter_selection._bar_one_of_each_pair,
+        "barred.add",
+        "allowed.add",
+        "both vote",
+        "sss firewall:a firewall:b outlast",
+    ),
+    "short-outage": Mutation(
+        voter_selection.with_paths, " if path.is_lasting", "", "a short outage", "sss firewall:b firewall:c outlast"
+    ),
+    "voters-before-learners": Mutation(
+        voter_selection._bar_one_of_each_pair,
+        "return not peer.voter",
+        "return peer.voter",
+        "a learner",
+        "sssl firewall:c firewall:d outlast",
+    ),
+    "lead-follows-paths": Mutation(
+        voter_selection.next_voter_change,
+        "_better_leader(chosen, leader)",
+        "None",
+        "the leader cuts off",
+        "sssl firewall:a firewall:d outlast",
+    ),
+    "raft-path-of-learners": Mutation(
+        MemberLinks._lacks_raft_connection,
+        " or len(status.voters) <= 1",
+        "",
+        "both vote|keep changing",
+        "sss close_raft:b close_raft:c outlast",
+    ),
+    "no-vote-away": Mutation(
+        VoterChanges._assess, "and member.away", "and False", "away votes", "ssl travel:c outlast"
+    ),
+    "unheard-node": Mutation(
+        Standalone._unheard_for,
+        "loop_time() - self._unheard_since",
+        "0.0",
+        "nor works on its own",
+        "sl close_api:a close_api:b outlast add:b wait wait",
     ),
     "release-vote": Mutation(
         VoterChanges.release_vote, "if status is None", "if True", "last machine has no leader", "sss leave_in_turn"

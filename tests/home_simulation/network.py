@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 RETRANSMIT_S = 0.25
 
+API_PORT, RAFT_PORT = 8000, 8001
+
 
 class Sockets:
     """Replaces the `Sockets` of a node's Raft thread."""
@@ -61,7 +63,7 @@ class Sockets:
 
     async def _connect(self, address: str, handler: StreamHandler) -> None:
         try:
-            other = (await self.node.peers.reach(address, DIAL_TIMEOUT_S)).sockets
+            other = (await self.node.peers.reach(address, DIAL_TIMEOUT_S, RAFT_PORT)).sockets
         except Unavailable:
             other = None
         if other is None:
@@ -103,7 +105,7 @@ class _Stream:
             self._is_closed = True
 
     def _deliver(self) -> None:
-        if self._sockets.node.machine.reaches(self.other._sockets.node.machine):
+        if self._sockets.node.machine.reaches(self.other._sockets.node.machine, RAFT_PORT):
             while self._queue:
                 self.other._sockets.handle(self.other._receive, self._queue.popleft())
         elif not self.other._is_closed and not self._is_closed:
@@ -117,15 +119,18 @@ class _Stream:
 class _LinkSocket:
     """One end of a link. Like the kernel's keepalive, it gives up after `SILENCE_S` without a path."""
 
-    is_tunnel = False
     other: "_LinkSocket"
 
     def __init__(self, node: "HomeNode", peer: "HomeNode") -> None:
         self._node, self._peer = node, peer
+        self.is_tunnel = self._needs_tunnel()
         self.local, self.remote = (node.machine.name, 8000), (peer.machine.name, 8000)
         self._inbox: collections.deque[LinkMessage] = collections.deque()
         self._wake = WakeEvent()
         self._is_closed = False
+
+    def _needs_tunnel(self) -> bool:
+        return self._node.machine.is_away or self._peer.machine.is_away
 
     async def send(self, message: LinkMessage) -> None:
         self.other._inbox.append(message)
@@ -134,7 +139,7 @@ class _LinkSocket:
     async def receive(self) -> LinkMessage:
         answered_at = loop_time()
         while loop_time() - answered_at < SILENCE_S:
-            if self._node.machine.reaches(self._peer.machine):
+            if self._node.machine.reaches(self._peer.machine) and self.is_tunnel == self._needs_tunnel():
                 answered_at = loop_time()
                 if self.other._is_closed or not self._peer.process.is_alive:
                     break
@@ -155,12 +160,15 @@ class Peers(FakePeerClient):
         super().__init__()
         self._node = node
 
-    async def reach(self, address: str, timeout_s: float) -> "HomeNode":
+    async def reach(
+        self, address: str, timeout_s: float, port: int = API_PORT, *, calls_back: bool = False
+    ) -> "HomeNode":
         """Return the node at this address. A machine that sleeps or is cut off doesn't even refuse the connection."""
         node, other = self._node, self._node.home.machines[address[0]]
         await asyncio.sleep(node.home.latency())
         for _ in range(int(timeout_s)):
-            if node.process.is_alive and node.machine.reaches(other):
+            is_open = port not in other.closed_ports or (calls_back and node.wiring.adapters.links.best(other.id))
+            if node.process.is_alive and node.machine.reaches(other, port) and is_open:
                 if other.node is None:
                     break
                 return other.node
@@ -188,4 +196,4 @@ class Peers(FakePeerClient):
         return (await self.reach(api_address, 2)).wiring.me.certificate
 
     async def _call(self, name: str, api_address: str) -> Any:
-        return (await self.reach(api_address, 2)).wiring
+        return (await self.reach(api_address, 2, calls_back=True)).wiring

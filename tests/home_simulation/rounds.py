@@ -18,6 +18,7 @@ from ariacluster.domain.task import TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node import node as node_module
+from ariacluster_node.links import missing_paths
 from ariacluster_node.raft import consensus, thread
 from ariacluster_node.system import logind
 from tests.file_simulation.origin import MODEL, Origin, link_of
@@ -28,7 +29,8 @@ from .checks import Checks
 from .group_checks import Wish
 from .loop import SleepingLoop, run_unless_asleep
 from .machine import HomeNode, InlineRaftThread, Machine, current_node, watch_sleep
-from .network import Sockets
+from .network import API_PORT, RAFT_PORT, Sockets
+from .path_checks import LASTING_S, NOTICE_S
 
 KINDS = {"s": "server", "d": "desktop", "l": "laptop"}
 
@@ -37,7 +39,8 @@ SIZES = (1, 2, 2, 2, 3, 3, 3, 4, 4, 5, 6, 7)
 STEPS = {
     "add": 8, "pause": 3, "resume": 2, "remove": 2, "start": 6, "stop": 2, "suspend": 2, "sleep": 2, "crash": 2,
     "freeze": 1, "split": 2, "heal": 2, "wait": 4, "stop_and_crash": 1, "heal_and_crash": 1, "leave_in_turn": 0.3,
-    "add_group": 2, "update": 2,
+    "add_group": 2, "update": 2, "firewall": 2, "close_api": 0.3, "close_raft": 0.3, "lose_route": 1, "travel": 1,
+    "outlast": 0.5,
 }  # fmt: skip
 """The methods of `Round` that a seed chooses from, with their weights."""
 
@@ -147,9 +150,41 @@ class Round(Timeline):
             machine.network = self._rng.randrange(networks)
         self.note(f"STEP networks {[machine.network for machine in self.machines.values()]}")
 
+    async def firewall(self, machine: Machine) -> None:
+        """Turn the machine's firewall on or off."""
+        machine.closed_ports = set() if machine.closed_ports else {API_PORT, RAFT_PORT}
+
+    async def close_api(self, machine: Machine) -> None:
+        machine.closed_ports = {API_PORT}
+
+    async def close_raft(self, machine: Machine) -> None:
+        machine.closed_ports = {RAFT_PORT}
+
+    async def lose_route(self, machine: Machine) -> None:
+        other = self._rng.choice(list(self.machines.values()))
+        self.note(f"STEP no route between {machine.name} and {other.name}")
+        machine.no_route_to.add(other)
+
+    async def travel(self, machine: Machine) -> None:
+        """Let a laptop leave home with a VPN, or come back."""
+        machine.is_away = machine.kind == "laptop" and not machine.is_away
+
+    async def outlast(self, _: Machine) -> None:
+        """Change nothing until the missing paths are lasting, and judge the voters."""
+        self._victims.clear()
+        await asyncio.sleep(LASTING_S + NOTICE_S)
+        changes = self.checks.voter_changes
+        await asyncio.sleep(NOTICE_S)
+        if changes != self.checks.voter_changes:
+            self.fail("the voters keep changing")
+        for problem in self.checks.paths.when_lasting():
+            self.fail(problem)
+
     async def heal(self, _: object = None) -> None:
         for machine in self.machines.values():
-            machine.network = 0
+            machine.network, machine.is_away = 0, False
+            machine.closed_ports.clear()
+            machine.no_route_to.clear()
 
     async def wait(self, _: Machine) -> None:
         await asyncio.sleep(self._rng.choice((5, 8, 20)))
@@ -305,6 +340,7 @@ class Round(Timeline):
         patch.setattr(consensus, "RaftThread", InlineRaftThread)
         patch.setattr(thread, "Sockets", lambda on_work, *_: Sockets(current_node(), on_work))
         patch.setattr(thread, "Disk", lambda *_: current_node().machine.log_disk)
+        patch.setattr(missing_paths, "LASTING_AFTER_S", LASTING_S)
         patch.setattr(logind, "watch_sleep", watch_sleep)
         compacting = partial(consensus.PySyncObjConsensus, compact_entries=COMPACT_ENTRIES)
         patch.setattr(node_module, "PySyncObjConsensus", compacting)

@@ -20,6 +20,13 @@ def test_round_keeps_all_promises(seed: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("script", [mutation.script for mutation in MUTATIONS.values() if "outlast" in mutation.script])
+def test_lasting_change_of_paths_keeps_all_promises(script: str) -> None:
+    """Few random rounds keep a path missing for long."""
+    Round(1, script=script.split()).play()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_missing_safeguard_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     mutation = MUTATIONS[name]

@@ -110,6 +110,7 @@ async def test_node_without_path_is_not_asked_for_files(site: FakeSite) -> None:
 async def test_copy_waits_for_its_path_and_then_arrives(site: FakeSite) -> None:
     await complete(site, "f")
     node = site.nodes["m"]
+    await node.disk.problem()  # This creates the marker of the folder.
     fetcher, folder = node.folder_reconciler.fetcher, node.adapters.stored_files.folder
     node.node_status.missing_paths = (missing_path(node.me.id, N),)
     await site.commit(SetFolder(node.me.id, folder, False))
