@@ -539,6 +539,7 @@ class Wiring:
             invitations=self.invitations,
             join_requests=self.join_requests,
             cluster_merge=self.cluster_merge,
+            node_status=node_status,
             manual_join=ManualJoin(
                 local_node, replica, self.discovered, self.bootstrap, self.cluster_merge, self.invitations
             ),

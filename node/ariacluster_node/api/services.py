@@ -14,6 +14,7 @@ from ariacluster_node.cluster.member_links import MemberLinks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.node_removal import NodeRemoval
 from ariacluster_node.cluster.speed_history import SpeedHistory
 from ariacluster_node.cluster.status.resources import ClusterStatus
@@ -49,6 +50,7 @@ class Services:
     invitations: Invitations
     join_requests: JoinRequests
     cluster_merge: ClusterMerge
+    node_status: NodeStatuses
     manual_join: ManualJoin
     member_links: MemberLinks
     home_networks: HomeNetworks

@@ -1,6 +1,7 @@
 """The choice of a node for a task, and the reasons given."""
 
 import math
+from typing import Any
 
 import msgspec
 import pytest
@@ -66,7 +67,7 @@ def node(
     view = NodeView(
         member=member, report=report if received else None, silent_for=0.1 if received else None, online=online
     )
-    known = {
+    known: dict[str, Any] = {
         "load": load,
         "unwritten": unwritten,
         "last_assignment": last_assignment,
