@@ -176,7 +176,7 @@ class Watch:
             # A lagging node may show a group as completed although it was synced since, so values older than the known ones are
             # ignored.
             seen = [task for task in seen if task.updated_at >= self.tasks.get(task.id, task).updated_at]
-            self.use_next_node()
+            await self._try_other_node()
         removed = []
         for task_id in wanted - found.keys():
             self._misses[task_id] = self._misses.get(task_id, 0) + 1
@@ -218,6 +218,23 @@ class Watch:
         """Return whether the node is in standalone mode and works on one of the tasks, so that no other node knows more."""
         status = await self._client.status()
         return status.cluster.standalone and any(task.unsynced or task.node_id == status.node.id for task in tasks)
+
+    async def _try_other_node(self) -> None:
+        """Switch to the next node if it answers with a current state. Otherwise stay, and try a different one the next time.
+
+        The other nodes may be behind a firewall, or in another house.
+        """
+        if len(self._urls) < 2:
+            return
+        url = self._urls[1]
+        with suppress(AriaClusterError):
+            async with NodeClient(url, deadline=REQUEST_TIMEOUT_S, token=self._client.token, as_owner=True) as other:
+                await other.nodes()
+            if not other.is_stale:
+                self.use_next_node()
+                return
+        self._urls.remove(url)
+        self._urls.append(url)
 
     def may_pass(self, error: AriaClusterError) -> bool:
         """Return whether watching should go on after this error.

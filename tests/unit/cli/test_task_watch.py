@@ -147,6 +147,22 @@ async def test_follow_survives_outages_of_node_and_leader(site: ServedSite, api:
     assert view.lines[-1] == "file-1.bin completed"
 
 
+async def test_watch_leaves_a_lagging_node_only_for_one_that_answers(
+    site: ServedSite, api: ServedApi, client: NodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await site.put("pending")
+    await site.add("beta")
+    current = site.apis["beta"].url
+    monkeypatch.setattr(task_watch, "REQUEST_TIMEOUT_S", 5.0)
+    monkeypatch.setattr(task_watch, "node_urls", lambda *_: [api.url, "http://127.0.0.1:1", current])
+    monkeypatch.setattr(NodeClient, "is_stale", property(lambda asking: asking.url == api.url))
+    watch = Watch(client, matching=TaskFilter())
+    await watch.refresh()
+    assert client.url == api.url
+    await watch.refresh()
+    assert client.url == current
+
+
 async def test_follow_fails_after_a_long_outage(
     site: ServedSite, api: ServedApi, client: NodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
