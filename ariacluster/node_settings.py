@@ -54,6 +54,9 @@ PATHS = ("dir", "data", "aria2c", "ca_certificate", "tls_cert", "tls_key", "pass
 
 DEFAULT_DIR = "~/Downloads/aria-cluster"
 
+ADDRESS_SEPARATOR = "+"
+"""Stands between several addresses of one node in an invitation. A comma would split the value of `ARIACLUSTER_JOIN`."""
+
 SECRET_CHARS = {"password": MIN_PASSWORD_CHARS, "join_secret": 32}
 """The minimum length of each secret setting that can also be read from a file.
 
@@ -205,7 +208,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     @property
     def join_codes(self) -> dict[str, str]:
         """The addresses of `join`, each with its invitation code or an empty string."""
-        return {address: code for address, _, code in (text.partition("/") for text in self.join)}
+        targets = (text.partition("/") for text in self.join)
+        return {address: code for addresses, _, code in targets for address in addresses.split(ADDRESS_SEPARATOR)}
 
     @property
     def only_joins(self) -> bool:
@@ -452,15 +456,20 @@ def _unsafe_download_folder(settings: Settings, file: Path) -> str:
 def join_address(text: str) -> str:
     """Return `HOST` or `HOST:PORT` as `HOST:PORT`, with the default port if there is none.
 
-    An IPv6 address needs brackets. An invitation's `/CODE` stays at the end. Raises `ConfigError`.
+    An IPv6 address needs brackets. An invitation may have several addresses, and its `/CODE` stays at the end. Raises
+    `ConfigError`.
     """
     text, code = re.split(r"(?<!/)(?=/\w{4,}\Z)|\Z", text, maxsplit=1)
+    return ADDRESS_SEPARATOR.join(map(_with_port, text.split(ADDRESS_SEPARATOR))) + code
+
+
+def _with_port(text: str) -> str:
     host, separator, port = text.rpartition(":")
     if not separator or text.endswith("]"):
         host, port = text, str(DEFAULT_PORT)
     if not _is_host(host) or not re.fullmatch("[0-9]{1,5}", port) or not 1 <= int(port) <= 65535:
         raise ConfigError(f"Invalid address {text!r}. Write HOST or HOST:PORT, and IPv6 as [::1]:8000.", field="join")
-    return f"{host}:{port}{code}"
+    return f"{host}:{port}"
 
 
 def parse_join_target(text: str) -> tuple[str, str]:
@@ -474,6 +483,8 @@ def parse_join_target(text: str) -> tuple[str, str]:
             words = [following]
             break
     target = " ".join(words).removeprefix("http://").rstrip("/")
+    if _is_host(f"[{target}]"):  # Other programs print an IPv6 address without brackets.
+        target = f"[{target}]"
     address, _, code = join_address(target).partition("/") if target else ("", "", "")
     return address, code
 

@@ -64,6 +64,7 @@ HUB_MIRROR = "/hf"
 """Below this path, a node answers like the Hugging Face hub. Clients use it as their `HF_ENDPOINT`."""
 
 PEER_JOIN = "/peers/join"
+PEER_WAY_BACK = "/peers/way-back"
 PEER_NODES = "/peers/nodes"
 PEER_LINK = "/peers/link"
 PEER_REPORTS = "/peers/reports"

@@ -100,7 +100,7 @@ async def test_stranger_may_only_join_over_tls_and_only_discover_without(node: S
 
     async with session_as("", server.address) as tls, aiohttp.ClientSession(f"http://{server.address}") as plain:
         assert await allowed(tls, "/") == {routes.PEER_JOIN}
-        assert await allowed(plain, "/peers") == {routes.PEER_NODES}
+        assert await allowed(plain, "/peers") == {routes.PEER_NODES, routes.PEER_WAY_BACK}
 
 
 async def test_certificate_that_a_member_has_signed_is_refused(server: Server) -> None:

@@ -21,7 +21,7 @@ from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client import local_nodes
 from ariacluster.client.address import LOCAL, configured_url, is_node
 from ariacluster.client.local_nodes import RunningNode
-from ariacluster.domain.errors import ConfigError, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, ConfigError, InvalidInput
 from ariacluster.line_breaks import wrapped_for
 
 Target = Annotated[
@@ -49,7 +49,7 @@ async def join(
     """Join the cluster of another node.
 
     Your downloads move along, and so do the other nodes of your cluster. Of two open clusters, the smaller one moves; on
-    the larger one, this prints the command to run on the other.
+    the larger one, this prints the command to run on the other. If only this machine can connect, its cluster moves.
 
     If no node runs here, this starts one and keeps it running, like `ariacluster up`. It takes the same options.
     """
@@ -74,6 +74,9 @@ async def join(
     except NodeEnded as error:
         sys.stderr.write(wrapped_for(sys.stderr, f"{error}\n"))
         return error.exit_code
+    except AriaClusterError:
+        invocation.output.note("The node has stopped again.")
+        raise
     sys.stdout.flush()
     up = own_command("up", *arguments)
     return os.execvp(up[0], up)

@@ -38,7 +38,7 @@ from ariacluster_node.api.route_declarations import (
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.server.client_limits import abort_connection
 from ariacluster_node.api.services import SERVICES, read_services, write_services
-from ariacluster_node.files.share_links import ShareLinks, node_for_link
+from ariacluster_node.files.share_links import ShareLinks, hidden_members, node_for_link
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
 from ariacluster_node.state.api_resources import valid_https_url
 from ariacluster_node.tasks.file_pages import FileQuery
@@ -209,6 +209,7 @@ async def share(request: web.Request) -> web.Response:
     with client_limits.forwarding(request):
         await request.app[FILES].require(task, body.file)
     token, expires_at = await request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
+    await services.status_reporter.refresh()  # The reports say which nodes are behind a firewall.
     url = _origin_of_link(request, task) + paths.SHARED.format(token=token, name=quote(name_of(task), safe=""))
     return json_response(task_resources.ShareResource(url=url, expires_at=to_datetime(expires_at)))
 
@@ -354,7 +355,8 @@ def _origin_of_link(request: web.Request, task: Task) -> str:
     services = request.app[SERVICES]
     members, is_https = services.replica.state.members, host_check.is_https(request.scheme, request.headers)
     me = members.get(services.replica.node_id, services.local_node.member)
-    node = node_for_link(task, me, members.values())
+    hidden = hidden_members(me.id, (latest.report for latest in services.node_status.reports().values()))
+    node = node_for_link(task, me, members.values(), hidden)
     # A name with a certificate or a reverse proxy may be the only one that the receiver of the link can reach.
     is_public = is_https or any(name in request.headers for name in _PROXY_HEADERS)
     keeps_host = is_public or not me.sleeps or node.id == me.id

@@ -75,6 +75,18 @@ async def join(request: web.Request) -> web.Response:
 @needs("public")
 async def exchange_nodes(request: web.Request) -> web.Response:
     """Return the nodes that this one knows, and remember the sender at the address that its connection comes from."""
+    return json_response(request.app[SERVICES].local_node.exchange_nodes(await _read_sender(request)))
+
+
+@routes.post(paths.PEER_WAY_BACK)
+@needs("public")
+async def find_way_back(request: web.Request) -> web.Response:
+    """Return the nodes of the sender's cluster that this one can connect to. `ariacluster join` decides by that who moves."""
+    return json_response(await request.app[SERVICES].bootstrap.find_way_back(await _read_sender(request)))
+
+
+async def _read_sender(request: web.Request) -> NodeInfo:
+    """Return the sender's description of itself, with the address that its connection comes from."""
     # Refuse requests through a reverse proxy, because we would remember the proxy's address as the sender's.
     if any(name in request.headers for name in PROXY_HEADERS):
         raise Forbidden("peer.forwarded")
@@ -84,7 +96,7 @@ async def exchange_nodes(request: web.Request) -> web.Response:
     sender = msgspec.structs.replace(sender, address=address)
     if not request.app[SERVICES].peer_addresses.accepted(address, [sender]):
         raise InvalidInput("client.address", field="port")
-    return json_response(request.app[SERVICES].local_node.exchange_nodes(sender))
+    return sender
 
 
 @routes.get(paths.PEER_LINK)

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from aiohttp import web
 
 from ariacluster_node.api.request_parsing import bool_param
+from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.invitations import Invitations
 from ariacluster_node.cluster.join_requests import JoinRequests
@@ -51,6 +52,7 @@ class Services:
     join_requests: JoinRequests
     cluster_merge: ClusterMerge
     node_status: NodeStatuses
+    bootstrap: Bootstrap
     manual_join: ManualJoin
     member_links: MemberLinks
     home_networks: HomeNetworks

@@ -2,13 +2,13 @@
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, ConfigError, Conflict, Forbidden, NoLeader, StartFailed
 from ariacluster.domain.member import Member
-from ariacluster.messages import message, to_text
+from ariacluster.messages import message, split, to_text
 from ariacluster.node_settings import Settings
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
@@ -16,11 +16,11 @@ from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.peers.access import Access, Lock
-from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership
+from ariacluster_node.peers.node_info import MAX_UNREACHABLE, JoinRequest, JoinResponse, Membership, NodeInfo
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import race
+from ariacluster_node.system.concurrency import race, until_next
 
 log = structlog.get_logger()
 
@@ -45,6 +45,12 @@ LEADERLESS_S = 10.0
 
 After that, it creates a cluster of its own. The two clusters can be merged later.
 """
+
+PROBE_INTERVAL_S = 5.0
+"""Seconds between checks of whether this node can connect to a cluster that it should join."""
+
+MAX_PROBES = 32
+"""Limit for the nodes of one cluster that are tried. A stranger can announce any number."""
 
 
 class Bootstrap:
@@ -76,6 +82,7 @@ class Bootstrap:
         self._warned: set[str] = set()
         self._waiting_since: float | None = None
         self._leaderless_since: float | None = None
+        self._way_back_lock = asyncio.Lock()
         self._first_cluster: Membership | None = None
         self._has_first_cluster = asyncio.Event()
 
@@ -195,6 +202,53 @@ class Bootstrap:
             access=Access(certificates={me.id: me.certificate}, lock=lock),
         )
 
+    async def find_reachable(self, nodes: Sequence[NodeInfo]) -> list[NodeInfo]:
+        """Return those of one cluster's nodes that answer. If none does, announce that cluster as unreachable.
+
+        All are tried at once, so that any number of nodes behind firewalls cost only one second.
+        """
+        nodes, cluster_id = nodes[:MAX_PROBES], nodes[0].cluster_id
+        answers = await asyncio.gather(*(self._probe(node.api_address) for node in nodes))
+        # Private addresses repeat behind NAT, so a different node may answer.
+        reachable = [node for node, answer in zip(nodes, answers, strict=True) if answer == node.node_id]
+        others = tuple(other for other in self._local_node.unreachable_clusters if other != cluster_id)
+        unreachable = others if reachable else (cluster_id, *others)
+        self._local_node.unreachable_clusters = tuple(sorted(unreachable[:MAX_UNREACHABLE]))
+        return reachable
+
+    async def _probe(self, api_address: str) -> str:
+        """Return the id of the node that answers at this address; empty if none does."""
+        try:
+            # The other nodes in the answer are not stored. Two clusters would keep telling each other of a node that is gone.
+            known = await self._peer_client.exchange_nodes(api_address, self._local_node.announcement())
+        except AriaClusterError:
+            return ""
+        return known[0].node_id
+
+    async def find_way_back(self, sender: NodeInfo) -> list[NodeInfo]:
+        """Return the nodes through which this node could join the cluster of `sender`, at the addresses that work from here."""
+        if self._discovered.only is not None:  # A laptop away from home talks only to its members.
+            return []
+        known = [node for node in self._discovered.nodes() if node.cluster_id == sender.cluster_id]
+        # Anybody can ask, so requests take turns. Otherwise, a flood of them would use up this node's sockets.
+        async with self._way_back_lock:
+            return await self.find_reachable([sender, *known])
+
+    async def watch_other_clusters(self) -> None:
+        """Keep checking whether this node can connect to the clusters that it should join, until cancelled."""
+        local_node = self._local_node
+        while True:
+            await asyncio.sleep(until_next(PROBE_INTERVAL_S))
+            own = local_node.announcement()
+            clusters = cluster_choice.other_clusters(own, self._discovered.nodes())[:MAX_UNREACHABLE]
+            present = {nodes[0].cluster_id for nodes in clusters}
+            local_node.unreachable_clusters = tuple(sorted(present.intersection(own.unreachable)))
+            for nodes in clusters:
+                other = cluster_choice.best_informed(nodes)
+                is_blocked = own.cluster_id in other.unreachable or other.cluster_id in own.unreachable
+                if is_blocked or cluster_choice.moves_into(own, other):
+                    await self.find_reachable(nodes)
+
     async def _try_join(self, api_address: str, code: str = "") -> Membership | None:
         """Ask one node to admit this node. Return None if it refuses, but raise `ConfigError` if it rejects the invitation."""
         try:
@@ -209,10 +263,17 @@ class Bootstrap:
     async def _join_invited(self) -> Membership:
         """Ask the nodes of `--join` again and again, until one admits this node."""
         while True:
-            for api_address, code in self.invited_by.items():
-                if membership := await self._try_join(api_address, code):
+            for api_address in await self._skip_silent(list(self.invited_by)):
+                if membership := await self._try_join(api_address, self.invited_by[api_address]):
                     return membership
             await asyncio.sleep(RETRY_DELAY_S)
+
+    async def _skip_silent(self, addresses: list[str]) -> list[str]:
+        """Return the addresses at which another node answers, or all if there is none. Each silent one would cost seconds."""
+        if len(addresses) == 1:
+            return addresses
+        answers = zip(addresses, await asyncio.gather(*map(self._probe, addresses)), strict=True)
+        return [address for address, node in answers if node not in ("", self._local_node.member.id)] or addresses
 
     async def _join_or_create(self) -> Membership:
         """Listen for other nodes, and then join their cluster, wait for another node to create one, or create one."""
@@ -241,16 +302,37 @@ class Bootstrap:
                     self._log_once("wait", f"{target} creates the cluster")
                     self._report_wait("wait", message("join.waiting_for_creator", node=target))
                 case cluster_choice.Join(members):
-                    for node in members:
-                        if membership := await self._try_join(node.api_address):
-                            return membership
-                    if self._has_waited_too_long_for_leader() and not self._settings.only_joins:
+                    if membership := await self._join_through(members):
+                        return membership
+                    if self._gives_up_on(members):
                         return await self._create_cluster()
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    def _has_waited_too_long_for_leader(self) -> bool:
-        since = self._leaderless_since
-        return since is not None and self._clock.monotonic() - since >= LEADERLESS_S
+    async def _join_through(self, members: Sequence[NodeInfo]) -> Membership | None:
+        """Ask the reachable nodes of one cluster in turn to admit this node. Return None if none does."""
+        reachable = await self.find_reachable(members)
+        if not reachable:
+            blocked = cluster_choice.describe_blocked(self._local_node.announcement(), members[0])
+            self._report_wait("blocked", message("join.waiting", node=members[0].node_name, reason=blocked))
+        for node in reachable:
+            if membership := await self._try_join(node.api_address):
+                return membership
+        return None
+
+    def _gives_up_on(self, members: Sequence[NodeInfo]) -> bool:
+        """Return whether this node stops waiting for the cluster of `members`, and creates its own."""
+        if self._settings.only_joins:
+            return False
+        if members[0].cluster_id not in self._local_node.unreachable_clusters:
+            return self._has_passed(LEADERLESS_S, self._leaderless_since)
+        # The owner of a locked cluster doesn't expect an open one next to it, and the locked one would never move there.
+        if any(node.locked for node in members) and not self._settings.password:
+            return False
+        # A node behind a firewall can come here instead; see `cluster_choice.cluster_to_join_instead`.
+        return self._has_passed(PATIENCE_S, self._waiting_since)
+
+    def _has_passed(self, seconds: float, since: float | None) -> bool:
+        return since is not None and self._clock.monotonic() - since >= seconds
 
     async def _create_cluster(self) -> Membership:
         password = self._settings.password
@@ -285,6 +367,8 @@ class Bootstrap:
         node, reason = names.get(api_address, api_address), error.message
         if reason == "join.locked":
             reason = message("join.needs_invitation", staying=node, moving=self._local_node.member.name)
+        elif split(reason)[0] == "peer.unreachable":
+            reason = message("join.unreachable", reason=reason, advice=cluster_choice.advise_opening(api_address))
         return message("join.waiting", node=node, reason=reason)
 
     def _report_wait(self, cause: str, reason: str) -> None:

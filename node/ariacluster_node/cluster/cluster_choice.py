@@ -14,6 +14,7 @@ from ariacluster.domain.task import FINAL
 from ariacluster.messages import message
 from ariacluster.protocol.routes import DEFAULT_PORT
 from ariacluster_node.peers.node_info import NodeInfo
+from ariacluster_node.peers.path_advice import firewall_advice
 from ariacluster_node.state.cluster_state import ClusterState
 
 MAX_TRIAL_DOWNLOADS = 10
@@ -83,9 +84,19 @@ def moves_into(own: NodeInfo, other: NodeInfo) -> bool:
     return _rank(other) < _rank(own)
 
 
+def may_move_instead(own: NodeInfo, other: NodeInfo) -> bool:
+    """Return whether the cluster of `own` may move against the order of `moves_into`, because `other` can't connect to it.
+
+    A firewall never makes a cluster give up its lock, or return to the cluster that it was recovered from.
+    """
+    return own.locked == other.locked and own.recovered_from != other.cluster_id
+
+
 def unite_by_themselves(own: NodeInfo, other: NodeInfo) -> bool:
     """Return whether one of the two clusters is going to join the other without a user."""
-    return (own.single_node or other.single_node) and not (own.locked or other.locked)
+    can_go = own.single_node and other.cluster_id not in own.unreachable
+    can_come = other.single_node and own.cluster_id not in other.unreachable
+    return (can_go or can_come) and not (own.locked or other.locked)
 
 
 def best_informed(nodes: Iterable[NodeInfo]) -> NodeInfo:
@@ -98,9 +109,34 @@ def join_advice(own: NodeInfo, other: NodeInfo) -> str:
     moving, staying = (own, other) if moves_into(own, other) else (other, own)
     if staying.standalone:
         return message("join.no_majority", node=staying.node_name)
+    if staying.cluster_id not in moving.unreachable:
+        return _advise_move(moving, staying)
+    if may_move_instead(staying, moving) and moving.cluster_id not in staying.unreachable:
+        advice = _advise_move(staying, moving)
+        return message("join.advice_instead", advice=advice, otherwise=describe_blocked(moving, staying))
+    return describe_blocked(moving, staying)
+
+
+def _advise_move(moving: NodeInfo, staying: NodeInfo) -> str:
     if staying.locked:
         return message("join.advice_invite", staying=staying.node_name, moving=moving.node_name)
     return message("join.advice", command=join_command(staying), node=moving.node_name)
+
+
+def describe_blocked(source: NodeInfo, target: NodeInfo) -> str:
+    """Return the message that `source` can't connect to `target`, with the commands that open the firewall there."""
+    return message(
+        "join.blocked",
+        source=f"{source.node_name} ({source.address})",
+        target=f"{target.node_name} ({target.address})",
+        advice=firewall_advice(target.node_name, [target.port, target.raft_port or target.port + 1]),
+    )
+
+
+def advise_opening(api_address: str) -> str:
+    """Return the message with the commands that open the firewall for an unknown node at this `HOST:PORT`."""
+    host, _, port = api_address.rpartition(":")
+    return firewall_advice(host, [int(port), int(port) + 1])
 
 
 def join_command(node: NodeInfo) -> str:
@@ -114,13 +150,29 @@ def cluster_to_join(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:
     The winner is the first by `_rank`. All nodes that see the same announcements reach the same result, so exactly one of two
     single-node clusters moves. A cluster that is not `single_node` stays until its owner moves it.
     """
-    if not own.single_node or own.temporary:
-        return None
-    # Never join a temporary node: it could stop while it has the only vote, or in the middle of the move.
-    lasting = [node for node in nodes if node.cluster_name == own.cluster_name and not node.temporary]
-    others = [node for node in lasting if node.cluster_id not in ("", own.cluster_id)]
+    others = _possible_hosts(own, nodes)
     first = min((*others, own), key=_rank).cluster_id
     return None if first == own.cluster_id else Join(_nodes_of(others, first))
+
+
+def cluster_to_join_instead(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:
+    """Return the cluster that a single-node cluster dissolves into because that one can't connect to it, if there is one.
+
+    A stranger gains nothing by claiming that: the node would also follow the announcement of a larger cluster. And it
+    happens only once, because neither node is alone afterwards.
+    """
+    others = _possible_hosts(own, nodes)
+    blocked = [node for node in others if own.cluster_id in node.unreachable and may_move_instead(own, node)]
+    return Join(_nodes_of(others, min(blocked, key=_rank).cluster_id)) if blocked else None
+
+
+def _possible_hosts(own: NodeInfo, nodes: Iterable[NodeInfo]) -> list[NodeInfo]:
+    """Return the nodes of the other clusters into which `own` could move without a user."""
+    if not own.single_node or own.temporary:
+        return []
+    # Never join a temporary node: it could stop while it has the only vote, or in the middle of the move.
+    lasting = [node for node in nodes if node.cluster_name == own.cluster_name and not node.temporary]
+    return [node for node in lasting if node.cluster_id not in ("", own.cluster_id, *own.unreachable)]
 
 
 def recovered_cluster(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:

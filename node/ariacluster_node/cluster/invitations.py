@@ -4,16 +4,19 @@ The new node proves that it knows the code (`join_proofs.py`), a member checks t
 `Admit` uses the invitation up (`state/handlers/member_handlers.py`).
 """
 
+import asyncio
 import secrets
 import shlex
 from datetime import UTC, datetime
 
-from ariacluster.node_settings import Settings
+from ariacluster.domain.member import host_port
+from ariacluster.node_settings import ADDRESS_SEPARATOR, Settings
 from ariacluster.protocol.cluster_resources import InvitationResource
 from ariacluster_node.cluster.join_proofs import join_key
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state.commands import Invite
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.attached_networks import is_tunnel_address
 from ariacluster_node.system.clock import Clock
 
 INVITATION_MS = 3_600_000
@@ -28,17 +31,29 @@ class Invitations:
         self._replica = replica
         self._clock = clock
 
-    async def create(self) -> InvitationResource:
+    async def create(self, api_address: str = "") -> InvitationResource:
         """Create an invitation for one node, with the command to run there.
 
-        The cluster stores only a hash of the code, so the code can't be shown again.
+        The cluster stores only a hash of the code, so the code can't be shown again. `api_address` is where the other
+        machine reaches this cluster, if that is known.
         """
         code = secrets.token_hex(12)
         expires_at = self._clock.now() + INVITATION_MS
         await self._replica.change(Invite(join_key(code), expires_at))
-        command = ["ariacluster", "join", f"{self._local_node.member.api_address}/{code}"]
+        command = self.join_command(f"{api_address or await self.own_addresses()}/{code}")
+        return InvitationResource(command=command, code=code, expires_at=datetime.fromtimestamp(expires_at / 1000, UTC))
+
+    async def own_addresses(self) -> str:
+        """Return the target for `ariacluster join` that leads to this node from its LAN and from each of its VPNs."""
+        me = self._local_node.member
+        tunnels = [host for host in me.addresses if await asyncio.to_thread(is_tunnel_address, host)]
+        # The first address that answers is used. The LAN's comes last, because another house may have it, too.
+        hosts = dict.fromkeys([*tunnels, me.address])
+        return ADDRESS_SEPARATOR.join(host_port(host, me.port) for host in hosts)
+
+    def join_command(self, target: str) -> str:
+        """Return the command with which another machine joins this cluster at `target`."""
+        command = ["ariacluster", "join", target]
         if self._local_node.cluster_name != Settings().cluster:
             command += ["--cluster", self._local_node.cluster_name]
-        return InvitationResource(
-            command=shlex.join(command), code=code, expires_at=datetime.fromtimestamp(expires_at / 1000, UTC)
-        )
+        return shlex.join(command)

@@ -17,15 +17,19 @@ from ariacluster.domain.errors import (
 from ariacluster.domain.member import host_port
 from ariacluster.domain.settings import ClusterSettings, needs_owner
 from ariacluster.messages import message, split, to_text
-from ariacluster.node_settings import parse_join_target
+from ariacluster.node_settings import ADDRESS_SEPARATOR, parse_join_target
 from ariacluster.protocol.joining import JoinResource
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.bootstrap import LISTEN_S, POLL_INTERVAL_S, Bootstrap
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.invitations import Invitations
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.cluster.merge_and_recovery import MERGE_TIMEOUT_S, ClusterMerge
+from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.peers.network_paths import MISSING_AFTER_S, MissingPath
 from ariacluster_node.peers.node_info import NodeInfo
+from ariacluster_node.peers.path_advice import describe_missing_path
 from ariacluster_node.state.replica import Replica
 
 SEARCH_S = 2 * LISTEN_S
@@ -33,6 +37,9 @@ SEARCH_S = 2 * LISTEN_S
 
 SETTLE_S = 8.0
 """Seconds to wait until a node that has just started has a leader, or has given up on one."""
+
+WORKING_TIMEOUT_S = 2 * MISSING_AFTER_S
+"""Further seconds to wait until an admitted node works: enough to learn that it has no path to the leader."""
 
 
 class ManualJoin:
@@ -46,6 +53,8 @@ class ManualJoin:
         bootstrap: Bootstrap,
         cluster_merge: ClusterMerge,
         invitations: Invitations,
+        node_status: NodeStatuses,
+        peer_client: PeerClient,
     ) -> None:
         self._local_node = local_node
         self._replica = replica
@@ -53,11 +62,14 @@ class ManualJoin:
         self._bootstrap = bootstrap
         self._cluster_merge = cluster_merge
         self._invitations = invitations
+        self._node_status = node_status
+        self._peer_client = peer_client
 
     async def join(self, target: str, confirm: str) -> JoinResource:
         """Join the cluster of `target`, or return what the user has to do first; see `JoinBody` and `JoinResource`.
 
-        Raises `NotFound` if there is no such cluster, and `Conflict` or `Forbidden` if it doesn't admit this node.
+        Raises `NotFound` if there is no such cluster, and `Conflict` or `Forbidden` if it doesn't admit this node. Also
+        raises `Conflict` if this node is a member, but can't work.
         """
         if self._discovered.only is not None:
             raise Conflict("cluster.private")
@@ -69,16 +81,19 @@ class ManualJoin:
         other = await (self._contact(address) if address else self._search())
         if other.cluster_id == self._local_node.cluster_id:
             await self._return_to(other, code)
+            await self._wait_until_working(other.cluster_id)
             return self._joined()
-        if not self._moves_into(other, code):
-            return await self._ask_other_side(other)
+        is_reversed = not self._moves_into(other, code)
+        if is_reversed and (entrance := await self._find_entrance(other)):
+            return await self._ask_other_side(other, entrance)
         if not code and (other.locked or self._has_left(other)):
             raise Conflict("join.needs_invitation", staying=other.node_name, moving=self._local_node.member.name)
         expected = self._confirmation(other)
         if confirm and confirm != expected:
             raise Conflict("refused.access_changed", field="confirm")
         if not confirm and (consequences := self._consequences(other)):
-            return _resource("question", consequences, confirm=expected)
+            reasons = [message("join.moves_instead", node=other.node_name)] if is_reversed else []
+            return _resource("question", [*reasons, *consequences], confirm=expected)
         await self._move(other, code)
         return self._joined()
 
@@ -90,35 +105,74 @@ class ManualJoin:
         def is_settled() -> bool:
             return self._local_node.membership is None or self._replica.ready or self._replica.standalone
 
-        if not await _wait_until(is_settled, SETTLE_S):
+        # A node without a path to its leader never gets the log, and `_wait_until_working` says so.
+        if not await _wait_until(is_settled, SETTLE_S) and not self._node_status.leader_of_others:
             raise NotReady("cluster.catching_up")
 
-    async def _contact(self, address: str) -> NodeInfo:
-        """Return the node at `HOST:PORT`. The host may also be the name of a node, which DNS often doesn't know."""
-        host = address.rpartition(":")[0]
-        answers = await self._discovered.exchange_nodes(await _resolve(address))
-        if not answers:
-            named = await self._find_named(host)
-            answers = await self._discovered.exchange_nodes(node.api_address for node in named)
-        if not answers:
-            raise NotFound("join.no_answer", address=address, field="target")
-        other = answers[0]
-        if other.node_id == self._local_node.member.id:
-            raise Conflict("join.own_address", address=address, field="target")
+    async def _contact(self, target: str) -> NodeInfo:
+        """Return the node at `HOST:PORT`, or at the first of an invitation's addresses that answers."""
+        addresses = target.split(ADDRESS_SEPARATOR)
+        resolved = [found for address in addresses for found in await _resolve(address)]
+        answers = await self._discovered.exchange_nodes(resolved)
+        # This machine may have the same address in its network as the other machine has in its own.
+        others = [node for node in answers if node.node_id != self._local_node.member.id]
+        if answers and not others and len(addresses) == 1:
+            raise Conflict("join.own_address", address=target, field="target")
+        other = others[0] if others else await self._contact_discovered(addresses[0], resolved)
         if other.cluster_name != self._local_node.cluster_name:
             raise Conflict("join.other_name", name=other.cluster_name)
         if not other.cluster_id:
             raise Conflict("join.no_cluster_there", node=other.node_name)
         return other
 
-    async def _find_named(self, name: str) -> list[NodeInfo]:
-        """Search the LAN for nodes with this name. Returns an empty list if none appears within `SEARCH_S`."""
+    async def _contact_discovered(self, address: str, resolved: list[str]) -> NodeInfo:
+        """Search the LAN for the node that doesn't answer at `HOST:PORT`, and return a node of its cluster that answers.
 
-        def named() -> list[NodeInfo]:
-            return [node for node in self._discovered.nodes() if node.node_name == name]
+        The host may be the name of a node, which DNS often doesn't know. Or that node has a firewall, and another one hasn't.
+        """
+        name = address.rpartition(":")[0]
+
+        def meant() -> list[NodeInfo]:
+            return [node for node in self._discovered.nodes() if node.node_name == name or node.api_address in resolved]
 
         self._discovered.query()
-        return named() if await _wait_until(named, SEARCH_S) else []
+        await _wait_until(meant, SEARCH_S)
+        if not (nodes := meant()):
+            raise await self._no_answer(address, is_known_host=bool(resolved))
+        cluster_id = nodes[0].cluster_id
+        nodes += [node for node in self._discovered.nodes() if cluster_id and node.cluster_id == cluster_id]
+        if answers := await self._ask(nodes):
+            return answers[0]
+        raise await self._blocked(nodes[0])
+
+    async def _ask(self, nodes: list[NodeInfo]) -> list[NodeInfo]:
+        """Return the current descriptions of those nodes that answer. Behind NAT, a different node may have their address."""
+        wanted = {node.node_id for node in nodes}
+        answers = await self._discovered.exchange_nodes(node.api_address for node in nodes)
+        return [node for node in answers if node.node_id in wanted]
+
+    async def _no_answer(self, address: str, *, is_known_host: bool) -> NotFound:
+        reason = message("join.no_answer", address=address)
+        if not is_known_host:
+            return NotFound(reason, field="target")
+        return await self._with_other_way(
+            message("join.unreachable", reason=reason, advice=cluster_choice.advise_opening(address))
+        )
+
+    async def _blocked(self, other: NodeInfo) -> NotFound:
+        own = self._local_node.announcement()
+        reason = cluster_choice.describe_blocked(own, other)
+        can_come = own.cluster_id not in other.unreachable and (own.locked or not other.locked)
+        return await self._with_other_way(reason) if can_come else NotFound(reason, field="target")
+
+    async def _with_other_way(self, reason: str) -> NotFound:
+        """Return the error that this node can't connect, with the command by which the other machine connects to this one."""
+        if self._local_node.membership is None:
+            return NotFound(reason, field="target")
+        command = self._invitations.join_command(await self._invitations.own_addresses())
+        return NotFound(
+            "join.other_way", reason=reason, command=command, node=self._local_node.member.name, field="target"
+        )
 
     async def _search(self) -> NodeInfo:
         """Return a node of the only other cluster on the network. If there is none, return another node of this cluster."""
@@ -126,9 +180,8 @@ class ManualJoin:
         await _wait_until(self._cluster_merge.other_clusters, SEARCH_S)
         own = self._local_node.announcement()
         # An announcement outlives its node by a minute, so only the nodes that answer count.
-        answers = await self._discovered.exchange_nodes(
-            node.api_address for node in self._discovered.nodes() if node.cluster_name == own.cluster_name
-        )
+        nodes = [node for node in self._discovered.nodes() if node.cluster_name == own.cluster_name]
+        answers = await self._ask(nodes)
         by_cluster = {node.cluster_id: node for node in answers if node.cluster_id}
         member = by_cluster.pop(own.cluster_id, None)
         if len(by_cluster) > 1:
@@ -136,6 +189,8 @@ class ManualJoin:
             raise Conflict("join.several", n=len(choices), choices=choices, field="target")
         if found := next(iter(by_cluster.values()), member):
             return found
+        if silent := self._cluster_merge.other_clusters():
+            raise await self._blocked(silent[0][0])
         raise NotFound("join.none_found", field="target")
 
     # -- decide ---------------------------------------------------------------------------------------------------
@@ -153,15 +208,32 @@ class ManualJoin:
             return True
         return cluster_choice.moves_into(self._local_node.announcement(), other)
 
-    async def _ask_other_side(self, other: NodeInfo) -> JoinResource:
+    async def _find_entrance(self, other: NodeInfo) -> NodeInfo | None:
+        """Return a node of this cluster to which `other` can connect, or None if this cluster has to move instead.
+
+        Raises `Conflict` if there is no such node, and this cluster must stay.
+        """
+        own = self._local_node.announcement()
+        if reachable := await self._peer_client.ask_way_back(other.api_address, own):
+            return reachable[0]
+        if cluster_choice.may_move_instead(own, other):
+            return None
+        text = "join.cannot_come_to_locked" if own.locked and not other.locked else "join.cannot_come"
+        raise Conflict(text, node=other.node_name, reason=cluster_choice.describe_blocked(other, own))
+
+    async def _ask_other_side(self, other: NodeInfo, entrance: NodeInfo) -> JoinResource:
         """Return the command that the user must run on the other node to move it into this cluster.
 
-        If this cluster is locked, the command contains a new invitation.
+        `entrance` is a node of this cluster, at the address at which the other node reaches it. If this cluster is locked, the
+        command contains a new invitation.
         """
         own = self._local_node.announcement()
         if own.standalone:
             raise Conflict("join.no_majority", node=own.node_name)
-        command = (await self._invitations.create()).command if own.locked else cluster_choice.join_command(own)
+        if own.locked:
+            command = (await self._invitations.create(entrance.api_address)).command
+        else:
+            command = cluster_choice.join_command(entrance)
         reason = "join.other_is_open" if own.locked and not other.locked else "join.other_is_smaller"
         sentences = [message(reason, nodes=self._names_in(other)), message("join.run_there", node=other.node_name)]
         return _resource("elsewhere", sentences, command=command, machine=other.node_name)
@@ -238,7 +310,7 @@ class ManualJoin:
             # The node may have begun the same move by itself, which makes the second attempt fail.
             if other.cluster_id not in (self._local_node.cluster_id, self._cluster_merge.destination):
                 raise
-        await self._wait_until_member(other.cluster_id)
+        await self._wait_until_working(other.cluster_id)
 
     async def _return_to(self, member: NodeInfo, code: str) -> None:
         """Ask a member of this node's own cluster to admit this node again.
@@ -250,22 +322,48 @@ class ManualJoin:
         response = await self._bootstrap.request_join(member.api_address, code=code, pinned=not code)
         if response.membership.cluster_id == self._local_node.cluster_id:
             self._local_node.learn(response.membership)
-        await self._wait_until_member(member.cluster_id)
 
-    async def _wait_until_member(self, cluster_id: str) -> None:
-        local_node, replica = self._local_node, self._replica
+    async def _wait_until_working(self, cluster_id: str) -> None:
+        """Wait until this node works in the cluster that has admitted it. Raises `Conflict` with the reason if it can't."""
 
-        def is_member() -> bool:
-            is_listed = local_node.has_registered and local_node.member.id in replica.committed.members
-            return local_node.cluster_id == cluster_id and is_listed and replica.ready and replica.has_leader
+        def works() -> bool:
+            self._node_status.keep_watching()
+            return self._local_node.cluster_id == cluster_id and self._leader_has_report()
 
-        if not await _wait_until(is_member, MERGE_TIMEOUT_S):
+        # At first, a missing path is no reason to give up, because the user may have just opened the firewall.
+        if await _wait_until(works, SETTLE_S):
+            return
+        await _wait_until(lambda: works() or self._missing_path_to_leader(), WORKING_TIMEOUT_S)
+        if works():
+            return
+        if self._local_node.cluster_id != cluster_id:
             raise NotReady("merge.in_progress")
+        path = self._missing_path_to_leader()
+        reason = describe_missing_path(path) if path else "join.no_report"
+        raise Conflict("join.cannot_work", node=self._local_node.member.name, reason=reason)
+
+    def _leader_has_report(self) -> bool:
+        """Return whether this node has registered, and the leader gets its status reports. Only then does it get work."""
+        local_node, replica, leader = self._local_node, self._replica, self._local_node.leader()
+        is_listed = local_node.has_registered and local_node.member.id in replica.committed.members
+        if not (is_listed and replica.ready and leader):
+            return False
+        # The leader sends its own report only in answer to one of this node.
+        return leader.id == local_node.member.id or self._node_status.is_online(leader.id)
+
+    def _missing_paths(self) -> list[MissingPath]:
+        return [path for path in self._node_status.missing_paths if self._local_node.member.id in path.nodes]
+
+    def _missing_path_to_leader(self) -> MissingPath | None:
+        leader = self._local_node.leader()
+        leader_id = leader.id if leader else self._node_status.leader_of_others
+        return next((path for path in self._missing_paths() if leader_id in path.nodes), None)
 
     def _joined(self) -> JoinResource:
         me = self._local_node.member
         others = sorted(member.name for member in self._replica.committed.members.values() if member.id != me.id)
-        return _resource("joined", [message("join.done", node=me.name, others=others)])
+        done = message("join.done", node=me.name, others=others)
+        return _resource("joined", [done, *map(describe_missing_path, self._missing_paths())])
 
 
 async def _wait_until(condition: Callable[[], object], timeout_s: float) -> bool:

@@ -79,6 +79,8 @@ class LocalNode:
         """The id, key and addresses of this node's cluster; None while the node has no cluster."""
         self.leaving = False
         """Whether this node is about to move to another cluster. While this is set, it admits no new nodes."""
+        self.unreachable_clusters: tuple[str, ...] = ()
+        """The value for `NodeInfo.unreachable`, which `Bootstrap` keeps current."""
         self._replica = replica
         self._discovered = discovered
         self._data_folder = data_folder
@@ -282,8 +284,12 @@ class LocalNode:
 
     def _is_registered(self) -> bool:
         """Return whether the cluster's record of this node is up to date."""
-        known = self._replica.committed.members.get(self.member.id)
-        return known is not None and known == self.member.registered(known)
+        members = self._replica.committed.members
+        known = members.get(self.member.id)
+        # A new member with this node's name and address is taken for its successor. But two containers on different machines
+        # can share both, so this node registers again, which shows that it still runs.
+        is_replaced = any(self.member.id in member.aliases for member in members.values())
+        return known is not None and known == self.member.registered(known) and not is_replaced
 
     @staticmethod
     def _log_once(last_reason: str, reason: str) -> str:
@@ -335,6 +341,7 @@ class LocalNode:
             locked=is_locked,
             standalone=self._replica.standalone and not self._replica.has_leader,
             downloads_log2=0 if is_locked else len(state.tasks).bit_length(),
+            unreachable=self.unreachable_clusters,
         )
 
     def exchange_nodes(self, other: NodeInfo) -> list[NodeInfo]:

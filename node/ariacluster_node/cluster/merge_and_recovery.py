@@ -313,7 +313,7 @@ class ClusterMerge:
         if now - self._asked_at >= QUERY_INTERVAL_S:
             self._asked_at = now
             self._discovered.query()
-        if not cluster_choice.cluster_to_join(announced, self._discovered.joinable_nodes()):
+        if not self._cluster_to_join():
             self._others_seen_at = None
             return None
         if self._others_seen_at is None:
@@ -325,11 +325,15 @@ class ClusterMerge:
             return None
         return await self._join_larger_cluster(own)
 
+    def _cluster_to_join(self) -> Join | None:
+        own, nodes = self._local_node.announcement(), self._discovered.joinable_nodes()
+        return cluster_choice.cluster_to_join(own, nodes) or cluster_choice.cluster_to_join_instead(own, nodes)
+
     async def _join_larger_cluster(self, own: Membership) -> Membership | None:
         """Ask the best other cluster to admit this node. Return None if that fails, or if this node is no longer alone."""
         # A newcomer that joins us now would be left behind. So stop admitting nodes, and then check again that we are alone.
         self._local_node.leaving = True
-        better = cluster_choice.cluster_to_join(self._local_node.announcement(), self._discovered.joinable_nodes())
+        better = self._cluster_to_join()
         into = None
         with contextlib.suppress(AriaClusterError):
             into = await self._request_join(better, own) if better else None
@@ -424,7 +428,9 @@ class ClusterMerge:
         Raises `Conflict` with the reason of the last refusal if no node admits it.
         """
         reason = message("merge.refused", node=target.nodes[0].node_name)
-        for node in target.nodes:
+        # Members behind firewalls would each cost seconds. If none answers, one is asked all the same, to get the reason.
+        reachable = await self._bootstrap.find_reachable(target.nodes) if len(target.nodes) > 1 else []
+        for node in reachable or target.nodes[:1]:
             try:
                 membership = (
                     await self._bootstrap.request_join(node.api_address, code=code, companions=companions)

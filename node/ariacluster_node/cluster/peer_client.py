@@ -198,6 +198,9 @@ class PeerClient(Protocol):
     async def fetch_certificate(self, api_address: str) -> bytes:
         """Return the certificate (DER) of the node at this address, without checking it."""
 
+    async def ask_way_back(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
+        """Return the nodes of this cluster to which the node at this address can connect, with the addresses that it uses."""
+
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
         """Ask the node at this address to admit this node. The request is sent only if that node has `certificate`.
 
@@ -371,6 +374,10 @@ class HttpPeerClient(PeerClient):
             return certificate_of(transport)
         finally:
             transport.abort()
+
+    async def ask_way_back(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
+        reply = await self._post_json(api_address, routes.PEER_WAY_BACK, own, JOIN_TIMEOUT, "plain")
+        return _decode(reply.body, list[NodeInfo], api_address)
 
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
         if link := self.links.best(self._peer_tls.member_of(certificate) or ""):

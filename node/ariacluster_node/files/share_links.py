@@ -11,12 +11,13 @@ any file, and a link to all files ends when a sync or a retry has brought new on
 import hmac
 import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyState, Task, name_of
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import RecordShare, RevokeLinks
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -89,10 +90,27 @@ class ShareLinks:
         return hmac.digest(key, signed, "sha256")[:_SIGNATURE_BYTES]
 
 
-def node_for_link(task: Task, me: Member, members: Iterable[Member]) -> Member:
+def hidden_members(own_id: str, reports: Iterable[StatusReport]) -> set[str]:
+    """Return the ids of the members whose address a browser on this node's LAN probably can't reach.
+
+    They are behind a firewall or NAT, which may include this node, or in another house.
+    """
+    hidden = set()
+    for report in reports:
+        for node, route in report.routes.items():
+            if route is None or route.is_tunnel:
+                if report.node == own_id:
+                    hidden.add(node)
+            elif route.is_call_back and own_id in (report.node, node):
+                hidden.add(node)
+    return hidden
+
+
+def node_for_link(task: Task, me: Member, members: Iterable[Member], hidden: Container[str] = ()) -> Member:
     """Return the node whose address a share link should have, so that the link works for as long as possible.
 
-    Any node can serve the link, but only while a node with the files is online, too.
+    Any node can serve the link, but only while a node with the files is online, too. The members with the ids in
+    `hidden` are avoided.
     """
     keeping = {copy.folder for copy in task.copies if not copy.surplus and copy.state is not CopyState.DAMAGED}
     # Skip link-local addresses (with "%"), which only work on the machine that has seen them.
@@ -105,9 +123,9 @@ def node_for_link(task: Task, me: Member, members: Iterable[Member]) -> Member:
         # A laptop changes its address, and serves only the other nodes when it is away from home.
         *(member for member in online if not member.sleeps),
         *holders,
-        me,
+        *online,
     ]
-    return in_order_of_preference[0]
+    return next((member for member in in_order_of_preference if member.id not in hidden), me)
 
 
 def _check_finished(task: Task, file: int) -> int:

@@ -15,6 +15,9 @@ _CLUSTER_ID = re.compile(r"[0-9A-Za-z_-]{1,64}")
 ShortText = Annotated[str, msgspec.Meta(max_length=255)]
 """A text of limited length. Anybody can send announcements, and nodes keep them and pass them on."""
 
+MAX_UNREACHABLE = 8
+"""The most clusters that a node announces as unreachable. Their ids must fit into one value of a TXT record."""
+
 
 class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """A node's announcement of itself and its cluster, as it is sent over mDNS."""
@@ -50,6 +53,8 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Whether the node has had no leader for a few seconds, and so admits no other nodes."""
     downloads_log2: int = 0
     """The bit length of the number of downloads in an open cluster. Unlike the number, it rarely has to be announced again."""
+    unreachable: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_UNREACHABLE)] = ()
+    """The ids of the clusters that the node should join, but can't connect to. They may be able to join it instead."""
 
     @property
     def api_address(self) -> str:

@@ -54,6 +54,9 @@ class FakePeerClient:
             await self._call("request_join", api_address)  # the attempt to join ends here
         return self.nodes[api_address].me.certificate
 
+    async def ask_way_back(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
+        return await (await self._call("ask_way_back", api_address)).bootstrap.find_way_back(own)
+
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
         return await (await self._call("request_join", api_address)).join_requests.answer(join_request)
 

@@ -97,7 +97,7 @@ async def test_reported_node_is_contacted(lan: FakeSite) -> None:
     third.discovered.add(member.local_node.announcement())
     membership = await asyncio.wait_for(node.bootstrap.run(), 5)
     assert membership.cluster_id == WELCOME.cluster_id
-    assert calls(lan, "exchange_nodes") == [other.api_address, third.api_address]
+    assert calls(lan, "exchange_nodes") == [other.api_address, third.api_address, member.api_address]
 
 
 async def test_nodes_of_other_clusters_are_not_contacted(lan: FakeSite) -> None:

@@ -16,6 +16,8 @@ from ariacluster.protocol.joining import JoinResource
 from ariacluster_node.cluster import manual_join
 from ariacluster_node.cluster.cluster_choice import cluster_to_join, join_advice, moves_into
 from ariacluster_node.cluster.merge_and_recovery import MERGE_DELAY_S
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Cancel, Command, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import SPEC, SiteNode, until
@@ -30,6 +32,11 @@ async def world(monkeypatch: pytest.MonkeyPatch) -> World:
     async def resolve(address: str) -> list[str]:
         return [address]  # on the fake network, names are addresses
 
+    def receive_reports(statuses: NodeStatuses) -> None:
+        for member in statuses._replica.state.members:
+            statuses.update(StatusReport(node=member))
+
+    monkeypatch.setattr(NodeStatuses, "keep_watching", receive_reports)  # These nodes run no `StatusReporter`.
     monkeypatch.setattr(manual_join, "_resolve", resolve)
     monkeypatch.setattr(manual_join, "SEARCH_S", 0.02)
     monkeypatch.setattr(manual_join, "POLL_INTERVAL_S", 0.002)
@@ -234,6 +241,9 @@ async def test_join_says_what_is_wrong_with_its_target(world: World) -> None:
     ("text", "expected"),
     [
         (" ", ("", "")),
+        ("fd7a:115c::7", ("[fd7a:115c::7]:8000", "")),
+        ("nas.tail1234.ts.net.", ("nas.tail1234.ts.net.:8000", "")),
+        ("100.64.0.2+[fd00::7]:9000/c0de", ("100.64.0.2:8000+[fd00::7]:9000", "c0de")),
         ("nas", ("nas:8000", "")),
         ("http://nas:9000/", ("nas:9000", "")),
         ("10.0.0.7:8000/c0de", ("10.0.0.7:8000", "c0de")),

@@ -94,7 +94,7 @@ async def test_found_cluster_is_joined(lan: FakeSite) -> None:
     assert await node.bootstrap.run() == membership, "it learns the member's Raft address"
     assert node.data_folder.memberships == [membership]
     assert not node.local_node.creates_log
-    assert lan.peers.calls == [("request_join", member.api_address)]
+    assert lan.peers.calls == [("exchange_nodes", member.api_address), ("request_join", member.api_address)]
 
 
 async def test_cluster_of_another_name_is_not_joined(lan: FakeSite) -> None:
@@ -136,7 +136,11 @@ async def test_refusing_node_is_skipped(lan: FakeSite) -> None:
     lan.peers.unreachable.add(one.api_address)
     node = await announced(fresh(lan, "a"))
     assert (await node.bootstrap.run()).peers == {two.me.id: two.me.raft_address}
-    assert lan.peers.calls == [("request_join", one.api_address), ("request_join", two.api_address)]
+    assert lan.peers.calls == [
+        ("exchange_nodes", one.api_address),
+        ("exchange_nodes", two.api_address),
+        ("request_join", two.api_address),
+    ]
 
 
 async def test_invited_node_retries_until_admitted(site: FakeSite) -> None:

@@ -7,7 +7,9 @@ import pytest
 from ariacluster.domain.errors import Conflict, NotFound
 from ariacluster.domain.member import MachineKind, Member
 from ariacluster.domain.task import Copy, FileEntry, Result, Task
-from ariacluster_node.files.share_links import ShareLinks, node_for_link
+from ariacluster_node.files.share_links import ShareLinks, hidden_members, node_for_link
+from ariacluster_node.peers.network_paths import Route
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Assign, Complete, Remove, Submit
 from tests.support.fakes.site import SPEC, FakeSite
 
@@ -98,3 +100,21 @@ def test_link_from_a_laptop_leads_to_the_node_that_lasts(holders: str, offline: 
         id=A, spec=SPEC, seq=1, created_at=0, updated_at=0, copies=tuple(Copy(folder=name) for name in holders.split())
     )
     assert node_for_link(task, members[0], members).name == chosen
+
+
+@pytest.mark.parametrize(
+    ("asked", "route", "chosen"),
+    [
+        ("nas", Route("10.0.0.2"), "workstation"),
+        ("nas", Route("10.0.0.2", is_call_back=True), "nas"),
+        ("workstation", Route("10.0.0.2", is_call_back=True), "nas"),
+        ("nas", Route("100.64.0.2", is_tunnel=True), "nas"),
+        ("workstation", Route("100.64.0.2", is_tunnel=True), "workstation"),
+        ("nas", None, "nas"),
+    ],
+)
+def test_link_avoids_a_node_behind_a_firewall_or_in_another_house(asked: str, route: Route | None, chosen: str) -> None:
+    members = {name: Member(id=name, name=name, address="", port=1, raft_address="") for name in ("nas", "workstation")}
+    task = Task(id=A, spec=SPEC, seq=1, created_at=0, updated_at=0, copies=(Copy(folder="workstation"),))
+    hidden = hidden_members(asked, [StatusReport(node="nas", routes={"workstation": route})])
+    assert node_for_link(task, members[asked], members.values(), hidden).name == chosen

@@ -213,6 +213,10 @@ class ZeroconfDiscovery:
             if self._zeroconf and self._own and self._info and (slept or loop.time() >= queried_at + QUERY_INTERVAL_S):
                 queried_at = loop.time()
                 self._zeroconf.zeroconf.async_send(query_own_id(self._own.node_id))
+                # A firewall may drop all queries for this node. If it announces itself unasked, the others can at least tell
+                # the user how to connect it.
+                if not self._nodes:
+                    await self.update(self._own)
 
     async def _refresh(self, *, query_all: bool = False) -> None:
         """Open the sockets once the network is up, follow changes of the interfaces, and query the nodes that are silent.

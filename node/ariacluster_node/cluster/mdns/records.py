@@ -9,7 +9,7 @@ from zeroconf.asyncio import AsyncServiceInfo
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import host_port
 from ariacluster_node.cluster.mdns.address_choice import Interface, reachable
-from ariacluster_node.peers.node_info import NodeInfo
+from ariacluster_node.peers.node_info import MAX_UNREACHABLE, NodeInfo
 
 log = structlog.get_logger()
 
@@ -31,6 +31,7 @@ _MAX_DUPLICATES = 16
 """Limit for the remembered nodes with this node's id. A stranger can announce any number, and a starting node asks each."""
 
 _NODE_ID = re.compile(r"[0-9a-f]{16}")
+_CLUSTER_ID = re.compile(r"[0-9a-f]{16}")
 _TOKEN = re.compile(r"[0-9A-Za-z._+-]{0,64}")
 """Matches a cluster id or a version in a TXT record."""
 _NUMBER = re.compile(r"[1-9][0-9]{0,14}")
@@ -99,6 +100,9 @@ def to_txt(own: NodeInfo) -> dict[str, bytes]:
             txt[key] = str(number)
     if own.recovered_from:
         txt["recovered"] = own.recovered_from
+    # Strangers choose these ids. One that no real cluster has must not make this node's record invalid.
+    if unreachable := list(filter(_CLUSTER_ID.fullmatch, own.unreachable)):
+        txt["unreachable"] = " ".join(unreachable)
     encoded = {key: value.encode() for key, value in txt.items()}
     if from_txt(entry_name(own.node_id), {k.encode(): v for k, v in encoded.items()}, own.port, own.address) is None:
         raise InvalidInput("cluster.not_announced")
@@ -151,6 +155,7 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
         locked=locked == 1,
         standalone=standalone == 1,
         downloads_log2=downloads_log2,
+        unreachable=tuple(_CLUSTER_ID.findall(_text(txt, b"unreachable") or "")[:MAX_UNREACHABLE]),
     )
 
 

@@ -35,6 +35,13 @@ def test_record_round_trip() -> None:
     assert from_txt(ENTRY, TXT, 8000, "10.0.0.1") == MINE
 
 
+def test_unreachable_clusters_are_announced_unless_their_ids_are_made_up() -> None:
+    real = tuple(f"{number:016x}" for number in range(7))
+    txt = to_txt(msgspec.structs.replace(MINE, unreachable=("x" * 255, *real)))
+    node = from_txt(ENTRY, {key.encode(): value for key, value in txt.items()}, 8000, "10.0.0.1")
+    assert node and node.unreachable == real
+
+
 def test_node_without_a_cluster_round_trip() -> None:
     fresh = NodeInfo(
         node_id=ID,
