@@ -55,7 +55,7 @@ PATHS = ("dir", "data", "aria2c", "ca_certificate", "tls_cert", "tls_key", "pass
 DEFAULT_DIR = "~/Downloads/aria-cluster"
 
 ADDRESS_SEPARATOR = "+"
-"""Stands between several addresses of one node in an invitation. A comma would split the value of `ARIACLUSTER_JOIN`."""
+"""Stands between several addresses in an invitation. A comma would split the value of `ARIACLUSTER_JOIN`."""
 
 SECRET_CHARS = {"password": MIN_PASSWORD_CHARS, "join_secret": 32}
 """The minimum length of each secret setting that can also be read from a file.

@@ -324,7 +324,7 @@ class Wiring:
             is_temporary=adapters.is_temporary,
             expects_lock=any([settings.password, settings.join_secret, *settings.join_codes.values()]),
         )
-        self.invitations = Invitations(self.local_node, replica, clock)
+        self.invitations = Invitations(self.local_node, replica, clock, self.node_status)
         self.join_requests = JoinRequests(self.local_node, replica, self.discovered, clock, settings.join_secret)
         self.home_networks = HomeNetworks(
             self.local_node,

@@ -52,6 +52,7 @@ async def join(request: web.Request) -> web.Response:
 async def invite(request: web.Request) -> web.Response:
     """Create an invitation with which one more machine can join, also if the cluster is locked."""
     services = await write_services(request)
+    await services.status_reporter.refresh()  # The reports say whether this node is behind a firewall.
     return json_response(await services.invitations.create())
 
 

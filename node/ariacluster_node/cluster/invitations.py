@@ -14,6 +14,7 @@ from ariacluster.node_settings import ADDRESS_SEPARATOR, Settings
 from ariacluster.protocol.cluster_resources import InvitationResource
 from ariacluster_node.cluster.join_proofs import join_key
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.commands import Invite
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.attached_networks import is_tunnel_address
@@ -26,10 +27,11 @@ INVITATION_MS = 3_600_000
 class Invitations:
     """Creates invitations to this node's cluster, for `ariacluster cluster invite` and `ariacluster join`."""
 
-    def __init__(self, local_node: LocalNode, replica: Replica, clock: Clock) -> None:
+    def __init__(self, local_node: LocalNode, replica: Replica, clock: Clock, node_status: NodeStatuses) -> None:
         self._local_node = local_node
         self._replica = replica
         self._clock = clock
+        self._node_status = node_status
 
     async def create(self, api_address: str = "") -> InvitationResource:
         """Create an invitation for one node, with the command to run there.
@@ -44,12 +46,24 @@ class Invitations:
         return InvitationResource(command=command, code=code, expires_at=datetime.fromtimestamp(expires_at / 1000, UTC))
 
     async def own_addresses(self) -> str:
-        """Return the target for `ariacluster join` that leads to this node from its LAN and from each of its VPNs."""
+        """Return the target for `ariacluster join` that leads to this cluster from this node's LAN and from its VPNs."""
         me = self._local_node.member
         tunnels = [host for host in me.addresses if await asyncio.to_thread(is_tunnel_address, host)]
-        # The first address that answers is used. The LAN's comes last, because another house may have it, too.
+        # The first address that answers is used. VPNs come first, because another house may have the LAN's, too.
         hosts = dict.fromkeys([*tunnels, me.address])
-        return ADDRESS_SEPARATOR.join(host_port(host, me.port) for host in hosts)
+        return ADDRESS_SEPARATOR.join([*(host_port(host, me.port) for host in hosts), *self._open_members()[:1]])
+
+    def _open_members(self) -> list[str]:
+        """Return the API addresses of the members that this node has to call back, because it is behind a firewall or NAT.
+
+        They do take connections, and accept this node's invitations.
+        """
+        me = self._local_node.member.id
+        return [
+            view.member.api_address
+            for view in self._node_status.views()
+            if view.online and view.report and (route := view.report.routes.get(me)) and route.is_call_back
+        ]
 
     def join_command(self, target: str) -> str:
         """Return the command with which another machine joins this cluster at `target`."""

@@ -363,7 +363,9 @@ class ManualJoin:
         me = self._local_node.member
         others = sorted(member.name for member in self._replica.committed.members.values() if member.id != me.id)
         done = message("join.done", node=me.name, others=others)
-        return _resource("joined", [done, *map(describe_missing_path, self._missing_paths())])
+        # The path to the leader has just worked, but may still be listed for a moment.
+        missing = [path for path in self._missing_paths() if path != self._missing_path_to_leader()]
+        return _resource("joined", [done, *map(describe_missing_path, missing)])
 
 
 async def _wait_until(condition: Callable[[], object], timeout_s: float) -> bool:

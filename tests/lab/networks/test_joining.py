@@ -25,7 +25,6 @@ UNFINISHED = {"url": "http://example.org/waits", "tags": {"no": "node"}}
 
 async def run(host: Host, arguments: str, code: int = 0) -> str:
     ran = await host.exec(sys.executable, "-m", "ariacluster", *shlex.split(arguments))
-    print("RAN", host.name, arguments, ran.code, ran.output)
     assert ran.code == code, ran.output
     return ran.output
 
@@ -51,9 +50,9 @@ async def problem_with(lab: Lab, host: Host, words: str, *, without: str = "clus
     return await lab.until(problem, f"the status of {host.name} says {words}", within=WITHIN_S)
 
 
-async def test_workstation_with_a_firewall_may_start_first_and_its_files_can_be_shared() -> None:
+async def test_workstation_with_a_firewall_may_start_first_and_its_links_and_invitations_work() -> None:
     async with Lab(hosts=3, ula=False) as lab:
-        workstation, nas, phone = lab.hosts
+        workstation, nas, other = lab.hosts
         origin = await lab.origin()
         await enable_firewall(workstation)
         await start(lab, workstation)
@@ -64,7 +63,9 @@ async def test_workstation_with_a_firewall_may_start_first_and_its_files_can_be_
         await run(workstation, "join")
         for host in (nas, workstation):
             [link] = re.findall(r"http://\S+", await run(host, f"share {task}"))
-            assert await shell(phone, f"curl -sf --noproxy '*' --max-time 20 {link} | wc -c") == "1000"
+            assert await shell(other, f"curl -sf --noproxy '*' --max-time 20 {link} | wc -c") == "1000"
+        await other.start("--join", (await run(workstation, "cluster invite")).split()[-1])
+        await lab.one_cluster(within=WITHIN_S)
 
 
 async def test_two_machines_with_firewalls_and_an_open_one_may_start_together() -> None:
@@ -110,7 +111,7 @@ async def test_join_fails_while_the_newcomer_has_no_path_to_the_leader() -> None
             text = await run(new, f"join {member.address} --yes", code=1)
             assert UFW in text and leader.name in text and "recover" not in text
         await enable_firewall(new, open_ports=[8000, 8001])
-        await run(new, f"join {member.address}")
+        assert UFW not in await run(new, f"join {member.address}")
         assert {node["status"] for node in await leader.get("/nodes")} == {"online"}
 
 
