@@ -208,13 +208,17 @@ class Bootstrap:
         All are tried at once, so that any number of nodes behind firewalls cost only one second.
         """
         nodes, cluster_id = nodes[:MAX_PROBES], nodes[0].cluster_id
-        answers = await asyncio.gather(*(self._probe(node.api_address) for node in nodes))
-        # Private addresses repeat behind NAT, so a different node may answer.
-        reachable = [node for node, answer in zip(nodes, answers, strict=True) if answer == node.node_id]
+        # Try twice, because a lost packet or a busy machine must not decide which cluster moves.
+        reachable = await self._probe_nodes(nodes) or await self._probe_nodes(nodes)
         others = tuple(other for other in self._local_node.unreachable_clusters if other != cluster_id)
         unreachable = others if reachable else (cluster_id, *others)
         self._local_node.unreachable_clusters = tuple(sorted(unreachable[:MAX_UNREACHABLE]))
         return reachable
+
+    async def _probe_nodes(self, nodes: Sequence[NodeInfo]) -> list[NodeInfo]:
+        answers = await asyncio.gather(*(self._probe(node.api_address) for node in nodes))
+        # Private addresses repeat behind NAT, so a different node may answer.
+        return [node for node, answer in zip(nodes, answers, strict=True) if answer == node.node_id]
 
     async def _probe(self, api_address: str) -> str:
         """Return the id of the node that answers at this address; empty if none does."""

@@ -376,7 +376,7 @@ class HttpPeerClient(PeerClient):
             transport.abort()
 
     async def ask_way_back(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
-        reply = await self._post_json(api_address, routes.PEER_WAY_BACK, own, JOIN_TIMEOUT, "plain")
+        reply = await self._post_json(api_address, routes.PEER_WAY_BACK, own, LIST_TIMEOUT, "plain")
         return _decode(reply.body, list[NodeInfo], api_address)
 
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
