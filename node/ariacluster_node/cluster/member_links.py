@@ -73,7 +73,7 @@ class MemberLinks:
         """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
         self._witness = missing_paths.Witness()
         self._presence: Presence | None = None
-        """What this node tells its linked members; None while `run` doesn't run."""
+        """The presence that this node sends to its linked members; None while `run` doesn't run."""
         self._presence_changed = asyncio.Event()
         """Set and replaced with each change of `_presence`."""
         self._named: dict[str, tuple[str, ...]] = {}

@@ -14,7 +14,7 @@ from ariacluster_node.peers.network_paths import LASTING_AFTER_S, MISSING_AFTER_
 class _Pair(NamedTuple):
     """The ids of two members that say that they don't reach each other."""
 
-    one: str
+    node: str
     other: str
     is_raft_only: bool
 
@@ -33,7 +33,7 @@ class Witness:
         self._since = {pair: self._since.get(pair, now) for pair in sorted(_unconnected(presences))}
         return tuple(
             MissingPath(
-                (presences[pair.one].endpoint, presences[pair.other].endpoint),
+                (presences[pair.node].endpoint, presences[pair.other].endpoint),
                 pair.is_raft_only,
                 is_lasting=now - since >= LASTING_AFTER_S,
             )

@@ -96,10 +96,10 @@ class NodeView(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the member reported to this leader, and then disappeared without shutting down or going to sleep."""
     is_unreachable: bool = False
     """Whether the member is known to run although it is not online, because a network path is missing."""
+    no_path_to: frozenset[str] = frozenset()
+    """The ids of the running members with which this one can't exchange files."""
 
     @property
     def absence(self) -> str:
         """The status to show while the member is not online: `unreachable`, or else `Member.absence`."""
         return "unreachable" if self.is_unreachable else self.member.absence
-    no_path_to: frozenset[str] = frozenset()
-    """The ids of the running members with which this one can't exchange files."""

@@ -136,7 +136,7 @@ class OwnAddresses:
 
     def _choose(self, routed: str, interfaces: list[Interface]) -> tuple[str, ...]:
         """Return the default route's address and those of the interfaces. A VPN comes last, even if it has that route."""
-        outward = usable(self._bind, [one for one in interfaces if not _GUEST_BRIDGE.match(one.name)])
+        outward = usable(self._bind, [interface for interface in interfaces if not _GUEST_BRIDGE.match(interface.name)])
         ips = [interface.ip for interface in outward if not (interface.ip.is_link_local or interface.ip.is_loopback)]
         # IPv4 comes first, so that the many IPv6 addresses of one interface don't push another one out.
         ips.sort(key=lambda ip: ip.version)
