@@ -342,7 +342,7 @@ class MemberLinks:
                 while True:
                     match await link.socket.receive():
                         case Presence() as presence:
-                            link.presence = presence
+                            link.update(presence)
                             self._named[link.node] = presence.api_addresses
                         case CallBack(ticket):
                             await slots.acquire()

@@ -9,9 +9,8 @@ from weakref import WeakSet
 
 import msgspec
 
-from ariacluster_node.links.messages import Hello, LinkMessage
+from ariacluster_node.links.messages import Hello, LinkMessage, Presence
 from ariacluster_node.peers.network_paths import Route
-from ariacluster_node.peers.node_info import NodeInfo
 
 
 class LinkSocket(Protocol):
@@ -44,13 +43,24 @@ class Link:
         """Whether this node has opened the link. If not, it may be unable to connect, and has to ask for call backs."""
         self.began_at = began_at
         """The loop time at which the handshake began. The member has answered since then."""
-        self.presence = hello.presence
+        self.update(hello.presence)
         self.is_tunnel = socket.is_tunnel or hello.is_tunnel
         self.is_forwarded = _without_scope(hello.local) != _without_scope(socket.remote)
         """Whether another machine passes the connection on. That may be a container's host, but also a stranger."""
         self.closed = asyncio.Event()
         self.connections: WeakSet[asyncio.Transport] = WeakSet()
         """The connections for requests that take the path of this link."""
+
+    def update(self, presence: Presence) -> None:
+        """Take the member's latest presence."""
+        node, (host, port) = presence.node, self.socket.remote
+        # A host that publishes a container's port 8000 as 9000 most likely publishes 8001 as 9001.
+        shift = port - node.port if self.is_dialed else 0
+        self.presence = presence
+        self.description = msgspec.structs.replace(
+            node, node_id=self.node, address=host, port=node.port + shift, raft_port=node.raft_port + shift
+        )
+        """The member's description of itself, with the address and the ports at which this node sees it."""
 
     @property
     def drawbacks(self) -> tuple[bool, ...]:
@@ -61,16 +71,6 @@ class Link:
     def route(self) -> Route:
         """The link as status reports describe it."""
         return Route(self.socket.remote[0], self.is_tunnel, is_call_back=not self.is_dialed)
-
-    @property
-    def description(self) -> NodeInfo:
-        """The member's description of itself, with the address and the ports at which this node sees it."""
-        node, (host, port) = self.presence.node, self.socket.remote
-        # A host that publishes a container's port 8000 as 9000 most likely publishes 8001 as 9001.
-        shift = port - node.port if self.is_dialed else 0
-        return msgspec.structs.replace(
-            node, node_id=self.node, address=host, port=node.port + shift, raft_port=node.raft_port + shift
-        )
 
     def abort_connections(self) -> None:
         """End the requests that take this path. Transfers then go on by themselves, over the best link."""
@@ -86,13 +86,14 @@ class LinkTable:
     def __init__(self) -> None:
         self._links: dict[str, dict[bool, Link]] = {}
         """The links by the member's id, and then by `Link.is_dialed`."""
+        self._best: dict[str, Link] = {}
         self._unlinked: defaultdict[str, WeakSet[asyncio.Transport]] = defaultdict(WeakSet)
         """The connections that were made to a member while it had no link. Its next link takes them over."""
         self._watchers: list[Callable[[str], None]] = []
 
     def best(self, node: str) -> Link | None:
         """Return the link along which to connect to the member with this id, if it has any."""
-        return min(self._links.get(node, {}).values(), key=lambda link: link.drawbacks, default=None)
+        return self._best.get(node)
 
     def dialed(self, node: str) -> Link | None:
         """Return the link that this node has opened to the member, if any."""
@@ -100,7 +101,7 @@ class LinkTable:
 
     def all_best(self) -> dict[str, Link]:
         """Return the best link of each linked member, by id."""
-        return {node: link for node in self._links if (link := self.best(node))}
+        return dict(self._best)
 
     def watch(self, callback: Callable[[str], None]) -> None:
         """Call `callback` with a member's id whenever it has gained or lost a link."""
@@ -115,7 +116,7 @@ class LinkTable:
                 other.abort_connections()  # A copy would otherwise stay in the tunnel, on its pooled connections.
         self._links.setdefault(link.node, {})[link.is_dialed] = link
         link.connections.update(self._unlinked.pop(link.node, ()))
-        self._notify(link.node)
+        self._choose_best(link.node)
 
     def track(self, node: str, link: Link | None, connection: asyncio.Transport) -> None:
         """Let a new connection to a member end with the `link` along which it was made, or else with the next link."""
@@ -131,16 +132,18 @@ class LinkTable:
         link.closed.set()
         link.abort_connections()
         del self._links[link.node][link.is_dialed]
-        if not self._links[link.node]:
-            del self._links[link.node]
-        self._notify(link.node)
+        self._choose_best(link.node)
 
     def close_all(self) -> None:
         """Close the links of all members."""
         for link in [link for links in self._links.values() for link in links.values()]:
             self.close(link)
 
-    def _notify(self, node: str) -> None:
+    def _choose_best(self, node: str) -> None:
+        if links := self._links[node].values():
+            self._best[node] = min(links, key=lambda link: link.drawbacks)
+        else:
+            del self._links[node], self._best[node]
         for watcher in self._watchers:
             watcher(node)
 

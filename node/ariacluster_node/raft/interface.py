@@ -143,7 +143,7 @@ class Consensus(Protocol):
     def is_connected(self, node: str) -> bool:
         """Return whether that node has answered this node in the last three seconds, and has not closed the connection.
 
-        Voters connect to all nodes, and so do learners without a leader. The call is cheap.
+        Voters connect to all nodes, and so do learners without a leader or with a single voter. The call is cheap.
         """
 
     def status(self) -> ConsensusStatus:
