@@ -27,8 +27,9 @@ async def arrived(lab: Lab, name: str, *hosts: Host, within: float = 120) -> Non
 
 
 async def count_bytes(receiver: Host, name: str, sender: Host) -> None:
-    """Begin to count what the sender's API sends to the receiver."""
-    rule = f"type filter hook input priority 0; ip saddr {sender.address} tcp sport 8000 counter;"
+    """Begin to count what the sender's API sends to the receiver. A node that has just started may also call back."""
+    not_raft = "tcp sport != 8001 tcp dport != 8001"
+    rule = f"type filter hook input priority 0; ip saddr {sender.address} {not_raft} counter;"
     await receiver.exec("nft", f"table ip {name} {{ chain count {{ {rule} }}; }}")
 
 
