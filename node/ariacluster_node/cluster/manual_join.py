@@ -139,6 +139,8 @@ class ManualJoin:
         await _wait_until(meant, SEARCH_S)
         if not (nodes := meant()):
             raise await self._no_answer(address, is_known_host=bool(resolved))
+        if self._discovered.linked_at(nodes[0].api_address):
+            return nodes[0]
         cluster_id = nodes[0].cluster_id
         nodes += [node for node in self._discovered.nodes() if cluster_id and node.cluster_id == cluster_id]
         if answers := await self._ask(nodes):

@@ -195,6 +195,7 @@ class ClusterMerge:
             self._leaderless_since = now
         if now - max(self._leaderless_since, self._asked_at) >= LEADERLESS_S:
             self._asked_at = now
+            await self._contact_invited(own, now)
             into = await self._accept_invitation(own) or await self._find_successor(own)
             if into is None:
                 await self._ask_members(own)
@@ -266,6 +267,9 @@ class ClusterMerge:
             # A stranger could remove this node just before the cluster is locked, so that it never learns of the lock.
             # The node has all secrets of the cluster, so it must stop serving strangers all the same.
             await local_node.set_locked_out(any(answer in _LOCKOUTS for answer in answers))
+        elif local_node.lock is None and any(node.locked for node in known):
+            # A member behind a firewall can't be asked. Its announcement proves nothing, but is enough to be careful.
+            await local_node.set_locked_out(True)
         unknown = [message("join.unknown_node", address=node.api_address) for node in nodes if node not in known]
         refusal = max(answers or unknown, default="")
         if refusal and refusal != self._replica.exclusion:
@@ -275,7 +279,7 @@ class ClusterMerge:
     async def _contact_invited(self, own: Membership, now: float) -> None:
         """Exchange known nodes with the addresses of `--join` that don't belong to members.
 
-        Without multicast, this node would never hear of the cluster at such an address.
+        Without multicast, this node would never hear of the cluster at such an address, or of a member that has moved there.
         """
         if now - self._contacted_at >= CONTACT_INTERVAL_S:
             self._contacted_at = now

@@ -112,9 +112,9 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     The version is None if the node left alone.
     """
     is_locked_out: bool = False
-    """Whether a member has refused this node because the cluster is locked.
+    """Whether a member has refused this node because the cluster is locked, or announces a lock and can't be asked.
 
-    The node was then removed before it could learn the lock.
+    The node was then removed or cut off before it could learn the lock.
     """
     addresses: dict[str, tuple[str, ...]] = {}
     """Each member's `Member.api_addresses` by node id, for a node that has not read the log yet."""

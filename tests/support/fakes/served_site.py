@@ -18,6 +18,7 @@ from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.api.responses import error_response
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.state.commands import Assign, Command, Complete, Fail, Pause, Register, Submit
+from ariacluster_node.wiring import Service
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
 from tests.support.resources import task_id
 
@@ -134,7 +135,7 @@ class ServedSite(FakeSite):
         left_out = [node.local_node.run, node.voter_changes.run, node.lost_node_monitor.run]
         left_out += [] if self._scheduling else [node.task_scheduler.run]
         services = [*node.node_services(), *node.cluster_services()]
-        self._loops[name] = [self._group.create_task(run()) for run in services if run not in left_out]
+        self.start_services(name, [run for run in services if run not in left_out])
         self.peers.unreachable.discard(node.api_address)
         await self.apis[name].start()
 
@@ -143,6 +144,9 @@ class ServedSite(FakeSite):
         await self.apis[name].stop()
         self.peers.unreachable.add(self.nodes[name].api_address)
         await self.stop_services(name)
+
+    def start_services(self, name: str, services: list[Service]) -> None:
+        self._loops[name] = [self._group.create_task(run()) for run in services]
 
     async def stop_services(self, name: str) -> None:
         loops = self._loops.pop(name, [])

@@ -336,6 +336,7 @@ async def others(site: ServedSite, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
     async with served_site(*ATTIC.nodes, cluster_id=ATTIC.id) as attic, served_site("barn", cluster_id=BARN.id) as barn:
         others = {ATTIC.id: attic, BARN.id: barn}
         site.peers.nodes |= attic.peers.nodes | barn.peers.nodes
+        attic.peers.nodes = barn.peers.nodes = site.peers.nodes
         moving = asyncio.create_task(move_between_clusters(site, others))
         yield others
         moving.cancel()
@@ -356,6 +357,7 @@ async def move_between_clusters(site: ServedSite, others: dict[str, ServedSite])
         await node.join_log()
         await node.local_node.register()
         await node.cluster_merge.import_state()
+        site.start_services("alpha", [node.status_reporter.run])
 
 
 async def discover(api: ServedApi, *clusters: OtherClusterResource) -> None:
