@@ -13,7 +13,7 @@ from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
 from tests.lab.test_copies import arrived
 from tests.lab.test_relays import Uplinks
-from tests.lab.test_voters import accepts_changes, voting
+from tests.lab.test_voters import accepts_changes, has_only_vote, voting
 
 from .equipment import enable_firewall, make_container, shell
 from .steps import PORTS, SIZE, all_online, cli, has_file, node_shows, reaches, start, work_together
@@ -219,3 +219,37 @@ async def test_five_nodes_with_mixed_firewalls_survive_their_leader() -> None:
         await lab.heal()
         await start(lab, closed)
         await work_together(lab, origin, closed, only_ipv6, label="back")
+
+
+@pytest.mark.slow
+async def test_removed_node_follows_the_lock_of_a_member_behind_a_firewall(tmp_path: Path) -> None:
+    (tmp_path / "password").write_text("correct horse battery")
+    async with Lab(hosts=3) as lab:
+        desktop, nas, stranger = lab.hosts
+        await enable_firewall(nas)
+        await start(lab, desktop, "--machine", "desktop")
+        await start(lab, nas)
+        await all_online(lab, nas, desktop)
+        await has_only_vote(lab, nas)
+        await nas.call("DELETE", f"/nodes/{desktop.name}?force=true")
+        assert len(await nas.get("/nodes")) == 1
+        await cli(nas, "cluster", "lock", "--yes", "--password-file", str(tmp_path / "password"))
+
+        async def is_refused() -> bool:
+            return (await stranger.call("GET", "/tasks", of=desktop))[0] == 401
+
+        await lab.until(is_refused, "the removed node refuses strangers", within=40)
+
+
+@pytest.mark.slow
+async def test_container_finds_the_nas_at_the_new_address_that_it_is_started_with() -> None:
+    async with Lab(hosts=3) as lab:
+        nas, container, machine = lab.hosts
+        await make_container(lab, container, on=machine)
+        await start(lab, nas)
+        await start(lab, container, "--join", nas.address)
+        await all_online(lab, nas, container)
+        await container.stop()
+        await nas.readdress("10.77.0.50")
+        await container.start("--join", nas.address)
+        await all_online(lab, nas, container)
