@@ -135,7 +135,7 @@ async def _respond_with_file(request: web.Request, task: Task, index: int) -> we
     async def forward(node: str, is_last: bool) -> web.StreamResponse:
         name = request.app[FILES].name_at(task, node, index)
         return await _forward(
-            request, node, paths.TASK_FILE.format(id=task.id, index=index), name, inline=inline, is_last=is_last
+            request, task, node, paths.TASK_FILE.format(id=task.id, index=index), name, inline=inline, is_last=is_last
         )
 
     return await _respond(request, task, send, forward)
@@ -168,7 +168,7 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
 
     async def forward(node: str, is_last: bool) -> web.StreamResponse:
         path = paths.TASK_ARCHIVE.format(id=task.id) + (f"?files={','.join(map(str, indexes))}" if indexes else "")
-        return await _forward(request, node, path, archive_name(task), inline=False, is_last=is_last)
+        return await _forward(request, task, node, path, archive_name(task), inline=False, is_last=is_last)
 
     return await _respond(request, task, send, forward)
 
@@ -271,7 +271,7 @@ async def _respond(
 
 
 async def _forward(
-    request: web.Request, node: str, path: str, name: str, *, inline: bool, is_last: bool
+    request: web.Request, task: Task, node: str, path: str, name: str, *, inline: bool, is_last: bool
 ) -> web.StreamResponse:
     """Request `path` from another node and pass its bytes on as the file `name`, or raise that node's error."""
     if "fresh" in request.query:
@@ -284,9 +284,8 @@ async def _forward(
             if peer_response.status >= 400 and peer_response.status != 416:
                 raise await peer_response.read_error()
             headers = forwarded_file_headers(peer_response.status, peer_response.headers, name, inline=inline)
-            return await _stream(
-                request, web.StreamResponse(status=peer_response.status, headers=headers), peer_response.blocks()
-            )
+            async with aclosing(request.app[FILES].blocks_of(task, node, path, peer_response)) as blocks:
+                return await _stream(request, web.StreamResponse(status=peer_response.status, headers=headers), blocks)
 
 
 async def _send_file(request: web.Request, content: FileContent, *, inline: bool) -> web.StreamResponse:

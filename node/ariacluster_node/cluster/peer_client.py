@@ -5,7 +5,7 @@ import hashlib
 import io
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from enum import StrEnum
 from itertools import chain, islice
@@ -65,7 +65,8 @@ LIST_TIMEOUT = aiohttp.ClientTimeout(total=10.0, sock_connect=2.0)
 LIVE_TIMEOUT = aiohttp.ClientTimeout(total=2.0)
 TRANSFER_TIMEOUT = aiohttp.ClientTimeout(total=8.0)
 
-FILE_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=3.0, sock_read=60.0)
+FILE_SILENCE_S = 60.0
+FILE_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=3.0, sock_read=FILE_SILENCE_S)
 """Timeouts for reading a file from another node.
 
 The limit for silence is long, because the file of a running download may pause. It is needed because a node that has lost
@@ -166,7 +167,7 @@ class PeerResponse:
         self._response = response
         self._sender = sender
 
-    async def blocks(self) -> AsyncIterator[bytes]:
+    async def blocks(self) -> AsyncGenerator[bytes, None]:
         """Yield the body as it arrives. Raises `Unavailable` if the connection is lost."""
         try:
             async for block in self._response.content.iter_any():
@@ -234,6 +235,7 @@ class PeerClient(Protocol):
         """Send a request for a file of any size. `path` includes the query. The response may be an error.
 
         The request has a member's rights, so `path` and the names of `headers` must never come from a client.
+        If the node does not answer, the cause of `Unavailable` is the error of the network.
         """
 
     async def open_relay(self, member: Member, task_id: str, request: bytes) -> PeerResponse:
@@ -462,7 +464,7 @@ class HttpPeerClient(PeerClient):
                 read_bufsize=FILE_BUFFER,
             )
         except _NETWORK_ERRORS as error:
-            raise _no_answer(member.name, error) from None
+            raise _no_answer(member.name, error) from error
         async with response:
             yield PeerResponse(response, member.name)
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, closing, suppress
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -20,6 +21,7 @@ from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerRespo
 from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.files.folder_reconciler import TASKS_PER_STEP, FolderReconciler
 from ariacluster_node.files.location_resources import holder_gone
+from ariacluster_node.files.resumed_reads import resumed_blocks
 from ariacluster_node.files.running_files import RunningFile, RunningGroupFile, next_gap, pieces_of, read_blocks
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message
@@ -272,6 +274,14 @@ class TaskFiles:
                 raise self._unreachable(node) from None
             yield response
 
+    def blocks_of(self, task: Task, node: str, path: str, response: PeerResponse) -> AsyncGenerator[bytes, None]:
+        """Yield the body of a response of `request_file`. If possible, go on after a lost connection."""
+        # A zip archive has no ETag, and a running file of a group keeps its ETag when it starts over with other content.
+        is_running_in_group = task.listing is not None and routes.MODIFIED not in response.headers
+        if "ETag" not in response.headers or is_running_in_group:
+            return response.blocks()
+        return resumed_blocks(response, partial(self._peers.request_file, self._member(node), "GET", path))
+
     async def open(self, task: Task, index: int) -> FileContent:
         """Open the file number `index` of a task on this node. The caller closes `file`."""
         # The ETag is the same during the download and on every copy, so that a reader can continue anywhere.
@@ -341,8 +351,9 @@ class TaskFiles:
             if response.status != 206:
                 raise await response.read_error()
             check_version(response.headers.get("ETag", ""))
-            async for block in response.blocks():
-                yield block
+            async with aclosing(self.blocks_of(task, node, path, response)) as blocks:
+                async for block in blocks:
+                    yield block
 
     async def archive(self, task: Task, indexes: Collection[int]) -> ArchiveContent:
         """Return a zip archive of these files of a completed task on this node, of all if `indexes` is empty."""
