@@ -283,6 +283,9 @@ class LockService:
         confirmed = await asyncio.gather(*map(self._ask_to_confirm, members))
         missing = [member for member, is_done in zip(members, confirmed, strict=True) if not is_done]
         if online := [member.name for member in missing if self._node_status.is_reachable(member.id)]:
+            if online == [member.name for member in missing if member.id in self._replica.no_path_to]:
+                me = self._replica.state.name_of(self._replica.node_id)
+                raise UnknownOutcome("auth.unconfirmed_no_path", nodes=online, node=me)
             raise UnknownOutcome("auth.unconfirmed", nodes=online)
         return AccessChangeResource(
             locked=self._authenticator.lock is not None, offline=[member.name for member in missing]

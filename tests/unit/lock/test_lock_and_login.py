@@ -121,6 +121,18 @@ async def test_online_node_that_does_not_confirm_is_an_error(
         await lock(owner)
 
 
+async def test_missing_path_is_named_if_it_prevents_the_confirmation(
+    site: ServedSite, owner: NodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lock_and_login, "CONFIRM_TIMEOUT_S", 0.3)
+    gamma = site.nodes["gamma"]
+    site.peers.unreachable.add(gamma.api_address)
+    for name in ("alpha", "beta"):
+        site.nodes[name].replica.no_path_to = frozenset({gamma.replica.node_id})
+    with pytest.raises(UnknownOutcome, match="can't reach gamma"):
+        await lock(owner)
+
+
 async def test_new_password_ends_logins_and_new_lock_ends_everything(site: ServedSite, owner: NodeClient) -> None:
     [task] = await site.put("pending")
     await site.publish(task, {"film": b"content"})
