@@ -233,8 +233,12 @@ class HomeNetworks:
         for host in beacon.exchange(networks, {laptop.port for laptop in laptops}):
             for laptop in laptops:
                 self._discovered.note_host(laptop.id, host)
-        links = self._links.all_best().values()
-        hosts = [link.socket.remote[0] for link in links if self._leads_to_member_at_home(link)]
+        for link in self._links.all_best().values():
+            if link.began_at < self._changed_at:
+                # Its handshake may have taken place in the previous network, just before the laptop fell asleep.
+                self._links.close(link)
+        links = [link for link in self._links.all_best().values() if link.began_at >= self._changed_at]
+        hosts = [link.socket.remote[0] for link in links if _leads_to_member_at_home(link)]
         homes = await asyncio.to_thread(lambda: {found for host in hosts if (found := network_of(host, networks))})
         await self.is_private()
         async with self._lock:
@@ -244,12 +248,10 @@ class HomeNetworks:
             await self._remember([home for home in homes if home.name not in self._forgotten])
             self._decide()
 
-    def _leads_to_member_at_home(self, link: Link) -> bool:
-        # The link may have been opened in the previous network, just before the laptop fell asleep.
-        if link.began_at < self._changed_at:
-            return False
-        # Laptops that travel together must not take a café for their home.
-        return not (link.presence.is_private or link.is_tunnel or link.is_forwarded)
+
+def _leads_to_member_at_home(link: Link) -> bool:
+    # Laptops that travel together must not take a café for their home.
+    return not (link.presence.is_private or link.is_tunnel or link.is_forwarded)
 
 
 class _Beacon:

@@ -5,6 +5,7 @@ both ends, too.
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 
@@ -21,6 +22,7 @@ from ariacluster_node.links import missing_paths
 from ariacluster_node.links.call_backs import CallBacks
 from ariacluster_node.links.messages import CallBack, Hello, Presence
 from ariacluster_node.links.table import Link, LinkSocket, LinkTable
+from ariacluster_node.links.websocket import SILENCE_S
 from ariacluster_node.peers.network_paths import Route
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, run_all, until_next
@@ -40,6 +42,9 @@ HANDSHAKE_TIMEOUT_S = 3.0
 
 FIRST_RETRY_S, MAX_RETRY_S = 0.25, 8.0
 """The first and the longest delay in seconds until the same addresses are dialed again."""
+
+OUTDATED_S = SILENCE_S + 3 * POLL_INTERVAL_S
+"""Seconds for which a presence may still name a dead leader: its sender may have lost power, too."""
 
 MAX_HINTED_DIALS = 128
 """Limit for the announced addresses that are dialed at the same time. A stranger can announce all 254 of a home network."""
@@ -80,6 +85,8 @@ class MemberLinks:
         """The API addresses that each member has last named itself. Without a leader, it can't register them."""
         self._forwarded: list[dict[str, str]] = []
         """The `Presence.forwarded` of the linked members that have any."""
+        self._followed_at: dict[str, float] = {}
+        """The loop time at which this node last followed each leader, by id."""
         self._hinted_dials = asyncio.Semaphore(MAX_HINTED_DIALS)
         self._wake = WakeEvent()
         self._wake_dialer: dict[str, WakeEvent] = {}
@@ -164,11 +171,24 @@ class MemberLinks:
         witnessed = self._witness.observe(presences | {local_node.member.id: own}, loop_time())
         own = msgspec.structs.replace(own, witnessed=witnessed)
         self._node_status.missing_paths = missing_paths.combine([own, *presences.values()])
-        self._node_status.leader_of_others = max((presence.leader for presence in presences.values()), default="")
+        self._node_status.leader_of_others = self._leader_of_others(presences)
         if own != self._presence:
             self._presence = own
             self._presence_changed.set()
             self._presence_changed = asyncio.Event()
+
+    def _leader_of_others(self, presences: Mapping[str, Presence]) -> str:
+        """Return the id of a leader that linked members follow without this node, or an empty string."""
+        status, me, now = self._replica.status, self._local_node.member.id, loop_time()
+        if status and status.leader and self._replica.has_leader:
+            self._followed_at[status.leader] = now
+        for node, presence in presences.items():
+            may_have_died = now - self._followed_at.get(presence.leader, -math.inf) < OUTDATED_S
+            # A frozen leader keeps its links. One that runs has noticed that this node doesn't follow it.
+            may_be_frozen = presence.leader == node and me not in presence.without_raft
+            if presence.leader and not (may_have_died or may_be_frozen):
+                return presence.leader
+        return ""
 
     def _point_raft_at(self, links: Mapping[str, Link]) -> None:
         if self._replica.status is None:

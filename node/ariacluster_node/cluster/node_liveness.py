@@ -65,7 +65,7 @@ class NodeStatuses:
         self._missing_paths: tuple[MissingPath, ...] = ()
         self._no_path_to = other_ends(())
         self.leader_of_others = ""
-        """The id of the leader that the linked members follow, or empty. It is known even if this node can't reach it."""
+        """The id of the leader that the linked members follow without this node, or empty."""
         self._reports: dict[str, LatestReport] = {}
         self._reported_at: dict[str, float] = {}
         """When each node last sent a report directly to this node (monotonic seconds). Forwarded reports don't count."""

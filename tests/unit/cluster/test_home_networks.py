@@ -141,9 +141,10 @@ async def test_only_a_member_at_home_on_the_same_network_makes_it_home(
     presence = Presence(node=node.local_node.announcement(), is_private=other == "travels along")
     hello = Hello(presence, ("elsewhere" if other == "forwarded" else "b", 8000), is_tunnel=other == "in a tunnel")
     began_at = fell_asleep_at if other == "before sleep" else loop_time()
-    laptop.node.adapters.links.add(Link(node.me.id, socket, hello, is_dialed=True, began_at=began_at))
+    link = Link(node.me.id, socket, hello, is_dialed=True, began_at=began_at)
+    laptop.node.adapters.links.add(link)
     async with background_tasks(laptop.homes.run()):
-        await until(lambda: bool(laptop.node.discovered.nodes()))
+        await until(link.closed.is_set if other == "before sleep" else lambda: bool(laptop.node.discovered.nodes()))
     assert laptop.homes.private == (other != "member")
 
 
