@@ -61,7 +61,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     lasting_no_path_to: frozenset[str] = frozenset()
     """The members in `no_path_to` for which that is more than a short outage."""
     no_path_to_away: frozenset[str] = frozenset()
-    """The laptops away from home to which the node has no path. They count for the lead, but never for a vote."""
+    """The laptops away from home to which the node has no path. They count for the lead, but promote no learner."""
     is_barred: bool = False
     """Whether the node must leave the vote to a member to which it has no path. `next_voter_change` decides this."""
 
@@ -228,11 +228,13 @@ def _single_voter(nodes: Collection[PeerStatus], leader: str) -> PeerStatus:
 
     If all nodes are stopping, one of the present voters has to keep its vote.
     """
-    cut_off_now = next(peer.no_path_to for peer in nodes if peer.node == leader)
+    current = next(peer for peer in nodes if peer.node == leader)
 
     def rank(peer: PeerStatus) -> tuple[int, ...]:
-        obstacles = (not peer.member, not peer.is_eligible, len(peer.no_path_to - cut_off_now))
-        drawbacks = (_ABSENCE[peer.machine], len(peer.lasting_no_path_to), peer.booted_at)
+        obstacles = (not peer.member, not peer.is_eligible, len(peer.no_path_to - current.no_path_to))
+        # A learner gains nothing by reaching more away laptops, or the vote would move whenever one of them wakes up.
+        laptops_cut_off = peer.no_path_to_away if peer.voter else peer.no_path_to_away | current.no_path_to_away
+        drawbacks = (_ABSENCE[peer.machine], len(peer.lasting_no_path_to), len(laptops_cut_off), peer.booted_at)
         return (*obstacles, *drawbacks, peer.node != leader, not peer.voter)
 
     voters = [peer for peer in nodes if peer.node == leader or (peer.voter and _is_responsive(peer, leader))]

@@ -146,3 +146,13 @@ async def test_nodes_are_grouped_by_their_route() -> None:
     assert ways(leader, "a") == [("bc", "lan", True), ("d", "vpn", False), ("fg", "lan", False)]
     assert ways(leader, "b") == [("", "lan", False)], "many nodes with the usual route are not named"
     assert ways(leader, "h") == [], "it is offline"
+
+
+async def test_missing_path_between_an_away_laptop_and_the_leader_is_a_problem() -> None:
+    site = FakeSite()
+    leader, witness, laptop = await site.up("abc")
+    site.report_from(*"abc")
+    site.consensus.cut(laptop.me.id)
+    laptop.node_status.leader_of_others = leader.me.id
+    block(site, "ac", away="c")
+    assert all("path.away" in codes(node) for node in (leader, witness, laptop))

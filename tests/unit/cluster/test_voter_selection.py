@@ -228,3 +228,10 @@ def test_away_laptop_moves_the_lead_but_no_vote() -> None:
     paths = [missing_path(other, "z", is_lasting=True, away="z") for other in "la"]
     assert outcome(with_paths([L, A, B, laptop], paths)) == "bal"
     assert outcome(with_paths([L, node("x"), laptop], paths[:1])) == "l"
+
+
+def test_last_of_equally_good_voters_is_one_that_an_away_laptop_reaches() -> None:
+    older, laptop = node("l", "voter old"), node("z", "voter laptop silent")
+    paths = [missing_path("l", "z", away="z")]
+    assert outcome(with_paths([older, A, laptop], paths)) == "a"
+    assert outcome(with_paths([older, node("a", "voter desktop"), laptop], paths)) == "l"

@@ -61,7 +61,9 @@ class Reachability:
         status = self._replica.status
         leader = (status and status.leader) or self._node_status.leader_of_others
         suspected = self._suspected_paths()
-        paths = [path for path in (*self._node_status.missing_paths, *suspected) if not is_expected(path)]
+        known = (*self._node_status.missing_paths, *suspected)
+        # Even a laptop away from home needs the leader, or it gets neither tasks nor copies.
+        paths = [path for path in known if leader in path.nodes or not is_expected(path)]
         paths.sort(key=lambda path: leader not in path.nodes)
         problems = [
             describe_suspected_path(path) if path in suspected else describe_missing_path(path)
