@@ -133,7 +133,8 @@ def record_dials(peer: Peer, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 # -- routes -----------------------------------------------------------------------------------------------------
 
 
-async def test_one_open_side_at_any_address_is_enough() -> None:
+async def test_one_open_side_at_any_address_is_enough(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member_links, "MAX_CALL_BACKS", 2)
     async with cluster("ab", open_nodes="a") as (a, b):
         await a.link_to(b)
         await asyncio.gather(b.reaches(a), *(a.reaches(b) for _ in range(2 * member_links.MAX_CALL_BACKS)))

@@ -23,7 +23,7 @@ from ariacluster_node.links.call_backs import CallBacks
 from ariacluster_node.links.messages import CallBack, Hello, Presence
 from ariacluster_node.links.table import Link, LinkSocket, LinkTable
 from ariacluster_node.links.websocket import SILENCE_S
-from ariacluster_node.peers.network_paths import Route
+from ariacluster_node.peers.network_paths import MissingPath, Route, other_ends
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, run_all, until_next
 
@@ -77,6 +77,7 @@ class MemberLinks:
         self._is_private = is_private
         """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
         self._witness = missing_paths.Witness()
+        self._remembered_paths: list[MissingPath] = []
         self._presence: Presence | None = None
         """The presence that this node sends to its linked members; None while `run` doesn't run."""
         self._presence_changed = asyncio.Event()
@@ -172,6 +173,7 @@ class MemberLinks:
         own = msgspec.structs.replace(own, witnessed=witnessed)
         self._node_status.missing_paths = missing_paths.combine([own, *presences.values()])
         self._node_status.leader_of_others = self._leader_of_others(presences)
+        self._remember_missing_paths(presences | {local_node.member.id: own})
         if own != self._presence:
             self._presence = own
             self._presence_changed.set()
@@ -189,6 +191,12 @@ class MemberLinks:
             if presence.leader and not (may_have_died or may_be_frozen):
                 return presence.leader
         return ""
+
+    def _remember_missing_paths(self, presences: Mapping[str, Presence]) -> None:
+        """Keep the missing paths for placement while an end is offline, because it will wake up with the same firewall."""
+        paths = (*self._remembered_paths, *self._node_status.missing_paths)
+        self._remembered_paths = missing_paths.not_seen_linked(paths, presences)
+        self._node_status.had_no_path_to = other_ends(self._remembered_paths)
 
     def _point_raft_at(self, links: Mapping[str, Link]) -> None:
         if self._replica.status is None:

@@ -64,6 +64,8 @@ class NodeStatuses:
         self.speeds = SpeedHistory(clock)
         self._missing_paths: tuple[MissingPath, ...] = ()
         self._no_path_to = other_ends(())
+        self.had_no_path_to = other_ends(())
+        """`NodeView.had_no_path_to` for the id of any member. `MemberLinks` keeps this current."""
         self.leader_of_others = ""
         """The id of the leader that the linked members follow without this node, or empty."""
         self._reports: dict[str, LatestReport] = {}
@@ -243,6 +245,7 @@ class NodeStatuses:
             vanished=vanished,
             is_unreachable=is_unreachable,
             no_path_to=self._no_path_to[node],
+            had_no_path_to=self.had_no_path_to[node],
         )
 
 

@@ -52,6 +52,16 @@ def combine(witnesses: Iterable[Presence]) -> tuple[MissingPath, ...]:
     return tuple(sorted(by_pair.values()))
 
 
+def not_seen_linked(paths: Iterable[MissingPath], presences: Mapping[str, Presence]) -> list[MissingPath]:
+    """Return each of these paths once, unless one of its ends says that it has a link to the other."""
+
+    def has_link(node: str, other: str) -> bool:
+        return node in presences and other not in presences[node].without_link
+
+    by_pair = {path.nodes: path for path in paths if not path.is_raft_only}
+    return [path for (node, other), path in by_pair.items() if not (has_link(node, other) or has_link(other, node))]
+
+
 def _unconnected(presences: Mapping[str, Presence]) -> Iterator[_Pair]:
     for node, presence in presences.items():
         for other in presence.without_link & presences.keys():

@@ -98,6 +98,8 @@ class NodeView(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the member is known to run although it is not online, because a network path is missing."""
     no_path_to: frozenset[str] = frozenset()
     """The ids of the running members with which this one can't exchange files."""
+    had_no_path_to: frozenset[str] = frozenset()
+    """The ids of the members, running or not, to which it has had no link since a path was missing. Only for placement."""
 
     @property
     def absence(self) -> str:

@@ -31,13 +31,14 @@ class DeliveryPaths:
             return ""  # The user has chosen the node. If it can't deliver, the files wait there.
         if view.member.away and not self._is_named(view.member, requirements) and self._is_anybody_home():
             return message("unavailable.away", node=view.member.name)
-        if not view.no_path_to:
+        no_path_to = view.no_path_to | view.had_no_path_to
+        if not no_path_to:
             return ""
         folders = self._targets(requirements)
         receivers = [self._receiver(folder) for folder in folders]
-        cut_off = [member for member in receivers if member.id in view.no_path_to]
+        cut_off = [member for member in receivers if member.id in no_path_to]
         # One target is enough, because the others can fetch the files from there.
-        reaches_one = any(_is_running(member) and member.id not in view.no_path_to for member in receivers)
+        reaches_one = any(_is_running(member) and member.id not in no_path_to for member in receivers)
         if not cut_off or reaches_one or view.member.folder in folders:
             return ""
         return _no_path_reason(view.member, cut_off[0])

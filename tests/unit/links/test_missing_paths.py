@@ -1,9 +1,10 @@
 from msgspec.structs import replace
 
 from ariacluster_node.links.messages import Presence
-from ariacluster_node.links.missing_paths import Witness, combine
+from ariacluster_node.links.missing_paths import Witness, combine, not_seen_linked
 from ariacluster_node.peers.network_paths import LASTING_AFTER_S, MISSING_AFTER_S
 from ariacluster_node.peers.node_info import NodeInfo
+from tests.support.missing_paths import missing_path
 
 
 def presence(node: str, without_link: str = "", without_raft: str = "") -> Presence:
@@ -41,3 +42,11 @@ def test_path_is_named_once_and_lasts_if_any_witness_says_so() -> None:
         replace(presence("c"), witnessed=witness.observe(APART, now)) for now in (0, MISSING_AFTER_S, LASTING_AFTER_S)
     )
     assert combine([new, old]) == combine([old, new]) == old.witnessed
+
+
+def test_path_is_remembered_until_its_ends_are_linked() -> None:
+    path = missing_path("a", "b")
+    for presences in (APART, {"a": APART["a"]}, {}):
+        assert not_seen_linked([path, path], presences) == [path]
+    for node in "ab":
+        assert not_seen_linked([path], {node: presence(node)}) == []

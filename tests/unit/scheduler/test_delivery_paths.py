@@ -120,3 +120,9 @@ def test_away_laptop_takes_no_part_in_relays(owner: str, relays: list[str]) -> N
     commit(state, *(Register(replace(node, tags={"uplink": node.name})) for node in (ANN, BOB, LAPTOP)))
     commit(state, Assign("t0", 1, owner, ""))
     assert choose_relays(state, state.tasks["t0"], idle_nodes(state, views(state)), 1) == relays
+
+
+def test_node_that_had_no_path_to_a_sleeping_target_gets_none_of_its_tasks() -> None:
+    state = many(deliver_to="bob")
+    settle(state, [replace(view(ANN), had_no_path_to=frozenset("b")), replace(view(BOB), online=False), view(CAT)], 1)
+    assert state.busy_nodes() == ["c"]
