@@ -34,6 +34,7 @@ from ariacluster_node.scheduler.placement import (
     penalties,
     reserved_for,
     stays_on,
+    unavailable_reason,
 )
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Expire, Move, Release, StopSeeding, UseSpare
@@ -83,7 +84,8 @@ LONG_HOLD_MS = 10_000
 def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate]:
     """Return each node with its current load and free space, as input for `placement.choose`."""
     views = list(nodes)
-    paths = DeliveryPaths(views)
+    can_download_at_home = any(not (view.member.away or unavailable_reason(view, state.settings)) for view in views)
+    paths = DeliveryPaths(views, can_download_at_home=can_download_at_home)
     fastest = max((view.report.peak_speed for view in views if view.report), default=0)
     return [
         build_candidate(

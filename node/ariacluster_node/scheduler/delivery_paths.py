@@ -15,9 +15,13 @@ NO_PATH = "unavailable.no_path"
 
 
 class DeliveryPaths:
-    """The ways that files can take between these nodes."""
+    """The ways that files can take between these nodes.
 
-    def __init__(self, views: Iterable[NodeView] = ()) -> None:
+    `can_download_at_home` says whether any node at home takes tasks. Otherwise, a laptop has nobody to leave them to.
+    """
+
+    def __init__(self, views: Iterable[NodeView] = (), *, can_download_at_home: bool = False) -> None:
+        self._can_download_at_home = can_download_at_home
         self._views = {view.member.id: view for view in views}
         self._lacks_paths = any(view.no_path_to for view in self._views.values())
 
@@ -29,7 +33,7 @@ class DeliveryPaths:
         """Return why a node that matches the requirements is in the wrong place for the task; empty if it may run it."""
         if requirements.node is not None:
             return ""  # The user has chosen the node. If it can't deliver, the files wait there.
-        if view.member.away and not self._is_named(view.member, requirements) and self._is_anybody_home():
+        if view.member.away and not self._is_named(view.member, requirements) and self._can_download_at_home:
             return message("unavailable.away", node=view.member.name)
         no_path_to = view.no_path_to | view.had_no_path_to
         if not no_path_to:
@@ -76,10 +80,6 @@ class DeliveryPaths:
         has_wanted_tag = not member.tags.items().isdisjoint(requirements.tags + requirements.preferred_tags)
         is_target = requirements.deliver_to != ALL and bool(targets(requirements.deliver_to, [member]))
         return has_wanted_tag or is_target or self.is_only_target(member, requirements)
-
-    def _is_anybody_home(self) -> bool:
-        """Return whether a node at home is online. Otherwise, a laptop has nobody to leave the downloads to."""
-        return any(view.online and not view.member.away for view in self._views.values())
 
 
 def _no_path_reason(sender: Member, receiver: Member) -> str:

@@ -126,3 +126,10 @@ def test_node_that_had_no_path_to_a_sleeping_target_gets_none_of_its_tasks() -> 
     state = many(deliver_to="bob")
     settle(state, [replace(view(ANN), had_no_path_to=frozenset("b")), replace(view(BOB), online=False), view(CAT)], 1)
     assert state.busy_nodes() == ["c"]
+
+
+@pytest.mark.parametrize(("drained", "nodes"), [("a", "b"), ("ab", "c")])
+def test_away_laptop_leaves_downloads_only_to_nodes_that_take_any(drained: str, nodes: str) -> None:
+    state = many()
+    commit(state, Register(LAPTOP), *(Drain(node, 1) for node in drained))
+    assert busy(state) == nodes
