@@ -140,7 +140,7 @@ async def test_join_fails_until_the_leader_has_a_report(world: World, monkeypatc
         patch.setattr(node.node_status, "keep_watching", lambda: None)
         patch.setattr(manual_join, "SETTLE_S", 0.01)
         patch.setattr(manual_join, "WORKING_TIMEOUT_S", 0.01)
-        with pytest.raises(Conflict, match=r"is a member.*ariacluster doctor"):
+        with pytest.raises(Conflict, match=r"has joined.*ariacluster doctor"):
             await ask(node, "l")
         first, second = (Endpoint(end.me.id, end.me.name, end.address, 8000, 8001) for end in (leader, node))
         patch.setattr(node.node_status, "missing_paths", (MissingPath((first, second)),))
