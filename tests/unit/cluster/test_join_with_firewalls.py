@@ -144,7 +144,7 @@ async def test_join_fails_until_the_leader_has_a_report(world: World, monkeypatc
             await ask(node, "l")
         first, second = (Endpoint(end.me.id, end.me.name, end.address, 8000, 8001) for end in (leader, node))
         patch.setattr(node.node_status, "missing_paths", (MissingPath((first, second)),))
-        with pytest.raises(Conflict, match=f"is a member.*{UFW}"):
+        with pytest.raises(Conflict, match=f"has joined.*{UFW}"):
             await ask(node, "l")
     assert (await ask(node, "l")).outcome == "joined"
 
