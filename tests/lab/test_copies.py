@@ -1,6 +1,7 @@
 """Copies between hosts continue where they stopped, whichever side crashes, and receivers pass their bytes on."""
 
 import asyncio
+import json
 import re
 
 import pytest
@@ -13,8 +14,8 @@ from .test_handoff import ALLOWED, QUICK, lan
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.needed]
 
-HEADER_BYTES = 52
-"""IPv4 and TCP with timestamps."""
+HEADER_BYTES = {"ipv4": 52, "ipv6": 72}
+"""IP and TCP with timestamps."""
 
 
 async def arrived(lab: Lab, name: str, *hosts: Host, within: float = 120) -> None:
@@ -27,16 +28,17 @@ async def arrived(lab: Lab, name: str, *hosts: Host, within: float = 120) -> Non
 
 
 async def count_bytes(receiver: Host, name: str, sender: Host) -> None:
-    """Begin to count what the sender's API sends to the receiver. A node that has just started may also call back."""
-    not_raft = "tcp sport != 8001 tcp dport != 8001"
-    rule = f"type filter hook input priority 0; ip saddr {sender.address} {not_raft} counter;"
-    await receiver.exec("nft", f"table ip {name} {{ chain count {{ {rule} }}; }}")
+    """Begin to count what the sender's API sends to the receiver, at any address and also by call back."""
+    [interface] = json.loads((await sender.exec("ip", "-json", "link", "show", "eth0")).output)
+    from_api = f"ether saddr {interface['address']} tcp sport != 8001 tcp dport != 8001"
+    rules = " ".join(f"meta nfproto {family} {from_api} counter;" for family in HEADER_BYTES)
+    await receiver.exec("nft", f"table inet {name} {{ chain count {{ type filter hook input priority 0; {rules} }}; }}")
 
 
 async def counted_bytes(receiver: Host, name: str) -> int:
-    table = await receiver.exec("nft", f"list table {name}")
-    [(packets, length)] = re.findall(r"packets (\d+) bytes (\d+)", table.output)
-    return int(length) - HEADER_BYTES * int(packets)
+    table = await receiver.exec("nft", f"list table inet {name}")
+    counters = zip(HEADER_BYTES.values(), re.findall(r"packets (\d+) bytes (\d+)", table.output), strict=True)
+    return sum(int(length) - header * int(packets) for header, (packets, length) in counters)
 
 
 async def interrupt_copy(lab: Lab, origin: LanOrigin, size: int, victim: Host) -> int:
