@@ -101,16 +101,29 @@ TRANSITIONS: dict[str, Transition] = {
     "deliver": Transition(
         frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}),
         TaskState.DELIVERING,
-        "the files are complete, but `deliver_to` names another node",
+        "the download has ended, and other nodes may still need the files; every folder takes this way",
     ),
     "arrive": Transition(
-        frozenset({TaskState.DELIVERING}), TaskState.COMPLETED, "the files are on the nodes that `deliver_to` names"
+        frozenset({TaskState.DELIVERING}), TaskState.COMPLETED, "the files are on the nodes that must have them"
     ),
-    "fail": Transition(frozenset({Q, D}), TaskState.FAILED, "another attempt would not help"),
+    "drop_target": Transition(
+        frozenset({TaskState.DELIVERING, TaskState.CANCELED}),
+        TaskState.COMPLETED,
+        "a user took away a file's target, or removed that node without a replacement",
+    ),
+    "add_keeper": Transition(
+        frozenset({TaskState.COMPLETED}), TaskState.DELIVERING, "a user copied or moved a folder, or changed its target"
+    ),
+    "fail": Transition(
+        frozenset({Q, D, TaskState.DELIVERING}), TaskState.FAILED, "another attempt would not help, or none is left"
+    ),
     "reject": Transition(
         frozenset({P, Q, D, TaskState.PAUSED}), TaskState.FAILED, "another download has the same torrent"
     ),
     "pause": Transition(frozenset({P, Q, D}), TaskState.PAUSED, "a user paused it, or `pause-metadata` did"),
+    "review": Transition(
+        frozenset(TaskState), TaskState.PAUSED, "the cluster is locked, and a stranger may have added or changed it"
+    ),
     "resume": Transition(frozenset({TaskState.PAUSED}), P, "a user resumed it"),
     "retry": Transition(frozenset({TaskState.FAILED, TaskState.CANCELED}), P, "a user retried it"),
     "redeliver": Transition(
@@ -118,6 +131,9 @@ TRANSITIONS: dict[str, Transition] = {
     ),
     "redownload": Transition(
         DOWNLOADED, P, "its files were lost before their delivery, or a user retried it without them"
+    ),
+    "take_over": Transition(
+        frozenset({P, Q, D, *DOWNLOADED}), P, "a node that is cut off needs the files, and downloads them itself"
     ),
     "sync": Transition(frozenset(TaskState), P, "a folder was synced, or a user asked for it on another node"),
     "relink": Transition(frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}), P, "a user added a new link"),
@@ -533,6 +549,20 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
 NO_DATA: dict[str, Any] = {"data_node": None, "spare_nodes": (), "needed_space": ()}
 """The values to set in a `Task` whose partial download is of no use any more."""
+
+
+def after_transition(task: Task, name: str, at: int, **changes: Any) -> Task:
+    """Return the task in the target state of `TRANSITIONS[name]`, with the `changes` of its other fields.
+
+    Nothing else changes the state of a task. Raises `ValueError` if the transition doesn't start in the task's state.
+    """
+    transition = TRANSITIONS[name]
+    if task.state not in transition.sources:
+        raise ValueError(f"The transition {name} does not start in the state {task.state}.")
+    task = msgspec.structs.replace(task, state=transition.target, updated_at=at, hidden=False, **changes)
+    # A checkpoint is useless once no node has the data that it describes.
+    return msgspec.structs.replace(task, checkpoint=None) if task.checkpoint and not task.progress_node else task
+
 
 _PLAIN = re.compile(r"(?:https?|s?ftp)://[A-Za-z0-9.-]+/(?:[A-Za-z0-9_~.,+/-]*/)?([A-Za-z0-9_~.,+-]+)")
 """Matches a simple link that ends with its file name. Most links do, so `name_of_url` need not parse them."""

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import has_same_route, public_options, with_links
 from ariacluster.domain.file_selection import same_selection
-from ariacluster.domain.task import FINAL, NO_DATA, Copy, CopyJob, CopyState, Result, Task, TaskState
+from ariacluster.domain.task import FINAL, NO_DATA, Copy, CopyJob, CopyState, Result, Task, TaskState, after_transition
 from ariacluster.domain.task_spec import GroupSpec, spec_hash, spec_size
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
 from ariacluster_node.peers.access import accepts
@@ -225,7 +225,8 @@ def _without_copy(task: Task, cluster: ClusterState, me: str) -> Task:
     task = replace(task, copies=(*(other for other in task.copies if other is not copy), left))
     has_lost_files = task.result is not None and task.state is not CANCELED and not copies_with_files(task, folders)
     if has_lost_files or task.assigned_to == me:
-        return replace(without_files(cluster, task, task.updated_at), state=TaskState.PENDING, **NO_DATA)
+        name = "redownload" if has_lost_files else "release"
+        return after_transition(without_files(cluster, task, task.updated_at), name, task.updated_at, **NO_DATA)
     return task
 
 
@@ -298,8 +299,9 @@ def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_
         known = replace(known, spec=replace(known.spec, group=own.spec.group))
     known = replace(known, copies=(*known.copies, *unknown))
     known = without_files(cluster, keepers.with_keepers(known, sorted(added - _keepers(known))), own.updated_at)
-    state = known.state if known.state in (PAUSED, CANCELED) else TaskState.PENDING
-    return replace(known, state=state, outdated_attempt=max(known.attempt, own.outdated_attempt))
+    if known.state not in (PAUSED, CANCELED):
+        known = after_transition(known, "sync", known.updated_at)
+    return replace(known, outdated_attempt=max(known.attempt, own.outdated_attempt))
 
 
 def _with_seeding(change: LocalChange, own: Task, known: Task) -> Task:
@@ -393,7 +395,8 @@ def _with_progress(change: LocalChange, own: Task, cluster: ClusterState, me: st
     has_old_result = known.result is not None and known.result == base.result and own.result != base.result
     if has_old_result and (is_new_run or own.result) and folders_with_files(known) <= folders_with_files(base):
         # The task's files were lost or out of reach, and this node has started to download them again.
-        known = replace(without_files(cluster, known, own.updated_at), state=TaskState.PENDING)
+        name = "retry" if known.state is CANCELED else "redownload"
+        known = after_transition(without_files(cluster, known, own.updated_at), name, known.updated_at)
     if known.result is not None:
         return known
     runs_elsewhere = known.assigned_to not in (None, me)

@@ -12,6 +12,7 @@ from ariacluster.domain.task import (
     CopyState,
     Task,
     TaskState,
+    after_transition,
 )
 from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.standalone import ownership
@@ -310,7 +311,7 @@ class LocalTable:
     def _take_over(self, task: Task, at: int) -> Change:
         """Make the task pending, so that this node runs it. The files that its folder already has are kept."""
         reopened = without_files(self.state, task, at) if task.result else task
-        pending = replace(reopened, state=TaskState.PENDING, reason="standalone.taken_over", updated_at=at)
+        pending = after_transition(reopened, "take_over", at, reason="standalone.taken_over")
         self.state.put(pending)
         self._claimed.add(task.id)
         self._record(change := Change(task, pending))

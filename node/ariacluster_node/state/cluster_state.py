@@ -18,7 +18,7 @@ from ariacluster.credential_detection import has_same_route
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import TRANSITIONS, CopyState, Task, TaskState, name_of
+from ariacluster.domain.task import TRANSITIONS, CopyState, Task, TaskState, after_transition, name_of
 from ariacluster.domain.task_spec import TaskSpec, spec_size
 from ariacluster.messages import message
 from ariacluster.protocol.cluster_resources import DayUsage
@@ -502,10 +502,7 @@ class ClusterState:
             allowed = [state for state in TaskState if state in transition.sources]
             reason = message_about(task, "refused.state", state=task.state, action=name, allowed=allowed)
             return Refusal("invalid_transition", reason)
-        task = msgspec.structs.replace(task, state=transition.target, updated_at=at, hidden=False, **fields)
-        if task.checkpoint and not task.progress_node:  # No node has the data that the checkpoint describes.
-            task = msgspec.structs.replace(task, checkpoint=None)
-        self.put(task)
+        self.put(after_transition(task, name, at, **fields))
         return None
 
     def find(self, task_id: str) -> Task | Refusal:

@@ -7,7 +7,7 @@ import msgspec
 
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Seeding, Task, TaskState
+from ariacluster.domain.task import Seeding, Task, TaskState, after_transition
 from ariacluster.domain.task_spec import SyncSchedule, TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
@@ -122,17 +122,16 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
         task = msgspec.structs.replace(task, kept_manifests=(*task.kept_manifests, task.result.manifest))
     if task.result:
         task = without_files(state, task, at)
-    return msgspec.structs.replace(
+    return after_transition(
         task,
+        "review",
+        at,
         spec=without_replacing(task.spec),
-        state=TaskState.PAUSED,
         reason=message(_REVIEW_REASON, id=task.id),
         not_before=0,
-        hidden=False,
         is_reviewed=True,
         # Marking the last attempt as outdated keeps it from completing the task, and a group's keepers from copying its files.
         outdated_attempt=task.attempt,
-        updated_at=at,
     )
 
 

@@ -6,7 +6,7 @@ import pytest
 from ariacluster.domain.task import ASSIGNED, FINAL, TRANSITIONS, Task, TaskState
 from ariacluster.domain.task_spec import Priority, TaskSpec
 
-BY_A_PERSON = {"sync", "pause", "resume", "retry", "redeliver", "redownload", "relink", "cancel"}
+BY_A_PERSON = {"sync", "retry", "redeliver", "redownload", "relink", "drop_target", "add_keeper", "review"}
 
 
 def test_every_state_is_reachable_and_can_be_left() -> None:
@@ -16,9 +16,9 @@ def test_every_state_is_reachable_and_can_be_left() -> None:
     assert left == set(TaskState)
 
 
-def test_final_state_is_left_only_by_user_action_or_late_completion() -> None:
+def test_final_state_is_left_only_by_user_action_late_completion_or_take_over() -> None:
     leaving = {name for name, move in TRANSITIONS.items() if move.sources & FINAL}
-    assert leaving - BY_A_PERSON == {"complete", "deliver"}
+    assert leaving - BY_A_PERSON == {"complete", "deliver", "take_over"}
     assert (TRANSITIONS["complete"].sources | TRANSITIONS["deliver"].sources) & FINAL == {TaskState.FAILED}
 
 
@@ -27,12 +27,17 @@ def test_only_assign_and_move_give_a_task_to_a_node() -> None:
     assert entering == {"assign", "move"}
 
 
-def test_completed_and_canceled_tasks_can_only_be_retried_or_synced() -> None:
+def test_few_transitions_leave_the_states_completed_and_canceled() -> None:
     assert [name for name, move in TRANSITIONS.items() if TaskState.COMPLETED in move.sources] == [
+        "add_keeper",
+        "review",
         "redownload",
+        "take_over",
         "sync",
     ]
     assert {name for name, move in TRANSITIONS.items() if TaskState.CANCELED in move.sources} == {
+        "drop_target",
+        "review",
         "retry",
         "redeliver",
         "sync",
@@ -40,7 +45,8 @@ def test_completed_and_canceled_tasks_can_only_be_retried_or_synced() -> None:
 
 
 def test_only_restarting_transitions_keep_the_state() -> None:
-    assert {name for name, move in TRANSITIONS.items() if move.target in move.sources} == {"move", "relink", "sync"}
+    keeping = {name for name, move in TRANSITIONS.items() if move.target in move.sources}
+    assert keeping == {"move", "relink", "sync", "take_over", "review"}
 
 
 @pytest.mark.parametrize("state", TaskState)

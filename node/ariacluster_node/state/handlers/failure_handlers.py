@@ -58,7 +58,7 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         counts=retry.counts_as_attempt(task, failure),
         discard=discard,
         # A task that has run this long without crashing its node did not cause the earlier crashes either.
-        clears_crashes=task.state is TaskState.DOWNLOADING and at - task.updated_at >= retry.CRASH_WINDOW_MS,
+        clears_crashes=task.state is not TaskState.QUEUED and at - task.updated_at >= retry.CRASH_WINDOW_MS,
         since=failure.since,
         names_host="host" in message_values or "proxy" in message_values,
         is_throttled=isinstance(command, Fail) and _asks_for_fewer_requests(command),
@@ -141,7 +141,8 @@ def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdi
     if verdict.give_up is not None:
         return state.transition(task, "fail", at, reason=verdict.give_up, **ended)
     due = at + _limit_delay(verdict.delay_ms)
-    return state.transition(task, "release", at, reason=command.message, not_before=due, **ended)
+    name = "redownload" if task.state is TaskState.DELIVERING else "release"
+    return state.transition(task, name, at, reason=command.message, not_before=due, **ended)
 
 
 def reject_duplicate(state: ClusterState, before: Task | None, task: Task | None, at: int) -> None:

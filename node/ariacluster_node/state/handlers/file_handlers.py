@@ -10,6 +10,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, NO_ORIGINAL, OTHER_COMMIT, TAKEN_AWAY
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
+    DOWNLOADED,
     FINAL,
     NO_DATA,
     Checkpoint,
@@ -22,6 +23,7 @@ from ariacluster.domain.task import (
     Seeding,
     Task,
     TaskState,
+    after_transition,
     name_of,
 )
 from ariacluster.domain.task_spec import TaskSpec
@@ -208,7 +210,9 @@ def edit_delivery(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> O
         copies = (replace(copy, delivered=False, surplus=copy.surplus and not copy.original) for copy in task.copies)
         task = _with_copies(replace(task, delivery_due=True), copies, at)
         if not spec.deliver_to:
-            task = replace(without_jobs(task, at, CopyJob.DELIVERY), state=TaskState.COMPLETED)
+            task = without_jobs(task, at, CopyJob.DELIVERY)
+            if task.state is not TaskState.COMPLETED:
+                task = after_transition(task, "drop_target", at)
     state.put(task)
     return None
 
@@ -224,7 +228,7 @@ def _redirect(state: ClusterState, task: Task, _command: Redirect, at: int) -> O
         task = replace(task, spec=spec)
         # A group whose files are lost keeps its state, because the user decides whether they are downloaded again.
         if copies_with_files(task, folders):
-            task = _after_delivery(state, as_delivering(state, task), at)
+            task = _after_delivery(state, as_delivering(state, task, at), at)
         state.put(task)
         return None
     if task.delivery_due and copies_with_files(task, folders):
@@ -291,7 +295,7 @@ def _want_copy(state: ClusterState, task: Task, command: WantCopy, at: int) -> O
     if task.listing and move_source and move_source.job is CopyJob.USER:
         # A user's older request for a copy in the move's source folder must not keep the files from leaving that folder.
         task = _with_copy(task, replace(move_source, job=CopyJob.DELIVERY), at)
-    state.put(as_delivering(state, task) if task.listing and command.job >= CopyJob.USER else task)
+    state.put(as_delivering(state, task, at) if task.listing and command.job >= CopyJob.USER else task)
     return None
 
 
@@ -299,10 +303,10 @@ def _empty_copy(task: Task, folder: str) -> Copy:
     return Copy(folder=folder, state=CopyState.PARTIAL if task.listing else CopyState.WANTED)
 
 
-def as_delivering(state: ClusterState, group: Task) -> Task:
+def as_delivering(state: ClusterState, group: Task, at: int) -> Task:
     """Return a completed group in the state delivering if an available folder still has to fetch its files; else unchanged."""
     if group.state is TaskState.COMPLETED and is_awaited(group, folders_of(state.members)):
-        return replace(group, state=TaskState.DELIVERING, delivery_due=True)
+        return after_transition(group, "add_keeper", at, delivery_due=True)
     return group
 
 
@@ -436,10 +440,12 @@ def _after_delivery(state: ClusterState, task: Task, at: int) -> Task:
     The copy in the folder that has only downloaded the files becomes temporary.
     """
     folders = folders_of(state.members)
-    if not task.delivery_due or task.state in INACTIVE or not is_delivered(task, folders):
+    if not task.delivery_due or task.state not in DOWNLOADED or not is_delivered(task, folders):
         return task
     copies = (_surplus(copy) if copy.is_download_only else copy for copy in task.copies)
-    task = replace(_with_copies(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)
+    task = replace(_with_copies(task, copies, at), delivery_due=False, updated_at=at)
+    if task.state is TaskState.DELIVERING:
+        task = after_transition(task, "arrive", at)
     return keepers.with_stand_in_keepers(task, folders) if task.listing else task
 
 
@@ -473,13 +479,13 @@ def _fail_delivery(state: ClusterState, task: Task, code: int, reason: str, at: 
     """Give up the task's result and record a failed attempt. The task is downloaded again, unless `is_final` is set."""
     # An attempt that had already failed when it reported its files must not count twice.
     earlier_failures = min(task.failed_attempts, task.attempt - 1)
-    running = replace(without_files(state, task, at), state=TaskState.DOWNLOADING, failed_attempts=earlier_failures)
+    emptied = replace(without_files(state, task, at), failed_attempts=earlier_failures)
     if is_final and task.listing and task.result:  # Other keepers still have all files, so show them as progress.
-        running = replace(
-            running, checkpoint=Checkpoint(task.result.total_bytes, completed_files=task.result.file_count)
+        emptied = replace(
+            emptied, checkpoint=Checkpoint(task.result.total_bytes, completed_files=task.result.file_count)
         )
     failure = Fail(task.id, task.attempt, FailureKind.NODE, code, reason, 0, permanent=is_final)
-    return failure_handlers.fail(state, running, failure, at)
+    return failure_handlers.fail(state, emptied, failure, at)
 
 
 def _verify(state: ClusterState, task: Task, _command: Verify, at: int) -> Outcome:

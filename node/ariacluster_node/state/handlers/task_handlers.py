@@ -459,7 +459,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         task = keepers.with_targets(
             keepers.with_stand_in_keepers(task, folders), named_folders(new.deliver_to, folders)
         )
-        task = file_handlers.as_delivering(state, task)
+        task = file_handlers.as_delivering(state, task, at)
     if task.result and not task.listing:
         return file_handlers.edit_delivery(state, task, new, at)
     fields: dict[str, Any] = {
