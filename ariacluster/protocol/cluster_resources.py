@@ -148,6 +148,11 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the node is a laptop away from home that reaches its cluster through a VPN."""
     reached_by: list[RouteResource] = []
     """How the other nodes reach this one. It is empty for a node that doesn't run."""
+    stored_bytes: int = 0
+    """The space that the downloads in the list take in the node's download folder, also while the node is offline.
+
+    An incomplete folder counts with an estimate, and a single download only once it is finished.
+    """
 
     @property
     def stays_drained(self) -> bool:

@@ -330,7 +330,7 @@ async def test_full_disk_leads_to_its_files_and_to_the_minimum(watched: Watched,
     page = await watched.open("/nodes")
     await expect(page.locator(".ac-bar.ac-tone-error").last).to_be_visible()
     await page.get_by_role("link", name="Show largest files").click()
-    await expect(page).to_have_url(f"{watched.url}/downloads?show=completed&node={node.name}&sort=-size")
+    await expect(page).to_have_url(f"{watched.url}/downloads?node={node.name}&sort=-size")
     await expect(page.get_by_label("Sort by")).to_have_value("-size")
     await page.get_by_role("link", name="Settings").click()
     await expect(page.get_by_text("Advanced")).to_be_visible()

@@ -57,7 +57,10 @@ async def status(
         str | None, typer.Argument(metavar="NODE", help="Show all details of this node.", autocompletion=complete_nodes)
     ] = None,
 ) -> None:
-    """Show the load, disk space and address of the nodes."""
+    """Show the load, disk space and address of the nodes.
+
+    STORED is the space that the downloads take on a node. `ariacluster ls --node NODE --sort -size` lists them.
+    """
     async with invocation.client() as client:
         if node is not None:
             _show(invocation, await client.node(node))

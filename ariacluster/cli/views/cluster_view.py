@@ -1,5 +1,6 @@
 """Views of the cluster's status and of its nodes."""
 
+import shlex
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
@@ -47,6 +48,7 @@ _LIST_COLUMNS = [
     Column("LIMITS", priority=3),
     Column("DOWN", right=True, priority=10),
     Column("UP", right=True, priority=4),
+    Column("STORED", right=True, priority=9),
     Column("DISK FREE", right=True, priority=8),
     Column("CPU", right=True, priority=3),
     Column("ADDRESS", min_width=21, priority=7),
@@ -72,7 +74,14 @@ def overview(status: StatusResource, nodes: Sequence[NodeResource], width: int) 
     """Return the output of `status`: the cluster's header, a table of its nodes, its problems, and the numbers of tasks."""
     lines = [*header_lines(status, nodes, width), *mode_lines(status, nodes, width), Text()]
     rows = [
-        [_leader_mark(node), Cell(node.name, "bold"), node_state(node.shown_status), _slots(node), *_load(node)]
+        [
+            _leader_mark(node),
+            Cell(node.name, "bold"),
+            node_state(node.shown_status),
+            _slots(node),
+            *_speeds(node),
+            *_load(node),
+        ]
         for node in nodes
     ]
     lines.extend(table(_OVERVIEW_COLUMNS, rows, width))
@@ -92,6 +101,8 @@ def node_table(nodes: Sequence[NodeResource], width: int, now: datetime) -> list
             node_state(node.shown_status),
             _slots(node),
             Cell(_limits(node), "dim"),
+            *_speeds(node),
+            Cell(units.format_size(node.stored_bytes)),
             *_load(node),
             Cell(host_port(node.address, node.port)),
             Cell(format_pairs(node.tags)),
@@ -126,6 +137,7 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("limits", Text(_limits(node))),
         ("peak speed", Text(f"{units.format_size(node.peak_speed)}/s" if node.peak_speed else "")),
         ("disk", _disk(node)),
+        ("stored", _stored(node)),
         ("downloads", Text(plain(node.download_folder))),
         ("hf cache", Text(plain(node.hf_cache))),
         ("cpu", Text(units.format_percent(node.cpu_usage))),
@@ -308,12 +320,14 @@ def _leader_mark(node: NodeResource) -> Cell:
     return Cell(LEADER if node.role == "leader" else "", "yellow")
 
 
+def _speeds(node: NodeResource) -> list[Cell | Text]:
+    return [Cell(units.format_speed(speed), "cyan") for speed in (node.download_speed, node.upload_speed)]
+
+
 def _load(node: NodeResource) -> list[Cell | Text]:
-    """Return the cells for a node's download speed, upload speed, free disk space and CPU usage."""
+    """Return the cells for a node's free disk space and CPU usage."""
     online = node.status != "offline"
     return [
-        Cell(units.format_speed(node.download_speed), "cyan"),
-        Cell(units.format_speed(node.upload_speed), "cyan"),
         Cell(units.format_size(node.disk_free) if online and node.disk_total else ""),
         Cell(units.format_percent(node.cpu_usage) if online else ""),
     ]
@@ -329,6 +343,12 @@ def _disk(node: NodeResource) -> Text:
     used = 1 - node.disk_free / node.disk_total
     line = bar(used, 20, style="red" if used > 0.95 else "green")
     return line.append(f"  {units.format_size(node.disk_free)} free of {units.format_size(node.disk_total)}")
+
+
+def _stored(node: NodeResource) -> Text:
+    """Return the space that the downloads take on a node, with the command that lists them."""
+    advice = f"  largest first: ariacluster ls --node {shlex.quote(plain(node.name))} --sort -size"
+    return Text.assemble(units.format_size(node.stored_bytes), (advice if node.stored_bytes else "", "dim"))
 
 
 def _accepts_tasks(node: NodeResource) -> bool:

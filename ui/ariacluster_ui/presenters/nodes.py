@@ -64,6 +64,7 @@ def stats_row(node: NodeResource) -> dict[str, Any]:
         "left": node.tasks_left,
         "free": round(node.disk_free, -7),
         "disk": node.disk_total,
+        "stored": node.stored_bytes,
         "tone": disk_tone(node.disk_free, node.disk_total),
         "cpu": round(node.cpu_usage),
         "mem": round(node.memory_usage),

@@ -1,6 +1,6 @@
 """Describe the nodes and the cluster for `/status`, `/nodes` and `/cluster`. `problems.py` finds the problems in the status."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection
 from itertools import islice
 from typing import NamedTuple
@@ -9,7 +9,7 @@ import msgspec
 
 from ariacluster.domain.errors import NotReady
 from ariacluster.domain.speed_limit import current_limit, is_slow
-from ariacluster.domain.task import ASSIGNED, CopyState, Task, TaskState, Trouble, name_of
+from ariacluster.domain.task import ASSIGNED, Copy, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.messages import message, shorten, split, to_text
 from ariacluster.protocol.cluster_resources import (
     ClusterResource,
@@ -43,7 +43,7 @@ from ariacluster_node.cluster.voter_selection import (
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.state.api_resources import node_resource
-from ariacluster_node.state.file_locations import folders_of, occupied_folders, size_of
+from ariacluster_node.state.file_locations import HAS_FILES, folders_of, occupied_folders, size_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -167,6 +167,51 @@ def _holders_of(task: Task) -> _Holders:
     return _Holders(tuple(occupied_folders(task)), tuple(safe))
 
 
+class StoredBytes:
+    """Adds up the space that the downloads in the list take in each download folder.
+
+    The first call reads the whole state. After that, the totals follow the changes of the state.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._totals: Counter[str] | None = None
+        """The bytes by folder id. None until first used."""
+        replica.watch(self._on_applied)
+
+    def in_folder(self, folder: str) -> int:
+        """Return the total of the download folder with this id."""
+        if self._totals is None:
+            self._totals = Counter()
+            for task in self._replica.state.tasks.values():
+                self._count(task, 1)
+        return self._totals[folder]
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        if applied is None:
+            self._totals = None
+        elif self._totals is not None:
+            for before, after in applied.changes:
+                self._count(before, -1)
+                self._count(after, 1)
+
+    def _count(self, task: Task | None, sign: int) -> None:
+        assert self._totals is not None
+        if task is not None:
+            for copy in task.copies:
+                self._totals[copy.folder] += sign * _bytes_of(task, copy)
+
+
+def _bytes_of(task: Task, copy: Copy) -> int:
+    """Return the size of a copy on its disk. The state knows that only for a complete copy, so the others are estimates."""
+    if copy.state in HAS_FILES:
+        return size_of(task)
+    if copy.state is CopyState.PARTIAL and not copy.arrived_at:
+        # During a group's first download, the other folders fetch the files as they appear.
+        return task.checkpoint.completed if task.checkpoint and not task.result else 0
+    return size_of(task) if copy.folder in occupied_folders(task) else 0
+
+
 class ClusterStatus:
     """Builds the API's descriptions of the cluster and its nodes, from the state and the nodes' latest status reports."""
 
@@ -200,6 +245,7 @@ class ClusterStatus:
         self._replica = replica
         self._drain_progress = DrainProgress(replica)
         self._only_copies = OnlyCopies(replica)
+        self._stored_bytes = StoredBytes(replica)
         self._node_status = node_status
         self._node_actions = node_actions
         self._local_node = local_node
@@ -362,7 +408,8 @@ class ClusterStatus:
             waits_for=waits_for,
             now=to_datetime(self._clock.now()),
         )
-        resource = msgspec.structs.replace(resource, reached_by=routes.get(node, []))
+        stored_bytes = self._stored_bytes.in_folder(view.member.folder)
+        resource = msgspec.structs.replace(resource, reached_by=routes.get(node, []), stored_bytes=stored_bytes)
         if resource.download_speed and view.report:
             # The state knows at once that a download was paused or removed. The report is up to two seconds older.
             reported = ((state.tasks.get(task_id), progress) for task_id, progress in view.report.tasks.items())

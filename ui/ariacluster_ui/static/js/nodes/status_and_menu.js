@@ -1,5 +1,5 @@
 // The parts that a node's card and its page share: the status, the menu, the load bars, the slots and the speed chart.
-import { chosenLanguage, format, isMissing, nodeColor, sparkline, state, t, url } from "ariacluster";
+import { Icon, chosenLanguage, format, isMissing, nodeColor, sparkline, state, t, url } from "ariacluster";
 import { carriedPreferences } from "ariacluster/browser/preferences.js";
 
 const SPEED_POINTS = 150;
@@ -47,7 +47,7 @@ export function webAppUrl(node, path, offline = "") {
   return `${node.api_url.replace(/\d+$/, node.ui_port)}${path}#${carried}`;
 }
 
-export const largestFilesUrl = (name) => url(`/downloads?show=completed&node=${encodeURIComponent(name)}&sort=-size`);
+export const largestFilesUrl = (name) => url(`/downloads?node=${encodeURIComponent(name)}&sort=-size`);
 
 function uptimeText(node, stats) {
   if (node.status === "offline") return stats.seen ? t("node.seen", { ago: format.age(state.now - stats.seen) }) : "";
@@ -81,13 +81,15 @@ export function nodeView(id) {
 }
 
 export const LoadBars = {
+  components: { Icon },
   props: { node: Object },
-  setup: () => ({ t, size: format.size, percent: format.wholePercent }),
+  setup: () => ({ t, largestFilesUrl, size: format.size, percent: format.wholePercent }),
   template: `
 <dl class="ac-bars">
   <dt>{{ t('node.cpu') }}</dt><dd class="ac-bar"><i :style="{width: node.cpu + '%'}"></i></dd><dd>{{ node.offline ? '—' : percent(node.cpu) }}</dd>
   <dt>{{ t('node.memory') }}</dt><dd class="ac-bar"><i :style="{width: node.mem + '%'}"></i></dd><dd>{{ node.offline ? '—' : percent(node.mem) }}</dd>
   <dt>{{ t('node.disk') }}</dt><dd :class="'ac-bar ac-tone-' + node.tone"><i :style="{width: 100 * node.diskUsed + '%'}"></i></dd><dd :title="t('node.disk_title', {free: size(node.free || 0), total: size(node.disk || 0)})">{{ node.disk ? t('node.disk_free', {size: size(node.free)}) : '—' }}</dd>
+  <dt>{{ t('nav.tasks') }}</dt><dd class="ac-bar"><i :style="{width: (node.disk ? Math.min(100, 100 * node.stored / node.disk) : 0) + '%'}"></i></dd><dd><a class="ac-more-link" :href="largestFilesUrl(node.name)" :title="t('node.stored_title')">{{ size(node.stored || 0) }}<Icon name="chevron-right"/></a></dd>
 </dl>`,
 };
 

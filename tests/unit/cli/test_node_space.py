@@ -1,0 +1,50 @@
+"""See what the downloads take on a node, and remove one node's copy."""
+
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.domain.task import Checkpoint, Copy, CopyState
+from ariacluster_node.cluster.status.resources import StoredBytes
+from ariacluster_node.state.commands import Remove
+from tests.support.cli import Run
+from tests.support.fakes.served_site import ServedSite
+
+
+async def test_total_of_a_node_follows_its_downloads(site: ServedSite, run: Run) -> None:
+    await site.add("beta")
+    small, large, elsewhere, _ = await site.put("pending", "pending", "pending", "pending")
+    await site.complete(small, 1_000, "small.iso")
+    assert [node.stored_bytes for node in site.leader().cluster_status.nodes()] == [1_000, 0]
+
+    await site.complete(large, 20_000, "large.iso")
+    await site.complete(elsewhere, 300, "elsewhere.iso", node="beta")
+    table = (await run("node", "status")).out
+    assert "STORED" in table and "21.0 kB" in table and "300 B" in table
+    advice = " ".join((await run("node", "status", "alpha")).out.partition("ariacluster ")[2].split()[:5])
+    listed = (await run(*advice.split())).out
+    assert listed.index("large.iso") < listed.index("small.iso") and "elsewhere.iso" not in listed
+
+    await site.commit(Remove(large))
+    assert [node.stored_bytes for node in site.leader().cluster_status.nodes()] == [1_000, 300]
+
+
+@pytest.mark.parametrize(
+    ("state", "arrived_at", "is_finished", "expected"),
+    [
+        (CopyState.AWAY, 1, True, 100),
+        (CopyState.DAMAGED, 1, True, 0),
+        (CopyState.WANTED, 0, True, 0),
+        (CopyState.PARTIAL, 0, True, 0),
+        (CopyState.PARTIAL, 0, False, 30),
+        (CopyState.PARTIAL, 1, False, 100),
+    ],
+)
+async def test_total_counts_only_files_that_may_be_there(
+    site: ServedSite, state: CopyState, arrived_at: int, is_finished: bool, expected: int
+) -> None:
+    [task_id] = await site.put("pending")
+    await site.complete(task_id, 100)
+    replica, task = site.leader().replica, site.leader().task(task_id)
+    task = replace(task, size=100, checkpoint=Checkpoint(30), result=task.result if is_finished else None)
+    replica.state.put(replace(task, copies=(Copy(folder="disk", state=state, arrived_at=arrived_at),)))
+    assert StoredBytes(replica).in_folder("disk") == expected
