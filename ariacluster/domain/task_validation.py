@@ -25,8 +25,7 @@ from ariacluster.domain.file_names import (
     split_path,
 )
 from ariacluster.domain.hub_links import is_bare_name, is_hub_link, to_content_link
-from ariacluster.domain.parameterized_links import expand_links
-from ariacluster.domain.pasted_links import clean_link, find_links
+from ariacluster.domain.pasted_links import clean_link, expand_links, find_links
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY, PRIORITIES, Copies, Listed, Priority, TaskSpec, spec_size
 from ariacluster.domain.url_parser import fields, info_hash_of, lower, split
 
