@@ -8,38 +8,6 @@ from ariacluster.domain.task import Task
 FILE_EXISTS = 13
 """aria2's error code for a file name that is taken and must not change."""
 
-NAME_TAKEN = "storage.name_taken"
-"""The message for a file name that is taken and must not change."""
-
-OTHER_CONTENT = "storage.name_taken_by_other"
-"""The message for a name that is taken by a file with other content, where the same content would have been accepted.
-
-It begins with `NAME_TAKEN`, so checks for that match it, too.
-"""
-
-IN_USE = "storage.in_use"
-"""The message for a file that Windows can't move, replace or delete while a program has it open. The work on it waits."""
-
-CHANGED = "file_error.changed"
-"""The message for a file that no longer has the bytes of its download."""
-
-NO_ORIGINAL = "group.no_original"
-"""The message for a file that a keeper can't get, because it was edited on the other nodes and its server has failed."""
-
-TAKEN_AWAY = "failure.taken_away"
-"""The message for a file of a group that keeps disappearing before the group is complete."""
-
-EARLIER_COMMIT = "group.earlier_commit"
-"""The message for a model's folder in which a removed download has left files of another commit."""
-
-USERS_COMMIT = "group.users_commit"
-"""The message for an update of a model that would have to move the user's own files, and may not."""
-
-LISTED_COMMIT = "group.listed_commit"
-"""The message for a model's folder in which another download in the list has another commit."""
-
-OTHER_COMMIT = (EARLIER_COMMIT, USERS_COMMIT, LISTED_COMMIT)
-
 
 class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The rules for naming a task's files in one download folder."""

@@ -13,6 +13,7 @@ import structlog
 from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.local_nodes import RunningNode
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.domain.member import DRAINED_AT_START, Member, host_port
 from ariacluster.host import firewall, heap, processes, runtime_files
@@ -46,7 +47,6 @@ from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.state.commands import COMMAND_VERSION
-from ariacluster_node.storage.download_folder import FOLDER_FULL
 from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle, listening_sockets, logind, logs
@@ -147,7 +147,7 @@ class Node:
         self._storage.files.account.ledger = SharedLedger(runtime_files.runtime_folder() / "reserved")
         # A node whose disk is full or not mounted starts anyway. It reports the problem, and downloads once that is solved.
         problem = await self._storage.problem()
-        if problem and not problem.startswith(FOLDER_FULL) and not await self._storage.is_missing():
+        if problem and cause_of(problem) is not Cause.DISK_FULL and not await self._storage.is_missing():
             advice = f"Choose another folder with --dir, or give user {processes.user_name()} access to this one."
             raise StartFailed(f"{to_text(problem)} {advice}", field="dir")
 

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from ariacluster.domain.name_conflicts import OTHER_CONTENT
 from ariacluster.domain.task import Task, TaskState
 from ariacluster_node.state.file_locations import folders_of, keeping_folders
 from tests.file_simulation.origin import MODEL, SIZES
@@ -90,7 +89,7 @@ class GroupChecks:
 
     def _meets_other_version(self, group: Task) -> bool:
         """Return whether a file of another group is in the way. A group replaces only its own files."""
-        return not self._is_alone(group) and OTHER_CONTENT in group.reason
+        return not self._is_alone(group) and "storage.name_taken_by_other" in group.reason
 
     def _may(self, group_id: str, action: str) -> bool:
         return any(asked == action for asked, _ in self._home.checks.requests[group_id])

@@ -15,11 +15,11 @@ from ariacluster_node.state.commands import Assign, Command, Fail, Proposal, Reg
 from ariacluster_node.state.retry import (
     BAD_RESPONSE,
     CANNOT_RESUME,
-    CAUSES,
     MAX_UNREACHABLE_MS,
+    MEANINGS,
     NO_CONNECTION,
     UNKNOWN_HOST,
-    cause,
+    meaning_of,
 )
 from ariacluster_node.state.state_machine import apply
 
@@ -31,7 +31,7 @@ DOWN = (FailureKind.UNREACHABLE, NO_CONNECTION)
 STATUS_ERRORS = [status_error(status, "one", 0) for status in (403, 416, 429, 500, 503)]
 
 FAILURES = st.one_of(
-    st.sampled_from([(cause(code, "").kind, code) for code in (*CAUSES, 0, 30)]),
+    st.sampled_from([(meaning_of(code, "").kind, code) for code in (*MEANINGS, 0, 30)]),
     st.sampled_from([(error.kind, error.code) for error in STATUS_ERRORS]),
     st.sampled_from([BUSY, STUCK, DOWN, (FailureKind.UNREACHABLE, UNKNOWN_HOST)]),
 )

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_tracker
 from ariacluster.domain import task_validation
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.name_conflicts import NAME_TAKEN
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.domain.torrent import Torrent
 from ariacluster.domain.url_parser import fields, split
@@ -374,7 +374,7 @@ def _path(task: Task) -> str:
     # A dry run has no file. If it had a path, a client might import another download's file of that name.
     if task.is_dry_run:
         return ""
-    if task.failures and task.state is TaskState.FAILED and task.failures[-1].message.startswith(NAME_TAKEN):
+    if task.failures and task.state is TaskState.FAILED and cause_of(task.failures[-1].message) is Cause.NAME_TAKEN:
         return client_path(task, str(details_of(task.failures[-1].message).get("path", "")))
     is_named = task.spec.out or task.document or task.result or task.checkpoint or is_active(task)
     return _path_of(task, name_of(task)) if is_named else ""

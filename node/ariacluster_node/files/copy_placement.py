@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Conflict
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState, name_of
@@ -28,9 +29,6 @@ from ariacluster_node.state.handlers.file_handlers import needs_download
 MIN_FOLLOWED_BYTES = 8_000_000
 """Files of at least this size may be copied while they still download. Smaller ones finish too soon for that to help."""
 
-
-SOURCE_ERROR = "copy.source_error"
-"""The message code that wraps an error of the node that sends a copy. Choosing another receiver would not help."""
 
 _ALL_PATHS = DeliveryPaths()
 """The paths of a cluster in which none is missing."""
@@ -190,7 +188,7 @@ def _non_keepers(task: Task) -> set[str]:
 
 def _has_own_error(copy: Copy) -> bool:
     """Return whether the copy has failed because of its own node or disk, and not because of the sender."""
-    return bool(copy.error) and not copy.error.startswith(SOURCE_ERROR)
+    return bool(copy.error) and cause_of(copy.error) is not Cause.SENDER_FAILED
 
 
 def _coming(task: Task, folders: Folders) -> set[str]:

@@ -11,14 +11,15 @@ from typing import Any, NamedTuple
 import structlog
 from msgspec.structs import replace
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.member import Member
-from ariacluster.domain.name_conflicts import TAKEN_AWAY, naming_of
+from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
+from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES
 from ariacluster_node.files.group_copy import GroupCopy, NeedsRun
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeReport, TransferContext
@@ -288,7 +289,7 @@ class CopyFetcher:
                     await group_copy.follow()
                 except Unavailable as error:
                     # `NotReady` keeps an error of the downloading node from being shown as this copy's error.
-                    kind = NotReady if error.message.startswith(SOURCE_ERROR) else Unavailable
+                    kind = NotReady if cause_of(error.message) is Cause.SENDER_FAILED else Unavailable
                     raise kind(error.message) from None
             return
         if copy.state not in INCOMPLETE:
@@ -313,7 +314,7 @@ class CopyFetcher:
                     log.info("copy arrived", task=task.id)
                     await self._report(current, findings, arrived=True)
                 return
-        raise Conflict(TAKEN_AWAY)
+        raise Conflict("failure.taken_away")
 
     async def fetch_originals(self, task: Task, findings: Findings) -> None:
         """Try to get the downloaded bytes of the files that the user has edited in this folder's copy of a group."""
@@ -391,7 +392,7 @@ class CopyFetcher:
                 raise
             # `NotReady` shows no error, which is right if the download was only paused or is moving to another node.
             kind = Unavailable if self._current(task_id).result and self._has_senders(task_id) else NotReady
-            raise kind(SOURCE_ERROR, error=error.message) from None
+            raise kind("copy.source_error", error=error.message) from None
         finally:
             del self.transfers[task_id]
         return _Fetched(source.version, listing, incoming, numbers)

@@ -4,13 +4,12 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
 from ariacluster.domain.member import Member
-from ariacluster.domain.name_conflicts import CHANGED, NO_ORIGINAL, OTHER_CONTENT
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster_node.files import model_folder
-from ariacluster_node.files.copy_placement import SOURCE_ERROR
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.file_locations import folders_of, senders_of
@@ -23,9 +22,9 @@ from ariacluster_node.storage.transfer import FOLLOW_S
 class NeedsRun(Conflict):
     """The error that a copy of a group can only be completed if the group runs again, because of one file.
 
-    The code `OTHER_CONTENT` means that this keeper has a file that the group's last attempt could not download, or has
+    `storage.name_taken_by_other` means that this keeper has a file that the group's last attempt could not download, or has
     newer bytes of it than the result.
-    The code `NO_ORIGINAL` means that this keeper lacks the file, and the other nodes have only the user's edited version.
+    `group.no_original` means that this keeper lacks the file, and the other nodes have only the user's edited version.
     """
 
     def __init__(self, code: str, file: ManifestFile) -> None:
@@ -115,7 +114,7 @@ class GroupCopy:
         files, faults, _ = await self._files.look(self._group.id, failed)
         for number, file in files.items():
             if number not in faults and file.has_entry_of(failed[number]):
-                raise NeedsRun(OTHER_CONTENT, file)
+                raise NeedsRun("storage.name_taken_by_other", file)
 
     async def _without_outdated(self, offers: dict[int, Offer]) -> dict[int, Offer]:
         """Return the offers without the files that the downloader has yet to replace or to move aside."""
@@ -149,10 +148,10 @@ class GroupCopy:
             theirs = {number: row.file for number, row in page.rows.items() if row.file.path}
             own = await self._files.check_page(self.transfer.head, range(first, first + PAGE_ENTRIES))
             errors = await self._match_page(senders, theirs, own)
-            edited_there = {number for number, row in page.rows.items() if row.fault.startswith(CHANGED)}
+            edited_there = {number for number, row in page.rows.items() if cause_of(row.fault) is Cause.FILE_CHANGED}
             for number in edited_there & errors.keys():
-                if errors[number].message.startswith(SOURCE_ERROR):
-                    first_error = NeedsRun(NO_ORIGINAL, theirs[number])
+                if cause_of(errors[number].message) is Cause.SENDER_FAILED:
+                    first_error = NeedsRun("group.no_original", theirs[number])
             await self._fetch_originals(senders, theirs, own.edited - edited_there - errors.keys(), own)
             first_error = first_error or next(iter(errors.values()), None)
             extra += own.files.keys() - theirs.keys()
@@ -189,7 +188,7 @@ class GroupCopy:
                 offers[number] = offer
             elif not await self._has_same_bytes(senders, offer, row):
                 if file.precedes(row):
-                    raise NeedsRun(OTHER_CONTENT, row)
+                    raise NeedsRun("storage.name_taken_by_other", row)
                 offers[number] = offer
             else:
                 self._present_bytes += file.size

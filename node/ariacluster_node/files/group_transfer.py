@@ -17,7 +17,6 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.copy_placement import SOURCE_ERROR
 from ariacluster_node.files.group_space import GroupSpace, ReadPage
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.duplicates import normalize_url
@@ -154,7 +153,7 @@ async def delete_dropped_files(files: StoredFiles, group: Task, entries: Mapping
 class GroupTransfer:
     """Fetches files of `group` from other nodes, and publishes them in this node's folder.
 
-    Errors of the senders are wrapped in a `SOURCE_ERROR`. `check_wanted` is awaited before files are published, and raises
+    Errors of the senders are wrapped in `copy.source_error`. `check_wanted` is awaited before files are published, and raises
     an error if they must not be.
     """
 
@@ -194,7 +193,7 @@ class GroupTransfer:
                 more = await source.digests(offer.number, len(row.digests) // DIGEST_BYTES)
                 row = replace(row, digests=row.digests + more)
         except AriaClusterError as error:
-            raise Unavailable(SOURCE_ERROR, error=error.message) from None
+            raise Unavailable("copy.source_error", error=error.message) from None
         return row.digests
 
     async def inherit(self, wanted: Mapping[int, ManifestFile]) -> set[int]:
@@ -234,7 +233,7 @@ class GroupTransfer:
             if isinstance(file, NewFile):
                 errors |= await self._publish({number: file}, on_published)
                 continue
-            errors[number] = Unavailable(SOURCE_ERROR, error=file.message)
+            errors[number] = Unavailable("copy.source_error", error=file.message)
             if silent_files == MAX_SILENT_FILES:
                 raise errors[number]
         return errors
@@ -358,4 +357,4 @@ async def _first_answer(members: Sequence[Member], request: Callable[[Member], A
             return await request(member)
         except AriaClusterError as refusal:
             error = refusal
-    raise Unavailable(SOURCE_ERROR, error=error.message)
+    raise Unavailable("copy.source_error", error=error.message)

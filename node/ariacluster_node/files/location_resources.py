@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import PureWindowsPath
 from typing import Any
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.file_names import is_absolute, is_windows_name, portable_name
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState
@@ -23,7 +24,6 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import CancelCopy, WantCopy
 from ariacluster_node.state.file_locations import (
     HAS_FILES,
-    NO_ROOM,
     folders_of,
     folders_with_files,
     senders_of,
@@ -197,7 +197,7 @@ class LocationResources:
             completed_bytes=min(running.completed, running.total) if running else 0,
             total_bytes=running.total if running else size_of(task),
             speed=running.speed if running else 0,
-            reachable=not obstacle and not reason.startswith(NO_ROOM),
+            reachable=not obstacle and cause_of(reason) is not Cause.NO_ROOM,
             **text_fields("reason", reason),
         )
 

@@ -10,7 +10,7 @@ from math import inf
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import Conflict
 from ariacluster.domain.listing import Entry, StoredListing
-from ariacluster.domain.name_conflicts import EARLIER_COMMIT, LISTED_COMMIT, USERS_COMMIT, superseded_folder
+from ariacluster.domain.name_conflicts import superseded_folder
 from ariacluster.domain.task import Task
 from ariacluster.host.paths import valid_path
 from ariacluster_node.files.group_transfer import TransferContext, head_of
@@ -27,13 +27,13 @@ async def check_updatable(context: TransferContext, group: Task) -> None:
     if not (group.is_model and head.is_kept):
         return
     if other := _other_model_in_folder(context, group):
-        raise Conflict(LISTED_COMMIT, id=group.id, other=other.id)
+        raise Conflict("group.listed_commit", id=group.id, other=other.id)
     await _recognize_users_files(context, group, head)
     for owner in await context.files.unchanged_at(head, await _paths_of_other_commits(context, group, head)):
         if is_used_by_others(head, [owner]):
-            raise Conflict(LISTED_COMMIT, id=group.id, other=owner.head.task)
+            raise Conflict("group.listed_commit", id=group.id, other=owner.head.task)
         if not may_supersede(head, owner):
-            code = USERS_COMMIT if owner.file.is_borrowed else EARLIER_COMMIT
+            code = "group.users_commit" if owner.file.is_borrowed else "group.earlier_commit"
             raise Conflict(code, id=group.id, folder=superseded_folder(group.spec.path))
 
 

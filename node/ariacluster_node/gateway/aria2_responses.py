@@ -376,7 +376,7 @@ def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:
             # back.
             return -1
         # An error that discards the partial file ranks lower, because another mirror may come back and continue the file.
-        if error.kind in _MOST_HOPEFUL_FIRST and not retry.CAUSES[error.code].restart:
+        if error.kind in _MOST_HOPEFUL_FIRST and not retry.MEANINGS[error.code].restart:
             return _MOST_HOPEFUL_FIRST.index(error.kind)
         if error.kind is FailureKind.LINK:
             return len(_MOST_HOPEFUL_FIRST) + 1

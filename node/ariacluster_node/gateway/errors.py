@@ -76,10 +76,10 @@ class GatewayError(Exception):
     ) -> None:
         super().__init__(message)
         self.code = code
-        """The error code, which is a key of `retry.CAUSES`."""
+        """The error code, which is a key of `retry.MEANINGS`."""
         self.message = message
         """The message for users."""
-        self.kind = kind or retry.CAUSES[code].kind
+        self.kind = kind or retry.MEANINGS[code].kind
         self.status = status
         """The HTTP status that aria2 gets: the server's own, `GIVE_UP` or `TRY_AGAIN`."""
         self.retry_after = retry_after
@@ -167,7 +167,7 @@ def translate(error: BaseException, host: str, proxy: Proxy | None = None) -> Ga
 
 def host_error(code: int, host: str, cause: BaseException, *, status: int = GIVE_UP) -> GatewayError:
     """Return a `GatewayError` with the standard message of `code`, the server's name, and the system's reason for `cause`."""
-    text = message("failure.at_host", error=retry.CAUSES[code].message, host=host, detail=_detail(cause))
+    text = message("failure.at_host", error=retry.MEANINGS[code].message, host=host, detail=_detail(cause))
     return GatewayError(code, text, status=status)
 
 

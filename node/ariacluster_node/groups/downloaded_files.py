@@ -8,13 +8,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.listing import Entry, numbers_of_page
-from ariacluster.domain.name_conflicts import CHANGED
 from ariacluster.domain.task import FINAL, Copy, CopyState, Task, TaskState
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.state.cluster_state import INACTIVE
-from ariacluster_node.state.file_locations import NO_ROOM, folders_of, keeping_folders
+from ariacluster_node.state.file_locations import folders_of, keeping_folders
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import FileRow
 from ariacluster_node.system.concurrency import in_turns
@@ -134,7 +134,7 @@ def _may_have_files(group: Task, copy: Copy) -> bool:
 
 def _is_settled(group: Task, copy: Copy, keepers: list[str]) -> bool:
     """Return whether the copy belongs to a keeper that has had all files, or has stopped fetching them."""
-    has_stopped = group.state in INACTIVE or copy.error.startswith(NO_ROOM)
+    has_stopped = group.state in INACTIVE or cause_of(copy.error) is Cause.NO_ROOM
     return copy.folder in keepers and (has_stopped or copy.state is not CopyState.PARTIAL)
 
 
@@ -180,7 +180,7 @@ def _file_not_found(group: Task, entry: Entry, found: list[FileRow], unasked: li
     # A row for an older version doesn't mean that the file is lost: it only waits to be replaced.
     is_lost = any(row.file.error or row.file.is_for(entry) for row in found)
     faults = [row.fault for row in found if row.file.is_for(entry)]
-    is_missing_everywhere = bool(faults) and all(fault.startswith("file_error.missing") for fault in faults)
+    is_missing_everywhere = bool(faults) and all(cause_of(fault) is Cause.FILE_MISSING for fault in faults)
     is_taken_away = is_missing_everywhere and not (may_exist or entry.is_dropped)
     # A keeper that can't be asked is assumed to have the file if its copy was completed after the entry last changed.
     is_downloaded = not entry.is_dropped and any(copy.arrived_at > entry.changed_at for copy in unasked)
@@ -201,4 +201,4 @@ def _has_file(row: FileRow | None, entry: Entry) -> bool:
     """
     if row is None or not row.file.is_for(entry):
         return False
-    return not row.fault or (row.fault.startswith(CHANGED) and not row.file.is_displaced)
+    return not row.fault or (cause_of(row.fault) is Cause.FILE_CHANGED and not row.file.is_displaced)

@@ -10,7 +10,7 @@ from ariacluster.credential_detection import redact_message
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import Conflict, InvalidInput, ListingFailed
 from ariacluster.domain.listing import Entry, SkippedEntry
-from ariacluster.domain.name_conflicts import USERS_COMMIT, superseded_folder
+from ariacluster.domain.name_conflicts import superseded_folder
 from ariacluster.domain.task import TaskState
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster.domain.url_parser import split
@@ -116,7 +116,7 @@ class FolderPlanner:
         """
         plan, old = self._plan, file.entry
         if file.is_borrowed and not plan.is_trusted:
-            raise Conflict(USERS_COMMIT, id=plan.id, folder=superseded_folder(plan.spec.path))
+            raise Conflict("group.users_commit", id=plan.id, folder=superseded_folder(plan.spec.path))
         plan.has_gaps = True
         is_unwanted = (old.is_dropped and not old.is_superseded) or self._is_given_up(file)
         is_wanted = self._is_selected(old.path) and (self._is_requested(old.path) or not is_unwanted)

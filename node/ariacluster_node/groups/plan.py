@@ -7,10 +7,11 @@ import msgspec
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_url, secret_fields
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_types import type_of
 from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry, Skipped, SkippedEntry, StoredListing
-from ariacluster.domain.name_conflicts import OTHER_COMMIT, superseded_folder
+from ariacluster.domain.name_conflicts import superseded_folder
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Changes, Paths
@@ -18,7 +19,6 @@ from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.task_resources import SkippedResource
 from ariacluster_node.groups.preview import Tree
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.state.file_locations import NO_ROOM
 from ariacluster_node.tasks.listings import Listings
 
 SPOOLED_BYTES = 1 << 20
@@ -292,7 +292,7 @@ class Plan:
         if self.draft.skipped.for_log() != self.draft.old.skipped:
             return True
         # A keeper with a full disk goes on by itself once it has room.
-        lacks_room = any(copy.error.startswith(NO_ROOM) for copy in self.known.copies)
+        lacks_room = any(cause_of(copy.error) is Cause.NO_ROOM for copy in self.known.copies)
         if lacks_room and self.known.state is TaskState.COMPLETED:
             return False
         return self.has_gaps or self.retried.count > 0
@@ -306,7 +306,8 @@ class Plan:
         if self.known is None:
             return False
         is_unreported = self.known.state is not TaskState.COMPLETED and not self.draft.old.replace_asked_at
-        return is_unreported or any(copy.kept or copy.error.startswith(OTHER_COMMIT) for copy in self.known.copies)
+        has_other_commit = any(cause_of(copy.error) is Cause.OTHER_COMMIT for copy in self.known.copies)
+        return is_unreported or has_other_commit or any(copy.kept for copy in self.known.copies)
 
     def select(self, entry: Entry) -> None:
         """Count a file that the request asks for."""

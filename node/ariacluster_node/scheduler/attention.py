@@ -12,15 +12,15 @@ import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.file_selection import file_choice
-from ariacluster.domain.name_conflicts import OTHER_COMMIT
 from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.messages import message
-from ariacluster_node.scheduler.delivery_paths import NO_PATH, DeliveryPaths
+from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.delivery_rules import parse_rules, targets
-from ariacluster_node.state.file_locations import NO_ROOM, folders_of, folders_with_files
+from ariacluster_node.state.file_locations import folders_of, folders_with_files
 from ariacluster_node.state.origin_servers import common_outage, origins_of
 from ariacluster_node.state.queue import NO_REQUIREMENTS, Requirements, requirements_of
 from ariacluster_node.state.retry import (
@@ -94,7 +94,7 @@ def concern_of(task: Task) -> Concern | None:
             holders=holders,
         )
     if task.state is TaskState.DELIVERING:
-        lacks_room = any(copy.job and copy.error.startswith(NO_ROOM) for copy in task.copies)
+        lacks_room = any(copy.job and cause_of(copy.error) is Cause.NO_ROOM for copy in task.copies)
         return Concern(
             Trouble.NO_ROOM if lacks_room else None, deliver_to=deliver_to, receivers=receivers, holders=holders
         )
@@ -119,7 +119,7 @@ def _trouble_of_failed(task: Task) -> Trouble:
     if needs_login(task) or login_host(task):
         return Trouble.LOGIN
     # The user has to add the link as a folder, or to accept that a folder lacks the entries that its listing has skipped.
-    if is_folder_link(task) or task.reason.startswith("group.skipped"):
+    if is_folder_link(task) or cause_of(task.reason) is Cause.ENTRIES_SKIPPED:
         return Trouble.CHOICE
     return Trouble.FAILED
 
@@ -210,7 +210,7 @@ class Judge:
     def _lack_paths(self, nodes: Sequence[Candidate], requirements: Requirements) -> bool:
         """Return whether none of the nodes can run a task, and one of them could if it had a path to the task's target."""
         obstacles = [node.obstacle(requirements) for node in nodes if not node.unavailable_reason]
-        return all(obstacles) and any(obstacle.startswith(NO_PATH) for obstacle in obstacles)
+        return all(obstacles) and any(cause_of(obstacle) is Cause.NO_PATH for obstacle in obstacles)
 
     def are_gone(self, origins: tuple[str, ...], *, has_answered: bool) -> bool:
         """Return whether all these servers have been unreachable for so long that their tasks have `Trouble.NO_SERVER`."""
@@ -244,7 +244,8 @@ def _update_problem(task: Task) -> str:
     for copy in task.copies:
         # Unlike a folder that only lacks files, a model is of no use if the disk has filled up halfway through its update.
         is_left_behind = task.state is TaskState.COMPLETED and 0 < copy.arrived_at < task.listing.replaced_at
-        if copy.job and (copy.error.startswith(OTHER_COMMIT) or (is_left_behind and copy.error.startswith(NO_ROOM))):
+        cause = cause_of(copy.error)
+        if copy.job and (cause is Cause.OTHER_COMMIT or (is_left_behind and cause is Cause.NO_ROOM)):
             return copy.error
     return ""
 

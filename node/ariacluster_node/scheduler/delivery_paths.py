@@ -10,9 +10,6 @@ from ariacluster_node.state.delivery_rules import ALL, targets
 from ariacluster_node.state.file_locations import Folders, folders_of, named_folders
 from ariacluster_node.state.queue import Requirements
 
-NO_PATH = "unavailable.no_path"
-"""The code of the message that two nodes can't reach each other. The cluster's status says how to mend that."""
-
 
 class DeliveryPaths:
     """The ways that files can take between these nodes.
@@ -84,7 +81,7 @@ class DeliveryPaths:
 
 def _no_path_reason(sender: Member, receiver: Member) -> str:
     """Return the message that these two members can't reach each other."""
-    return message(NO_PATH, node=sender.name, other=receiver.name)
+    return message("unavailable.no_path", node=sender.name, other=receiver.name)
 
 
 def _is_running(member: Member) -> bool:

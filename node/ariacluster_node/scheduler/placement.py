@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
+from ariacluster.domain.causes import Cause, blames_older_files, cause_of
 from ariacluster.domain.member import UNKNOWN_FREE, Member
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
@@ -15,7 +16,6 @@ from ariacluster.units import format_size, format_wait
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.file_locations import NO_ROOM_BESIDE_OLDER
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries, is_unknown_host
@@ -55,10 +55,6 @@ FAILURES_TO_MOVE = 3
 
 A server that merely restarts is back before that.
 """
-
-
-_FOLDER_PROBLEM = "storage."
-"""The prefix of the message codes about a download folder that is missing or can't be written."""
 
 
 class Candidate(NamedTuple):
@@ -411,7 +407,7 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
             continue
         if not view.online:
             obstacle = message("waiting.keeper", node=view.member.name, status=f"absence.{view.absence}")
-        elif view.report and view.report.problem.startswith(_FOLDER_PROBLEM):
+        elif view.report and cause_of(view.report.problem) is Cause.FOLDER_MISSING:
             problem = message("unavailable.problem", node=view.member.name, problem=view.report.problem)
             obstacle = message("waiting.unavailable", reasons=[problem])
         else:
@@ -470,8 +466,8 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
         ]
         size = min(dict(task.needed_space).get(candidate.id, task.size) for candidate in usable)
         reason = message("waiting.disk", size=format_size(size), nodes=available)
-        keeps_older = task.reason.startswith(NO_ROOM_BESIDE_OLDER)
-        return message(NO_ROOM_BESIDE_OLDER, error=reason, id=task.id) if keeps_older else reason
+        keeps_older = blames_older_files(task.reason)
+        return message("storage.no_room_beside_older", error=reason, id=task.id) if keeps_older else reason
     suitable = [candidate for candidate in with_space if stays_on(state, task, candidate, now)] or with_space
     with_room = [candidate for candidate in suitable if candidate.accepts(task)]
     nodes = {candidate.id for candidate in with_room or suitable}

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Task, TaskState
 from ariacluster_node.state.delivery_rules import targets
@@ -15,12 +16,6 @@ HAS_FILES = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY)
 
 INCOMPLETE = (CopyState.WANTED, CopyState.PARTIAL)
 """States of copies that have never had all files of the task's result."""
-
-NO_ROOM = "storage.no_room"
-"""The error of a copy that doesn't fit on its disk."""
-
-NO_ROOM_BESIDE_OLDER = "storage.no_room_beside_older"
-"""The error of a group that doesn't fit on a disk beside its older files. It begins with `NO_ROOM` on purpose."""
 
 
 class Folder(NamedTuple):
@@ -218,7 +213,8 @@ def _may_catch_up_later(group: Task, copy: Copy, folders: Folders) -> bool:
     This doesn't apply to a folder that a user has asked for: the group stays `delivering` until that folder has the files.
     """
     is_requested = copy.job is not CopyJob.RULE and not copy.arrived_at
-    return copy.error.startswith(NO_ROOM) and not is_requested and copy.folder not in target_folders(group, folders)
+    lacks_room = cause_of(copy.error) is Cause.NO_ROOM
+    return lacks_room and not is_requested and copy.folder not in target_folders(group, folders)
 
 
 def may_drop(task: Task, folder: str, kept: Collection[str]) -> bool:

@@ -5,7 +5,7 @@ Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides 
 
 from typing import Any, NamedTuple
 
-from ariacluster.domain.name_conflicts import IN_USE
+from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message, parse
@@ -112,7 +112,7 @@ CRASHED_ARIA2 = "failure.crashes"
 """The message code of an attempt that crashed aria2. Such a failure has the error code 0, like other faults of a node."""
 
 
-class Cause(NamedTuple):
+class ErrorMeaning(NamedTuple):
     """The meaning of an error code."""
 
     kind: FailureKind
@@ -131,64 +131,64 @@ SERVER_PROBLEMS = frozenset({FailureKind.THROTTLED, FailureKind.UNREACHABLE})
 They don't count as failed attempts. The task gives up only after `MAX_OUTAGE_MS` or `MAX_UNREACHABLE_MS`.
 """
 
-CAUSES: dict[int, Cause] = {
-    UNKNOWN_ERROR: Cause(FailureKind.ORIGIN, True, "failure.connection"),
-    TIMEOUT: Cause(FailureKind.ORIGIN, True, "failure.timeout"),
-    NOT_FOUND: Cause(FailureKind.LINK, False, "failure.not_found"),
-    4: Cause(FailureKind.LINK, False, "failure.not_found"),
-    5: Cause(FailureKind.ORIGIN, True, "failure.too_slow"),
-    6: Cause(FailureKind.ORIGIN, True, "failure.network"),
-    UNFINISHED: Cause(FailureKind.NODE, True, "failure.aria2_stopped"),
-    CANNOT_RESUME: Cause(FailureKind.ORIGIN, True, "failure.no_resume", restart=True),
-    DISK_FULL: Cause(FailureKind.NODE, True, "failure.disk_full"),
-    10: Cause(FailureKind.CONTENT, True, "failure.partial_mismatch", restart=True),
-    11: Cause(FailureKind.NODE, True, "failure.same_file"),
-    SAME_TORRENT: Cause(FailureKind.NODE, True, "failure.same_torrent"),
-    13: Cause(FailureKind.NODE, True, "failure.file_exists"),
-    14: Cause(FailureKind.NODE, True, "failure.rename"),
-    15: Cause(FailureKind.NODE, True, "failure.open"),
-    16: Cause(FailureKind.NODE, True, "failure.create"),
-    IO_ERROR: Cause(FailureKind.NODE, True, "failure.read_write"),
-    18: Cause(FailureKind.NODE, True, "failure.folder"),
-    UNKNOWN_HOST: Cause(FailureKind.UNREACHABLE, True, "failure.server_name"),
-    BAD_METALINK: Cause(FailureKind.CONTENT, False, "failure.metalink"),
-    FTP_REFUSED: Cause(FailureKind.ORIGIN, True, "failure.ftp"),
-    BAD_RESPONSE: Cause(FailureKind.ORIGIN, True, "failure.response"),
-    REDIRECT_LOOP: Cause(FailureKind.LINK, False, "failure.redirects"),
-    LOGIN_FAILED: Cause(FailureKind.LINK, False, "failure.login"),
-    BAD_TORRENT: Cause(FailureKind.CONTENT, False, "failure.torrent"),
-    26: Cause(FailureKind.CONTENT, False, "failure.torrent_damaged"),
-    27: Cause(FailureKind.CONTENT, False, "failure.magnet"),
-    BAD_OPTION: Cause(FailureKind.CONTENT, False, "failure.option"),
-    OVERLOADED: Cause(FailureKind.THROTTLED, True, "failure.overloaded"),
-    31: Cause(FailureKind.NODE, True, "failure.removed"),
-    WRONG_CHECKSUM: Cause(FailureKind.CONTENT, True, "failure.checksum", restart=True),
-    FILE_SYSTEM_LIMIT: Cause(FailureKind.NODE, True, "failure.file_system_limit"),
-    RANGE_MISMATCH: Cause(FailureKind.ORIGIN, True, "failure.range_mismatch", restart=True),
-    FILE_CHANGED: Cause(FailureKind.ORIGIN, True, "failure.partial_mismatch", restart=True),
-    LOCAL_SERVER: Cause(FailureKind.LINK, False, "failure.local_server"),
-    UNTRUSTED_CERTIFICATE: Cause(FailureKind.ORIGIN, False, "failure.certificate"),
-    TLS_MISMATCH: Cause(FailureKind.ORIGIN, True, "failure.tls"),
-    NEEDS_FTPS: Cause(FailureKind.LINK, False, "failure.ftps"),
-    WEB_PAGE: Cause(FailureKind.LINK, False, "failure.refused_link"),
-    WHOLE_PAGE: Cause(FailureKind.LINK, False, "failure.refused_link"),
-    WRONG_SIZE: Cause(FailureKind.CONTENT, False, "failure.unknown"),
-    NO_CONNECTION: Cause(FailureKind.UNREACHABLE, True, "failure.unreachable"),
+MEANINGS: dict[int, ErrorMeaning] = {
+    UNKNOWN_ERROR: ErrorMeaning(FailureKind.ORIGIN, True, "failure.connection"),
+    TIMEOUT: ErrorMeaning(FailureKind.ORIGIN, True, "failure.timeout"),
+    NOT_FOUND: ErrorMeaning(FailureKind.LINK, False, "failure.not_found"),
+    4: ErrorMeaning(FailureKind.LINK, False, "failure.not_found"),
+    5: ErrorMeaning(FailureKind.ORIGIN, True, "failure.too_slow"),
+    6: ErrorMeaning(FailureKind.ORIGIN, True, "failure.network"),
+    UNFINISHED: ErrorMeaning(FailureKind.NODE, True, "failure.aria2_stopped"),
+    CANNOT_RESUME: ErrorMeaning(FailureKind.ORIGIN, True, "failure.no_resume", restart=True),
+    DISK_FULL: ErrorMeaning(FailureKind.NODE, True, "failure.disk_full"),
+    10: ErrorMeaning(FailureKind.CONTENT, True, "failure.partial_mismatch", restart=True),
+    11: ErrorMeaning(FailureKind.NODE, True, "failure.same_file"),
+    SAME_TORRENT: ErrorMeaning(FailureKind.NODE, True, "failure.same_torrent"),
+    13: ErrorMeaning(FailureKind.NODE, True, "failure.file_exists"),
+    14: ErrorMeaning(FailureKind.NODE, True, "failure.rename"),
+    15: ErrorMeaning(FailureKind.NODE, True, "failure.open"),
+    16: ErrorMeaning(FailureKind.NODE, True, "failure.create"),
+    IO_ERROR: ErrorMeaning(FailureKind.NODE, True, "failure.read_write"),
+    18: ErrorMeaning(FailureKind.NODE, True, "failure.folder"),
+    UNKNOWN_HOST: ErrorMeaning(FailureKind.UNREACHABLE, True, "failure.server_name"),
+    BAD_METALINK: ErrorMeaning(FailureKind.CONTENT, False, "failure.metalink"),
+    FTP_REFUSED: ErrorMeaning(FailureKind.ORIGIN, True, "failure.ftp"),
+    BAD_RESPONSE: ErrorMeaning(FailureKind.ORIGIN, True, "failure.response"),
+    REDIRECT_LOOP: ErrorMeaning(FailureKind.LINK, False, "failure.redirects"),
+    LOGIN_FAILED: ErrorMeaning(FailureKind.LINK, False, "failure.login"),
+    BAD_TORRENT: ErrorMeaning(FailureKind.CONTENT, False, "failure.torrent"),
+    26: ErrorMeaning(FailureKind.CONTENT, False, "failure.torrent_damaged"),
+    27: ErrorMeaning(FailureKind.CONTENT, False, "failure.magnet"),
+    BAD_OPTION: ErrorMeaning(FailureKind.CONTENT, False, "failure.option"),
+    OVERLOADED: ErrorMeaning(FailureKind.THROTTLED, True, "failure.overloaded"),
+    31: ErrorMeaning(FailureKind.NODE, True, "failure.removed"),
+    WRONG_CHECKSUM: ErrorMeaning(FailureKind.CONTENT, True, "failure.checksum", restart=True),
+    FILE_SYSTEM_LIMIT: ErrorMeaning(FailureKind.NODE, True, "failure.file_system_limit"),
+    RANGE_MISMATCH: ErrorMeaning(FailureKind.ORIGIN, True, "failure.range_mismatch", restart=True),
+    FILE_CHANGED: ErrorMeaning(FailureKind.ORIGIN, True, "failure.partial_mismatch", restart=True),
+    LOCAL_SERVER: ErrorMeaning(FailureKind.LINK, False, "failure.local_server"),
+    UNTRUSTED_CERTIFICATE: ErrorMeaning(FailureKind.ORIGIN, False, "failure.certificate"),
+    TLS_MISMATCH: ErrorMeaning(FailureKind.ORIGIN, True, "failure.tls"),
+    NEEDS_FTPS: ErrorMeaning(FailureKind.LINK, False, "failure.ftps"),
+    WEB_PAGE: ErrorMeaning(FailureKind.LINK, False, "failure.refused_link"),
+    WHOLE_PAGE: ErrorMeaning(FailureKind.LINK, False, "failure.refused_link"),
+    WRONG_SIZE: ErrorMeaning(FailureKind.CONTENT, False, "failure.unknown"),
+    NO_CONNECTION: ErrorMeaning(FailureKind.UNREACHABLE, True, "failure.unreachable"),
 }
 
-UNKNOWN = Cause(FailureKind.ORIGIN, True, "failure.unknown")
+UNKNOWN = ErrorMeaning(FailureKind.ORIGIN, True, "failure.unknown")
 
 
-def cause(code: int, text: str) -> Cause:
+def meaning_of(code: int, text: str) -> ErrorMeaning:
     """Return the meaning of an error code.
 
     `text` is aria2's message. It is needed because aria2 has no code for a refused SFTP login or for the dry run of a torrent.
     """
     if code == UNKNOWN_ERROR and text.startswith("SSH authentication failure"):
-        return CAUSES[LOGIN_FAILED]
+        return MEANINGS[LOGIN_FAILED]
     if code == UNKNOWN_ERROR and "BitTorrent download in dry-run" in text:
-        return CAUSES[BAD_OPTION]
-    return CAUSES.get(code, UNKNOWN)
+        return MEANINGS[BAD_OPTION]
+    return MEANINGS.get(code, UNKNOWN)
 
 
 def details_of(text: str) -> dict[str, Any]:
@@ -202,7 +202,7 @@ def details_of(text: str) -> dict[str, Any]:
 
 def is_file_in_use(error: str) -> bool:
     """Return whether the message, or an error that it quotes, says that a program on the node has a file open."""
-    return _quotes(error, IN_USE)
+    return Cause.FILE_IN_USE in causes_in(error)
 
 
 def final_failure(task: Task) -> Failure | None:

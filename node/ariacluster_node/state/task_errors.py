@@ -153,6 +153,6 @@ def attempt_failed(
     elif at_fault or code == retry.IO_ERROR:
         kind = FailureKind.NODE
     elif kind is None:
-        kind = retry.cause(code, reason).kind
+        kind = retry.meaning_of(code, reason).kind
     reason, jitter = shorten(redact_message(reason), MAX_MESSAGE_CHARS), secrets.randbelow(1000) / 1000
     return Fail(task.id, task.attempt, kind, code, reason, jitter, retry_after, fetched, permanent)

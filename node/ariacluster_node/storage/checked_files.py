@@ -21,7 +21,6 @@ from msgspec.structs import replace
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import portable_paths
-from ariacluster.domain.name_conflicts import CHANGED, IN_USE
 from ariacluster.host.files import delete, is_in_use, lstat, read_at
 from ariacluster.host.paths import is_valid_name, valid_path
 from ariacluster_node.storage.check_results import Depth, Findings
@@ -305,12 +304,12 @@ class CheckedFiles:
             self._folder.check_disk(entry.path.rpartition("/")[0], may_be_new=False)
         except OSError as error:
             if is_in_use(error):
-                raise Unavailable(IN_USE, path=self._root / entry.path) from None
+                raise Unavailable("storage.in_use", path=self._root / entry.path) from None
             raise Unavailable("storage.unreadable", path=self._root / entry.path, error=error.strerror) from None
         raise fault
 
     def _changed(self, entry: ManifestFile) -> Conflict:
-        return Conflict(CHANGED, name=entry.path, node=self._node_name)
+        return Conflict("file_error.changed", name=entry.path, node=self._node_name)
 
     async def _compare(self, manifest_id: str, number: int, on_read: Callable[[int], object] = id) -> None:
         """Read a file, compare it with its known digests, and record the result in the manifest's index.

@@ -16,7 +16,6 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.host.files import stored_bytes
 from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
-from ariacluster_node.state.file_locations import NO_ROOM, NO_ROOM_BESIDE_OLDER
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.system.disk_space import DiskSpace, disk_space
@@ -33,7 +32,7 @@ class NoRoom(Unavailable):
 
     def __init__(self, needed: int, available: int, min_free: int, *, is_main_disk: bool) -> None:
         free, reserve = format_size(max(0, available)), format_size(min_free)
-        super().__init__(NO_ROOM, size=format_size(needed), free=free, reserve=reserve)
+        super().__init__("storage.no_room", size=format_size(needed), free=free, reserve=reserve)
         self.needed = needed
         """The bytes that were asked for."""
         self.available = available
@@ -43,7 +42,7 @@ class NoRoom(Unavailable):
 
     def advise_replacing(self, group_id: str) -> None:
         """Add to the message that the group needs less room if it replaces the files of an earlier download."""
-        self.message = message(NO_ROOM_BESIDE_OLDER, error=self.message, id=group_id)
+        self.message = message("storage.no_room_beside_older", error=self.message, id=group_id)
         self.detail = to_text(self.message)
 
 

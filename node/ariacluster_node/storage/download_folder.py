@@ -21,7 +21,6 @@ import structlog
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import FOLDER_MARKER, STAGING
-from ariacluster.domain.name_conflicts import IN_USE
 from ariacluster.host.files import is_in_use, is_read_only, replace, sync_path
 from ariacluster.host.paths import stored_path, valid_path
 from ariacluster.messages import message
@@ -38,9 +37,6 @@ TASK_ID = re.compile(r"[0-9a-f]{16}")
 
 SAVED_FILE = "download-folder.json"
 """The file in the node's data folder that remembers the marker of its download folder."""
-
-FOLDER_FULL = "health.folder_full"
-"""The message code for a download folder whose disk is full."""
 
 _TRIAL_FILES, _TRIAL_BYTES = 8, 32 * 1024
 """The number and the size of the files with which a node tests that it can write again.
@@ -253,7 +249,7 @@ class DownloadFolder:
                     return message("health.folder_read_only", folder=str(self.root))
                 return message("health.folder_not_writable", folder=str(self.root))
             if disk_space(self.root).free == 0:
-                return message(FOLDER_FULL, folder=str(self.root))
+                return message("health.folder_full", folder=str(self.root))
             if after_error:
                 self._try_writing()
         except Unavailable as error:
@@ -262,7 +258,7 @@ class DownloadFolder:
             return message("health.not_a_folder", folder=str(self.root))
         except OSError as error:
             if is_disk_full(error):
-                return message(FOLDER_FULL, folder=str(self.root))
+                return message("health.folder_full", folder=str(self.root))
             return message("health.folder_unusable", folder=str(self.root), error=error.strerror or str(error))
         return ""
 
@@ -348,6 +344,6 @@ def unavailable(error_code: str, error: OSError) -> Unavailable:
     A file that is in use has a message of its own, because that is no fault.
     """
     if is_in_use(error):
-        return Unavailable(IN_USE, path=error.filename)
+        return Unavailable("storage.in_use", path=error.filename)
     where = f" ({error.filename})" if error.filename else ""
     return Unavailable(error_code, error=f"{error.strerror or error}{where}")

@@ -17,7 +17,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
-from ariacluster.domain.name_conflicts import OTHER_CONTENT
 from ariacluster.host.files import fstat, lstat, mark_as_downloaded, move_new, open_file, set_owner, sync_path
 from ariacluster.host.files import replace as replace_file
 from ariacluster_node.storage.cross_device import rename_or_copy
@@ -313,7 +312,7 @@ class PartPublisher:
         writer = owners[0] if owners and self._publisher.has_its_bytes(owners[0].file) else None
         is_listed = writer is not None and (writer.fate is Fate.LISTED or is_used_by_others(head, owners))
         if head.is_kept and (is_listed or (self._root / file.row.path).is_dir()):
-            raise Unavailable(OTHER_CONTENT, path=file.row.path)
+            raise Unavailable("storage.name_taken_by_other", path=file.row.path)
         disk = self._folder.check_disk(file.row.path.rpartition("/")[0])
         path = checked(f"{disk}/{ORIGINALS}/{head.task}/{file.row.path}".lstrip("/"))
         is_older = writer is not None and writer.is_left_to(head)
@@ -352,7 +351,7 @@ class PartPublisher:
             if not rename_or_copy(Path(file.source), Path(target), functools.partial(_move, file.row, target)):
                 # Another node of this folder may have published the same file since the plan.
                 if not (row := self._plan(head, file, None)).fingerprint:
-                    raise Unavailable(OTHER_CONTENT, path=row.path)
+                    raise Unavailable("storage.name_taken_by_other", path=row.path)
                 return row
             with suppress(FileNotFoundError):
                 if is_unchanged(status := lstat(target), file.row.size, file.row.modified):

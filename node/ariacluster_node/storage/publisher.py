@@ -26,7 +26,7 @@ from ariacluster.domain.file_names import (
     portable_paths,
     split_path,
 )
-from ariacluster.domain.name_conflicts import NAME_TAKEN, Naming
+from ariacluster.domain.name_conflicts import Naming
 from ariacluster.host.files import (
     delete,
     inherited_permissions,
@@ -379,7 +379,7 @@ class Publisher:
         paths = (folder + slash + candidate for candidate in names if not is_staging(candidate))
         path = next(path for path in paths if path not in reserved and not os.path.lexists(self._root / path))
         if path != wanted and not naming.renames:
-            raise Unavailable(NAME_TAKEN, path=wanted)
+            raise Unavailable("storage.name_taken", path=wanted)
         return path
 
 

@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
 from ariacluster.domain.member import Member
-from ariacluster.domain.name_conflicts import CHANGED
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.messages import message, text_fields
 from ariacluster.protocol.cluster_resources import NamedId
@@ -181,7 +181,7 @@ class FilePages:
 
 
 def _kept_note(row: FileRow, keeper: Member) -> str:
-    is_kept = not row.fault if row.file.is_displaced else row.fault.startswith(CHANGED)
+    is_kept = not row.fault if row.file.is_displaced else cause_of(row.fault) is Cause.FILE_CHANGED
     if not is_kept:
         return ""
     return message("group.file_older" if row.file.yields_to_older else "group.file_kept", node=keeper.name)

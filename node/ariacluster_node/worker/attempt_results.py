@@ -53,9 +53,9 @@ async def outcome_of(action: Awaitable[list[Command]]) -> Outcome:
         return error
 
 
-def cause_of(download: Download) -> retry.Cause:
-    """Return the cause of the error that ended the download."""
-    return retry.cause(download.error_code, download.error_message)
+def error_meaning(download: Download) -> retry.ErrorMeaning:
+    """Return the meaning of the error that ended the download."""
+    return retry.meaning_of(download.error_code, download.error_message)
 
 
 def aria2_crashed(task: Task, crashes: int) -> Fail:
@@ -109,8 +109,8 @@ def waits_for_room(task: Task, error: NoRoom, needed: int, *, discard: bool = Fa
 
 def download_failed(task: Task, download: Download) -> Fail:
     """Build the failure of a download that ended in an error."""
-    cause = cause_of(download)
-    reason = cause.message
+    meaning = error_meaning(download)
+    reason = meaning.message
     if parse(download.error_message):  # The text is a message code, so the node has found the error, not aria2.
         reason = download.error_message
     elif download.error_message:
@@ -121,7 +121,7 @@ def download_failed(task: Task, download: Download) -> Fail:
         task,
         download.error_code,
         reason,
-        kind=download.error_kind or cause.kind,
+        kind=download.error_kind or meaning.kind,
         retry_after=download.retry_after,
         fetched=download.completed,
     )

@@ -10,8 +10,9 @@ import msgspec
 import structlog
 
 from ariacluster.domain.aria2_options import keeping_page
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Unavailable
-from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, Naming, naming_of
+from ariacluster.domain.name_conflicts import FILE_EXISTS, Naming, naming_of
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
@@ -213,7 +214,7 @@ class Completion:
         log.warning("not published", task=task.id, reason=to_text(reason), again_in=pause)
         if not self._replica.is_assigned_here(task):
             return []
-        if reason.startswith(NAME_TAKEN):
+        if cause_of(reason) is Cause.NAME_TAKEN:
             return [attempt_failed(task, FILE_EXISTS, reason, permanent=True)]
         return _keeping_data(task, attempt_failed(task, IO_ERROR, reason))
 

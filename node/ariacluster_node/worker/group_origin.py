@@ -277,7 +277,7 @@ class GroupOrigin:
             attempt=0, node="", at=0, kind=error.kind, code=error.code, message=error.message, fetched=fetched
         )
         is_final = error.kind in (FailureKind.LINK, FailureKind.NODE)
-        is_retryable = retry.cause(error.code, error.message).retryable and not is_final
+        is_retryable = retry.meaning_of(error.code, error.message).retryable and not is_final
         step = retry.next_attempt(tries, failure, is_retryable, random.random(), settings=self._context.settings())
         if isinstance(step, retry.GiveUp):
             raise GatewayError(error.code, with_advice(self._group, entry, error.code, step.reason), kind=error.kind)
@@ -398,7 +398,7 @@ class GroupOrigin:
                 return Downloaded(kept)
             self._check_holds(scopes)
             last = task.failures[-1] if task.failures else None
-            starts_over = last is not None and retry.cause(last.code, last.message).restart
+            starts_over = last is not None and retry.meaning_of(last.code, last.message).restart
             folder = await storage.open_file(task.id, name, discard_existing=starts_over)
             is_resumed = await in_thread("storage.cannot_prepare", lambda: any(folder.iterdir()))
             job = replace(self._job_for(task, folder, scopes.server), reserve=partial(self._reserve, number))

@@ -5,11 +5,11 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
-from ariacluster_node.files.copy_placement import SOURCE_ERROR
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.state.origin_servers import origins_of
@@ -138,7 +138,7 @@ class GroupPeers:
             intact = {number: row.file for number, row in page.rows.items() if not row.fault}
             await self.transfer.fetch(senders, choose(intact), on_published=arrived.update)
         except Unavailable as error:
-            if not error.message.startswith(SOURCE_ERROR):
+            if cause_of(error.message) is not Cause.SENDER_FAILED:
                 raise
             self._silent_nodes.add(member.id)
         return arrived

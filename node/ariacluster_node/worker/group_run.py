@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable, explain
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
-from ariacluster.domain.name_conflicts import TAKEN_AWAY
 from ariacluster.domain.task import FailureKind, Result
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download, Job
@@ -266,7 +265,7 @@ class GroupRun:
                     lacking, failed_before = await self._lacking(index, found)
                     if not may_fetch:
                         for number, entry in lacking.items():
-                            self._give_up(number, entry, GatewayError(retry.IO_ERROR, TAKEN_AWAY))
+                            self._give_up(number, entry, GatewayError(retry.IO_ERROR, "failure.taken_away"))
                         continue
                     await self._start_files(downloads, index, lacking, failed_before)
                 if may_fetch and self._group.is_mirrored:

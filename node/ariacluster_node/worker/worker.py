@@ -508,4 +508,4 @@ class Worker:
 
 def _failed_by_node(download: Download) -> bool:
     """Return whether the download failed because of a problem with this node."""
-    return download.status == "error" and attempt_results.cause_of(download).kind is FailureKind.NODE
+    return download.status == "error" and attempt_results.error_meaning(download).kind is FailureKind.NODE

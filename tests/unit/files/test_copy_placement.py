@@ -9,7 +9,7 @@ from ariacluster.domain.member import DRAINED_AT_START
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import CopyJob, CopyState, TaskState
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster_node.files.copy_placement import SOURCE_ERROR, lacks_copies
+from ariacluster_node.files.copy_placement import lacks_copies
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -105,7 +105,7 @@ def test_copy_goes_to_node_with_room() -> None:
     assert cluster.plan() == [WantCopy("t", "c", CopyJob.RULE)]
 
 
-@pytest.mark.parametrize(("error", "jobs"), [("storage.no_room", "bc"), (SOURCE_ERROR, "b")])
+@pytest.mark.parametrize(("error", "jobs"), [("storage.no_room", "bc"), ("copy.source_error", "b")])
 def test_failing_job_is_taken_over_unless_the_sender_fails(error: str, jobs: str) -> None:
     cluster = CopyCluster("abc")
     cluster.download(copies=2)

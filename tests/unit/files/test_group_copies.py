@@ -1,6 +1,5 @@
 """The leader's plan for a group: it chooses further keepers, and has the group downloaded again if its files are lost."""
 
-from ariacluster.domain.name_conflicts import OTHER_CONTENT
 from ariacluster.domain.task import Checkpoint, CopyState, FailureKind, TaskState
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import retry
@@ -82,7 +81,7 @@ def test_group_that_an_aria2_client_dismisses_is_only_hidden() -> None:
 
 def test_group_that_fails_on_one_keeper_still_counts_its_files() -> None:
     cluster = downloaded("d")
-    cluster.report("b", CopyState.PARTIAL, error=OTHER_CONTENT)
+    cluster.report("b", CopyState.PARTIAL, error="storage.name_taken_by_other")
     assert (cluster.task.state, cluster.task.checkpoint) == (TaskState.FAILED, Checkpoint(7, completed_files=2))
 
 

@@ -35,7 +35,7 @@ THROTTLED, UNREACHABLE = FailureKind.THROTTLED, FailureKind.UNREACHABLE
 def test_status_has_aria2s_code_and_a_kind(status: int, code: int, kind: FailureKind) -> None:
     error = status_error(status, "one.example", 0)
     assert (error.code, error.kind, error.status) == (code, kind, status)
-    assert kind is LINK or retry.CAUSES[code].retryable
+    assert kind is LINK or retry.MEANINGS[code].retryable
     assert "one.example" in to_text(error.message) and str(status) in to_text(error.message)
 
 

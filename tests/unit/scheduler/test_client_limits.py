@@ -34,7 +34,9 @@ def fail_for(state: ClusterState, seconds: int, code: int, *, step: int = 0, tex
     for at in range(1000, 1000 * seconds + 1, 1000):
         settle(state, CREW, at)
         for task in [state.tasks[task_id] for task_id in assigned(state)]:
-            failure = Fail(task.id, task.attempt, retry.CAUSES[code].kind, code, text, 0.5, fetched=step * task.attempt)
+            failure = Fail(
+                task.id, task.attempt, retry.MEANINGS[code].kind, code, text, 0.5, fetched=step * task.attempt
+            )
             commit(state, failure, at=at)
 
 
@@ -99,7 +101,7 @@ def test_server_is_held_after_429_or_several_links(links: int, status: str, star
     assert assigned(state) == started
 
 
-@pytest.mark.parametrize("code", retry.CAUSES)
+@pytest.mark.parametrize("code", retry.MEANINGS)
 def test_clients_get_only_codes_of_aria2(code: int) -> None:
     state = state_with(from_client(max_tries="1"))
     fail_for(state, 1, code)

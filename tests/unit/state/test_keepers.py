@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.name_conflicts import OTHER_CONTENT
 from ariacluster.domain.task import CopyJob, CopyState, FailureKind, TaskState
 from ariacluster_node.state import commands as c
 from ariacluster_node.state.handlers.file_handlers import files_hash
@@ -189,7 +188,7 @@ def test_failed_group_keeps_its_keepers_and_gets_further_ones() -> None:
 def test_taken_name_on_any_keeper_fails_the_group() -> None:
     cluster = GroupCluster(deliver_to="all")
     cluster.download_on("a")
-    cluster.report("c", CopyState.PARTIAL, error=OTHER_CONTENT)
+    cluster.report("c", CopyState.PARTIAL, error="storage.name_taken_by_other")
     assert (cluster.task.state, cluster.keepers(), completions(cluster)) == (TaskState.FAILED, "abcd", 0)
 
 

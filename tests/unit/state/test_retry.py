@@ -11,18 +11,18 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message, to_text
 from ariacluster_node.state.retry import (
     CANNOT_RESUME,
-    CAUSES,
     CRASH_WINDOW_MS,
     MAX_OUTAGE_MS,
     MAX_RETRY_AFTER_MS,
+    MEANINGS,
     MIN_DELAY_MS,
     MIN_PROGRESS,
     UNKNOWN,
     GiveUp,
     RetryAt,
     backoff,
-    cause,
     counts_as_attempt,
+    meaning_of,
     next_attempt,
 )
 from ariacluster_node.state.retry import since as trouble_since
@@ -64,24 +64,24 @@ ORIGIN, NODE, LOST, LINK, CONTENT, THROTTLED, UNREACHABLE = (
     ],
 )
 def test_cause(code: int, message: str, kind: FailureKind, retryable: bool) -> None:
-    meaning = cause(code, message)
+    meaning = meaning_of(code, message)
     assert (meaning.kind, meaning.retryable) == (kind, retryable)
 
 
 def test_unknown_codes_are_retried() -> None:
-    assert cause(30, "") is UNKNOWN
+    assert meaning_of(30, "") is UNKNOWN
 
 
-@pytest.mark.parametrize("code", sorted(CAUSES))
+@pytest.mark.parametrize("code", sorted(MEANINGS))
 def test_every_cause_has_a_message(code: int) -> None:
-    sentence = to_text(CAUSES[code].message)
+    sentence = to_text(MEANINGS[code].message)
     assert sentence[0].isupper() or sentence.startswith("aria2")
     assert sentence.endswith(".")
     assert len(sentence) < 120
 
 
 def test_data_is_discarded_only_if_unusable() -> None:
-    assert {code for code, meaning in CAUSES.items() if meaning.restart} == {8, 10, 32, 104, 108}
+    assert {code for code, meaning in MEANINGS.items() if meaning.restart} == {8, 10, 32, 104, 108}
 
 
 @pytest.mark.parametrize(
@@ -302,7 +302,7 @@ def test_broken_transfers_without_ranges_end_after_max_attempts() -> None:
 
 @pytest.mark.parametrize("policy", [ClusterSettings(), ClusterSettings(retry_delay=0, max_retry_delay=0)])
 @pytest.mark.parametrize("kind", FailureKind)
-@pytest.mark.parametrize("code", [*CAUSES, 0, 30])
+@pytest.mark.parametrize("code", [*MEANINGS, 0, 30])
 def test_every_retry_has_a_delay(kind: FailureKind, code: int, policy: ClusterSettings) -> None:
     for row in (task(), task(failure(kind, code=code)), task(failure(fetched=MIN_PROGRESS))):
         for fetched in (0, 9 * MIN_PROGRESS):
@@ -315,7 +315,7 @@ def test_retry_after_applies_only_to_throttling() -> None:
 
 
 def test_wrong_sftp_password_is_not_retried() -> None:
-    assert not cause(1, "SSH authentication failure: Authentication failed (username/password)").retryable
+    assert not meaning_of(1, "SSH authentication failure: Authentication failed (username/password)").retryable
 
 
 def test_file_in_use_is_tried_again_soon_however_long_it_was_open() -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.errors import NotFound
-from ariacluster.domain.name_conflicts import OTHER_CONTENT, Naming
+from ariacluster.domain.name_conflicts import Naming
 from ariacluster_node.storage.check_results import Proof
 from ariacluster_node.storage.group_parts import as_removed, digest_of_small
 from ariacluster_node.storage.interface import ORIGINALS, BatchRequest, ManifestFile, NewFile, RowsRequest
@@ -169,9 +169,9 @@ async def test_file_waits_aside_until_its_name_is_free(folders: LocalDownloadSto
 
 async def test_name_of_another_download_costs_one_file_and_is_noted_in_its_row(folders: LocalDownloadStorage) -> None:
     await publish(folders, {1: ("a", b"mine")}, B)
-    assert await publish(folders, FIRST) == {1: OTHER_CONTENT}
+    assert await publish(folders, FIRST) == {1: "storage.name_taken_by_other"}
     row = (await folders.files.rows(RowsRequest(task=A))).rows[1]
-    assert row.file.error.startswith(OTHER_CONTENT) and not row.file.path
+    assert row.file.error.startswith("storage.name_taken_by_other") and not row.file.path
     assert below(folders.root) == on_disk(FIRST) | {"set/a": b"mine"}
 
 

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import NotFound, Unavailable
-from ariacluster.domain.name_conflicts import NAME_TAKEN, Naming
+from ariacluster.domain.name_conflicts import Naming
 from ariacluster_node.storage import manifests
 from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
@@ -95,7 +96,7 @@ async def test_taken_name_without_renaming_changes_nothing(folders: LocalDownloa
     write(root, {"b": b"own"})
     error = await publish(folders, {"a": b"1", "b": b"2"}, Naming(overwrites=True, renames=False))
     assert isinstance(error, Unavailable)
-    assert error.message.startswith(NAME_TAKEN)
+    assert cause_of(error.message) is Cause.NAME_TAKEN
     assert below(root) == {"a": b"old", "b": b"own"}
     assert not await faults(folders, old)
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.name_conflicts import IN_USE
 from ariacluster.host import files, paths
 from ariacluster_node.storage import publisher
 from ariacluster_node.storage.manifests import Fate
@@ -26,7 +26,7 @@ async def test_download_that_is_in_use_keeps_its_data(folders: LocalDownloadStor
         patch.setattr(os, call, refuse(errno.EBUSY))
         with pytest.raises(Unavailable) as raised:
             await publish(folders, A, 1, "")
-    assert raised.value.message.startswith(IN_USE)
+    assert cause_of(raised.value.message) is Cause.FILE_IN_USE
     await publish(folders, A, 1, "")
     assert below(root) == FILES
 

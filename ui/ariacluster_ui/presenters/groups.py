@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any, NamedTuple, Self
 
 from ariacluster.domain import path_patterns
+from ariacluster.domain.causes import Cause, blames_older_files, cause_of
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.name_conflicts import OTHER_COMMIT
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult
 from ariacluster.protocol.task_resources import FILE_STATES, TaskFileResource, TaskResource
@@ -183,11 +183,8 @@ def replace_action(group: TaskResource, changes: Changes) -> str:
         return t("folder.replace", n=changes.changed.count)
     reasons = {group.reason_code, *(place.reason_code for place in group.locations)}
     reasons |= {transfer.reason_code for transfer in group.transfers}
-    return (
-        t("folder.replace_older")
-        if reasons & {"copy.kept_older", "storage.no_room_beside_older", *OTHER_COMMIT}
-        else ""
-    )
+    has_older = any(blames_older_files(reason) or cause_of(reason) is Cause.OTHER_COMMIT for reason in reasons)
+    return t("folder.replace_older") if has_older else ""
 
 
 def change_rows(changes: Changes) -> list[dict[str, Any]]:

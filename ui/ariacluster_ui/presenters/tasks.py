@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE
 from ariacluster.domain.member import host_port
-from ariacluster.domain.name_conflicts import OTHER_COMMIT
 from ariacluster.domain.task import ATTENTION, INTACT, Trouble
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.routes import SORTS
@@ -428,9 +428,13 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
 
 def _group_advice(task: TaskResource) -> dict[str, Any] | None:
     """Return what may repair a failed or outdated group, in the form of `_advice`, or None if it needs no repair."""
-    cause = task.reason_values.get("error")
-    has_other_commit = isinstance(cause, dict) and cause.get("code") in OTHER_COMMIT
-    if has_other_commit or task.reason_code in ("sync.canceled_update", *OTHER_COMMIT):
+    quoted = task.reason_values.get("error")
+    has_other_commit = isinstance(quoted, dict) and cause_of(quoted.get("code", "")) is Cause.OTHER_COMMIT
+    if (
+        has_other_commit
+        or cause_of(task.reason_code) is Cause.OTHER_COMMIT
+        or task.reason_code == "sync.canceled_update"
+    ):
         return {"text": "task.advice.update_model", "actions": ["replace_changed"]}
     if task.attention == Trouble.OUTDATED and task.group and task.group.sync and task.group.sync.problem:
         action = "replace_changed" if task.reason_code == "sync.changed" else "sync"

@@ -44,10 +44,10 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         next_step = retry.next_attempt(task, failure, True, 0.0, settings=settings, silent_ms=command.silent_ms)
     else:
         since, origin_delays = _back_off(state, task, command, at)
-        failure, cause = _failure(task, command, at, since), retry.cause(command.code, command.message)
+        failure, meaning = _failure(task, command, at, since), retry.meaning_of(command.code, command.message)
         needs_link = command.kind is FailureKind.LINK  # The partial data is kept, because a new link can continue it.
-        discard = command.permanent or (cause.restart and not needs_link)
-        retryable = _is_retryable(task, command, cause)
+        discard = command.permanent or (meaning.restart and not needs_link)
+        retryable = _is_retryable(task, command, meaning)
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
     parsed = parse(command.message)
     message_values = parsed[1] if parsed else {}
@@ -65,14 +65,14 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
     )
 
 
-def _is_retryable(task: Task, command: Fail, cause: retry.Cause) -> bool:
+def _is_retryable(task: Task, command: Fail, meaning: retry.ErrorMeaning) -> bool:
     """Return whether another attempt could succeed after this kind of error, however many attempts are left."""
     if command.code == retry.NOT_FOUND and retry.counts_tries(task) and (retry.not_found_left(task) or 0) > 1:
         return True  # An aria2 client has asked for such retries with `max-file-not-found`.
     is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
     if is_first_contact and command.code == retry.TLS_MISMATCH:
         return False
-    return cause.retryable and command.kind is not FailureKind.LINK and not command.permanent
+    return meaning.retryable and command.kind is not FailureKind.LINK and not command.permanent
 
 
 def _asks_for_fewer_requests(command: Fail) -> bool:

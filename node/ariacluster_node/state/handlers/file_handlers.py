@@ -6,8 +6,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, NO_ORIGINAL, OTHER_COMMIT, TAKEN_AWAY
+from ariacluster.domain.name_conflicts import FILE_EXISTS
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
     DOWNLOADED,
@@ -79,6 +80,9 @@ _SPEED_OPTIONS = {"split", "max-connection-per-server", "min-split-size", "max-d
 
 _BEST_FIRST = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY, CopyState.DAMAGED, *INCOMPLETE)
 """The order in which a task lists its copies: those that are most likely to be readable come first."""
+
+_FINAL_CAUSES = (Cause.NAME_TAKEN, Cause.NO_ORIGINAL, Cause.FILE_TAKEN_AWAY, Cause.OTHER_COMMIT)
+"""The causes of a copy's error that fail a delivery, because waiting doesn't help."""
 
 _OUTDATED = Refusal("conflict", "file_error.outdated")
 
@@ -405,15 +409,13 @@ def _final_error(state: ClusterState, task: Task, copy: Copy, error: str) -> str
     It fails if its delivery depends on the copy, and only the user can help, for example because the file name is taken.
     """
     folders = folders_of(state.members)
-    if task.state is not TaskState.DELIVERING or not error.startswith(
-        (NAME_TAKEN, NO_ORIGINAL, TAKEN_AWAY, *OTHER_COMMIT)
-    ):
+    if task.state is not TaskState.DELIVERING or cause_of(error) not in _FINAL_CAUSES:
         return ""
     if task.listing is None:
         return error if target_folders(task, folders) == [copy.folder] else ""
     may_be_replaced = copy.job is CopyJob.RULE and task.spec.copies != ALL
     # If a user's copy or move fails, only that copy is affected. The group stays complete for its other keepers.
-    is_own_problem = copy.job is CopyJob.USER and not error.startswith(NO_ORIGINAL)
+    is_own_problem = copy.job is CopyJob.USER and cause_of(error) is not Cause.NO_ORIGINAL
     if may_be_replaced or is_own_problem or copy.folder not in folders:
         return ""
     return message("group.on_node", node=folders[copy.folder].node_for(task).name, error=error)
