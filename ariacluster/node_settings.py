@@ -47,9 +47,6 @@ TEMPORARY_NODE = "ARIACLUSTER_TEMPORARY_NODE"
 NOT_SETTINGS = frozenset({"URL", "TOKEN", "CONFIG", "PROG", "TEMPORARY_NODE"})
 """The `ARIACLUSTER_*` variables that have another purpose, and so must not be refused as unknown settings."""
 
-FORMER_NAMES = {"witness": "drained"}
-"""Names of settings that existing installations may still use, with their present names."""
-
 PATHS = ("dir", "data", "aria2c", "ca_certificate", "tls_cert", "tls_key", "password_file", "join_secret_file")
 """The settings that name a file or a folder."""
 
@@ -517,7 +514,7 @@ def read_file(file: Path, overridden: Container[str] = ()) -> dict[str, Any]:
         raise ConfigError(f"Can't read {source}: {error.strerror}.") from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise ConfigError(f"{_capitalize(source)} is not valid TOML: {error}.") from None
-    values = {key: value for key, value in with_present_names(values).items() if key not in overridden}
+    values = {key: value for key, value in values.items() if key not in overridden}
     for key in values:
         _check_name(key, source)
     _convert(values, source)
@@ -555,23 +552,12 @@ def _read_environment(environment: Mapping[str, str]) -> dict[str, Given]:
         name = variable.removeprefix(ENVIRONMENT)
         if name == variable or name in NOT_SETTINGS:
             continue
-        key = FORMER_NAMES.get(name.lower(), name.lower())
-        if key in given and name.lower() in FORMER_NAMES:
-            continue
+        key = name.lower()
         source = f"the environment variable {variable}"
         _check_name(key, source)
         given[key] = Given(_parse_text(key, text, source), source)
         _convert({key: given[key].value}, source)
     return given
-
-
-def with_present_names(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings with former names, such as `witness`, replaced by the present ones.
-
-    If a setting is given under both names, the value under the present name is used.
-    """
-    former = {FORMER_NAMES[key]: value for key, value in values.items() if key in FORMER_NAMES}
-    return former | {key: value for key, value in values.items() if key not in FORMER_NAMES}
 
 
 def _parse_text(key: str, text: str, source: str) -> Any:

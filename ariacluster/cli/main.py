@@ -10,7 +10,6 @@ import typer
 import typer.main
 from typer.core import TyperGroup
 
-from ariacluster.cli.aliases import expand
 from ariacluster.cli.safe_text import use_ascii_fallbacks
 from ariacluster.cli.typer_setup import (
     COMPLETION_VARIABLE,
@@ -92,15 +91,19 @@ FIRST_PAGE = frozenset(
 )
 """The commands that `--help` lists."""
 
+ALIASES = {"create": ["add"], "tasks": ["ls"], "workers": ["node", "status"]}
+"""Other names of commands, with the words that they stand for. No help, advice or completion shows them."""
+
 
 class Program(GroupWithSuggestions):
-    """The root command group, `ariacluster` itself. It accepts old spellings of commands and has a short help page."""
+    """The root command group, `ariacluster` itself. It accepts the `ALIASES` and has a short help page."""
 
     lists_all = False
     """Whether the help lists all commands, rather than only those in `FIRST_PAGE`."""
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, expand(args))
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        words = ALIASES.get(args[0], args[:1])
+        return super().resolve_command(ctx, [*words, *args[1:]])
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         for title, entries in SECTIONS.items():

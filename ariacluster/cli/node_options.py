@@ -78,7 +78,7 @@ def with_node_options(*, shown: Collection[str] = node_settings.FIELDS) -> Calla
 
 def given_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Return the settings that the command line has set."""
-    given = node_settings.with_present_names({name: value for name, value in options.items() if value is not None})
+    given = {name: value for name, value in options.items() if value is not None}
     return given | {"tags": node_settings.parse_tags(given["tags"])} if "tags" in given else given
 
 
@@ -97,7 +97,7 @@ def as_arguments(options: dict[str, Any]) -> list[str]:
 
 
 def _parameters(shown: Collection[str]) -> Iterator[inspect.Parameter]:
-    """Yield a Typer parameter for each setting, and a hidden one for each former name of a setting."""
+    """Yield a Typer parameter for each setting."""
     defaults = node_settings.Settings()
     for title, section in SECTIONS.items():
         for name, placeholder in section.items():
@@ -111,8 +111,6 @@ def _parameters(shown: Collection[str]) -> Iterator[inspect.Parameter]:
                 rich_help_panel=title,
             )
             yield _parameter(name, Annotated[kind | None, option])
-    for name in node_settings.FORMER_NAMES:
-        yield _parameter(name, Annotated[bool | None, typer.Option(hidden=True)])
 
 
 def _parameter(name: str, annotation: Any) -> inspect.Parameter:

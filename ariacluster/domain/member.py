@@ -83,8 +83,6 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The simultaneous downloads in the node's own configuration. `ClusterSettings.slots_of` has the effective number."""
     tags: dict[str, str] = {}
     version: str = ""
-    witness: bool = False
-    """The flag of a node without downloads in old logs and snapshots. `__post_init__` converts it, so it is always false."""
     command_version: int = 1
     """The newest version of the log's commands that the node understands (`COMMAND_VERSION`)."""
     joined_at: int = 0
@@ -132,15 +130,6 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Whether the node is a laptop away from home that reaches its cluster through a tunnel."""
     firewall: Annotated[str, msgspec.Meta(max_length=255)] = "linux"
     """The kind of its machine's firewall, which decides the advice to open it: `linux`, `windows` or `macos`."""
-
-    def __post_init__(self) -> None:
-        """Convert a witness from an old log or snapshot into a node that was started drained, which behaves the same.
-
-        msgspec also calls this after decoding. The struct is frozen, so only `force_setattr` can change it.
-        """
-        if self.witness:
-            msgspec.structs.force_setattr(self, "witness", False)
-            msgspec.structs.force_setattr(self, "drain_until", DRAINED_AT_START)
 
     @property
     def is_drained_at_start(self) -> bool:

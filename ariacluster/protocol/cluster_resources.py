@@ -101,7 +101,7 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     problem: str
     """Why the node takes no downloads, or empty."""
     last_seen: datetime | None
-    drained_at_start: bool = msgspec.field(default=False, name="witness")
+    drained_at_start: bool = False
     """Whether the node was started with the setting `drained`, and is still drained."""
     download_limit: int = 0
     """The download speed limit for all its downloads together, in bytes per second; 0 for none."""

@@ -56,7 +56,7 @@ async def test_programs_connect_and_find_their_files(tmp_path: Path, session: ai
         assert port == other.port
         assert SECRET not in str(await node.get("/clients"))
         async with webapp(tmp_path, f"http://{node.address}") as (url, _), visiting(browser, url) as tab:
-            page = await tab.open("/connect")
+            page = await tab.open("/settings?focus=programs")
             await expect(page.locator(".ac-warning")).to_contain_text(["its own machine", "on different nodes"])
             await expect(page.get_by_text("Enter the --rpc-secret")).to_be_visible()
             assert await tab.violations() == []

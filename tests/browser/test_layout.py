@@ -141,7 +141,7 @@ async def test_statistics_load_when_they_come_into_view(watched: Watched, cluste
     await cluster.record_a_year()
     # In a taller window, the statistics are in view for a moment, until the cards above them have their data.
     await watched.page.set_viewport_size({"width": 1280, "height": 400})
-    page = await watched.open("/statistics?by=tags&span=365")
+    page = await watched.open("/?by=tags&span=365")
     await expect(page.locator(".ac-download-row").first).to_be_visible()
     pushes = await page.evaluate("ariacluster.state.sequence")
     await page.wait_for_function(f"ariacluster.state.sequence > {pushes + 2}")  # An answer would have come by now.

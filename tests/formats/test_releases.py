@@ -40,9 +40,10 @@ def all_files(folder: Path) -> dict[Path, bytes]:
 
 @pytest.mark.integration
 async def test_older_data_folder_is_refused_unchanged_and_the_advice_works(tmp_path: Path) -> None:
-    """It is from before the first release, when each file of a group was a task."""
-    extract(FIXTURES / "data-folder-v4.tar.gz", tmp_path)
+    extract(RELEASES[0] / "node.tar.gz", tmp_path)
     node = Node("nas", tmp_path, "fixture")
+    identity = json.loads((node.data / "identity.json").read_text())
+    (node.data / "identity.json").write_text(json.dumps(identity | {"v": identity["v"] - 1}))
     before, downloaded = all_files(node.data) | all_files(node.downloads), user_files(node.downloads)
     [finding] = evaluate_data(await inspect_data(node.data), "fixture")
     assert (finding.state, finding.advice) == ("problem", "")

@@ -51,8 +51,8 @@ class PathChecks:
         if any(voter.is_away for voter in voters):
             yield "a laptop that is away votes"
         for one, other in combinations(voters, 2):
-            has_witness = any(machine.works_with(one) and machine.works_with(other) for machine in near)
-            if one.lacks_path_to(other) and has_witness:
+            has_observer = any(machine.works_with(one) and machine.works_with(other) for machine in near)
+            if one.lacks_path_to(other) and has_observer:
                 yield f"{one.name} and {other.name} both vote without a path"
         if near != up and any(all(map(voter.works_with, up)) for voter in voters):
             yield "the leader cuts off a node, although another voter reaches all"

@@ -87,7 +87,7 @@ def parameters() -> dict[str, Any]:
 
 def test_flags_match_the_settings_and_their_descriptions() -> None:
     flags = [name for name in node_settings.FIELDS if name not in node_settings.SECRET_CHARS]
-    assert set(parameters()) == {*flags, *node_settings.FORMER_NAMES, "config"}
+    assert set(parameters()) == {*flags, "config"}
     for name in flags:
         assert getattr(parameters()[name], "help", None) == node_settings.help_text(name)
 

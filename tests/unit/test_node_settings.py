@@ -7,7 +7,6 @@ import msgspec
 import pytest
 
 from ariacluster import node_settings
-from ariacluster.cli.node_options import given_settings
 from ariacluster.domain.errors import StartFailed
 
 EXAMPLE = Path(__file__).parents[2] / "config" / "node.toml"
@@ -87,15 +86,6 @@ def test_setting_can_be_appended_after_saved_tags(tmp_path: Path, before: str) -
     node_settings.update_file(file, {"tags": {"place": "attic"}})
     file.write_text(file.read_text() + "\nslots = 2\n")
     assert node_settings.read_file(file) == {"tags": {"place": "attic"}, "slots": 2}
-
-
-def test_witness_of_an_existing_installation_starts_drained(tmp_path: Path) -> None:
-    file = write_config(tmp_path, "witness = true")
-    assert node_settings.load({}, {}, file).drained
-    assert node_settings.load({}, {"ARIACLUSTER_WITNESS": "1"}).drained
-    assert node_settings.load(given_settings({"witness": True, "drained": None}), {}).drained
-    assert not node_settings.load({"drained": False}, {}, file).drained
-    assert not node_settings.load({}, {"ARIACLUSTER_DRAINED": "0", "ARIACLUSTER_WITNESS": "1"}).drained
 
 
 def test_variables_of_other_programs_are_ignored() -> None:

@@ -27,7 +27,6 @@ from ariacluster_ui.layout import Layout
 from ariacluster_ui.live_updates import Publisher, Tab
 from ariacluster_ui.login_check import LoginMiddleware, Logins
 from ariacluster_ui.login_forms import LoginForms
-from ariacluster_ui.pages import old_addresses
 from ariacluster_ui.pages.task_list import add_preview
 from ariacluster_ui.store import Store
 from ariacluster_ui.uploads import Uploads, too_large
@@ -224,7 +223,6 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     webapp.add_routes()
     assets.register()
     file_proxy.add_routes(store)
-    old_addresses.add_routes()
     logins = Logins(store, webapp.publisher)
     LoginForms(store, logins).add_routes()
     app.add_middleware(LoginMiddleware, logins=logins)

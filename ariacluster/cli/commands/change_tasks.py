@@ -59,9 +59,6 @@ TargetOption = Annotated[
     str, typer.Option("--to", metavar="NODE", help="The target node.", autocompletion=complete_nodes)
 ]
 
-IgnoredYesOption = Annotated[bool, typer.Option("--yes", "-y", hidden=True)]
-"""A hidden `--yes` without effect, for commands that lose nothing and so never ask. Scripts may still pass it."""
-
 MAX_SHOWN = 10
 """Number of tasks that the question or the errors of a bulk action list one by one."""
 
@@ -126,7 +123,7 @@ def add_to(app: typer.Typer) -> None:
 
 
 @with_selection()
-async def pause(invocation: Invocation, selection: Selection, yes: IgnoredYesOption = False) -> int:
+async def pause(invocation: Invocation, selection: Selection) -> int:
     """Pause downloads.
 
     They keep their partial files, and others take their slots. `--all` pauses all of them.
@@ -135,7 +132,7 @@ async def pause(invocation: Invocation, selection: Selection, yes: IgnoredYesOpt
 
 
 @with_selection()
-async def resume(invocation: Invocation, selection: Selection, yes: IgnoredYesOption = False) -> int:
+async def resume(invocation: Invocation, selection: Selection) -> int:
     """Resume paused downloads."""
     return await _run_action(invocation, RESUME, selection, yes=True)
 

@@ -25,7 +25,7 @@ _PRIVATE_FILE = 0o600
 _LOCK_FILE = "node.lock"
 """The file that a running node keeps locked. It contains that node's pid."""
 
-_FORMAT = 5
+_FORMAT = 6
 """Version of the data folder's format."""
 
 _LOG_FILES = "log-" + "[0-9]" * 12

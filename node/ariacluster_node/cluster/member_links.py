@@ -76,7 +76,7 @@ class MemberLinks:
         self._call_backs = call_backs
         self._is_private = is_private
         """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
-        self._witness = missing_paths.Witness()
+        self._observer = missing_paths.Observer()
         self._remembered_paths: list[MissingPath] = []
         self._presence: Presence | None = None
         """The presence that this node sends to its linked members; None while `run` doesn't run."""
@@ -169,8 +169,8 @@ class MemberLinks:
         )
         presences = {node: link.presence for node, link in links.items()}
         self._forwarded = [presence.forwarded for presence in presences.values() if presence.forwarded]
-        witnessed = self._witness.observe(presences | {local_node.member.id: own}, loop_time())
-        own = msgspec.structs.replace(own, witnessed=witnessed)
+        observed = self._observer.observe(presences | {local_node.member.id: own}, loop_time())
+        own = msgspec.structs.replace(own, observed=observed)
         self._node_status.missing_paths = missing_paths.combine([own, *presences.values()])
         self._node_status.leader_of_others = self._leader_of_others(presences)
         self._remember_missing_paths(presences | {local_node.member.id: own})

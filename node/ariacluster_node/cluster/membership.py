@@ -248,10 +248,6 @@ class LocalNode:
             # Both commands go into one entry, so that the state of a cluster that starts locked is never open.
             await self._replica.propose([Register(self.member), SetLock(self.access.lock, expected_version=1)])
             return
-        if self.member.is_drained_at_start and self.member.id in members:
-            # Drain first: a leader of an older version may know this node as a witness (a node that only votes), and
-            # would give it downloads once it has registered.
-            await self._replica.change(Drain(self.member.id, DRAINED_AT_START))
         await self._replica.change(Register(self.member))
 
     def is_joining(self, lacking_paths: Collection[str]) -> bool:

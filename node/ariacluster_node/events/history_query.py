@@ -148,29 +148,26 @@ def _detail(entry: Entry) -> str | list[str]:
     if entry.kind is Kind.SETTINGS_CHANGED:
         return _setting_changes(entry.detail) or ["event.other_fields"]
     if entry.kind is Kind.TASK_EDITED:
-        return _labels("task_field.{}", entry.detail) or ["event.other_fields"]
+        return _field_labels(entry.detail) or ["event.other_fields"]
     return entry.detail or entry.node_name
 
 
-def _labels(pattern: str, names: str) -> list[str]:
-    """Return the message codes of the labels for comma-separated field `names`. `pattern` turns a name into its code.
-
-    Fields that only the node sets have no label, and are left out.
-    """
-    unique = dict.fromkeys(names.replace("slow_mode_until", "slow_mode").split(", "))
-    return [code for name in unique if (code := pattern.format(name)) in texts()]
+def _field_labels(names: str) -> list[str]:
+    """Return the message codes of the labels for a task's comma-separated fields. Those that only the node sets have none."""
+    return [label for name in names.split(", ") if (label := f"task_field.{name}") in texts()]
 
 
 def _setting_changes(detail: str) -> list[str]:
-    """Return a message for each setting that a history entry lists as changed.
+    """Return a message for each setting that a history entry lists as changed, and that has a label.
 
-    A line of `detail` is `NAME=VALUE`, or has only names, as in the entries of older versions.
+    A line of `detail` is `NAME=VALUE`, or only the name if the value is secret or a table.
     """
     changes: dict[str, str] = {}
     for line in detail.splitlines():
-        names, has_value, value = line.partition("=")
-        for label in _labels("set.{}", names):
-            changes.setdefault(label, _setting_change(names, value) if has_value else label)
+        name, has_value, value = line.partition("=")
+        label = "set.slow_mode" if name == "slow_mode_until" else f"set.{name}"
+        if label in texts():
+            changes.setdefault(label, _setting_change(name, value) if has_value else label)
     return list(changes.values())
 
 

@@ -30,7 +30,7 @@ class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
     """The ids of the members with which it has no link. They may just be switched off."""
     without_raft: frozenset[ShortText] = frozenset()
     """The ids of the members with which it has a link, but not the Raft connection that it needs."""
-    witnessed: tuple[MissingPath, ...] = ()
+    observed: tuple[MissingPath, ...] = ()
     """The missing paths of which it has heard from both ends."""
     forwarded: dict[ShortText, ShortText] = {}
     """The API addresses at which it reaches members through another machine, by id.

@@ -1,7 +1,7 @@
 """Find the members that run, but can't reach each other.
 
-Neither of the two can know whether the other is just switched off. A *witness*, a node that is linked with both, can. It tells
-its linked members, so all nodes name the same pairs, with or without a leader.
+Neither of the two can know whether the other is just switched off. An *observer*, a node that is linked with both, can.
+It tells its linked members, so all nodes name the same pairs, with or without a leader.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -19,7 +19,7 @@ class _Pair(NamedTuple):
     is_raft_only: bool
 
 
-class Witness:
+class Observer:
     """Measures for how long two members have both said that they don't reach each other."""
 
     def __init__(self) -> None:
@@ -42,11 +42,11 @@ class Witness:
         )
 
 
-def combine(witnesses: Iterable[Presence]) -> tuple[MissingPath, ...]:
-    """Return each path once that any of these nodes has witnessed, sorted. The witness that has seen it for longest counts."""
+def combine(observers: Iterable[Presence]) -> tuple[MissingPath, ...]:
+    """Return each path once that any of these nodes has observed, sorted. The observer that has seen it for longest counts."""
     by_pair: dict[tuple[str, str], MissingPath] = {}
-    for witness in witnesses:
-        for path in witness.witnessed:
+    for observer in observers:
+        for path in observer.observed:
             if path.is_lasting or path.nodes not in by_pair:
                 by_pair[path.nodes] = path
     return tuple(sorted(by_pair.values()))

@@ -141,7 +141,8 @@ def _encrypt_secret(key: bytes, secret: str) -> str:
 
 
 def _decrypt_secret(key: bytes, secret: str) -> str:
-    if not credential_detection.is_encrypted(secret):  # An older release has stored this value without encryption.
+    # The node that has stored the value may not have recognized it as a secret.
+    if not credential_detection.is_encrypted(secret):
         return secret
     try:
         text = decrypt_text(key, secret.removeprefix(credential_detection.MARK))

@@ -27,7 +27,7 @@ class Hold(msgspec.Struct, frozen=True, gc=False):
 
     until: int
     """No node gets a task for the server before this time, in ms since the epoch."""
-    consecutive_failures: int = msgspec.field(name="strikes")
+    consecutive_failures: int
     cause: str = ""
     """The message of the last failure if it names a host, which may be a proxy or the target of a redirect; else empty."""
     links: int = 0
@@ -41,7 +41,7 @@ class Outage(msgspec.Struct, frozen=True, gc=False):
 
     until: int
     """The node does not try the server again before this time, in ms since the epoch."""
-    consecutive_failures: int = msgspec.field(default=0, name="strikes")
+    consecutive_failures: int = 0
     """The node's failures in a row. 0 means that this node has not failed lately, but another node has."""
     since: int = 0
     """When the node first failed to reach the server, in ms since the epoch."""

@@ -24,10 +24,10 @@ from ariacluster_node.state.commands import Outcome
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.origin_servers import Hold, Outage
 
-SCHEMA = 8
+SCHEMA = 9
 """The version of the snapshot format.
 
-New fields get defaults instead of a new version, so that older snapshots stay readable; see `tests/fixtures`.
+After a release, a new field gets a default instead of a new version, so that its snapshots stay readable; see `tests/formats`.
 """
 
 ITEMS_PER_PART = 256
@@ -49,24 +49,24 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
     merged_clusters: dict[str, bool]
     command_version: int
     settings: ClusterSettings
-    holds: dict[str, Hold] = msgspec.field(name="origins")
+    holds: dict[str, Hold]
     latest_submit_at: int
     term: int
     events: int
     """The number of history entries that follow."""
     last_event: int
     """The sequence number of the history's last entry."""
-    successor: Membership | None = None
-    outages: dict[str, dict[str, Outage]] = msgspec.field(default_factory=dict, name="absences")
-    notified: dict[str, int] = {}
-    days: int = 0
+    successor: Membership | None
+    outages: dict[str, dict[str, Outage]]
+    notified: dict[str, int]
+    days: int
     """The number of days of traffic statistics that follow."""
-    latest_at: int = 0
-    lock: Lock | None = None
-    access_version: int = 0
-    invitations: dict[bytes, Invitation] = {}
-    setting_owners: dict[str, str] = {}
-    removed_members: tuple[RemovedMember, ...] = ()
+    latest_at: int
+    lock: Lock | None
+    access_version: int
+    invitations: dict[bytes, Invitation]
+    setting_owners: dict[str, str]
+    removed_members: tuple[RemovedMember, ...]
 
 
 class TasksPart(msgspec.Struct, frozen=True, tag="tasks"):
@@ -84,11 +84,11 @@ class ProposalsPart(msgspec.Struct, frozen=True, tag="recent"):
 class RemovedPart(msgspec.Struct, frozen=True, tag="removed"):
     """A part of a snapshot with the ids of removed tasks."""
 
-    rows: list[tuple[str, bool | str]]
-    """Each id with whether its files must be deleted. Older snapshots have the id of a node in place of True."""
+    rows: list[tuple[str, bool]]
+    """Each id with whether its files must be deleted."""
 
 
-class HistoryPart(msgspec.Struct, frozen=True, tag="happened"):
+class HistoryPart(msgspec.Struct, frozen=True, tag="history"):
     """A part of a snapshot with entries of the history, the oldest first."""
 
     rows: list[Entry]
@@ -211,7 +211,7 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
     for remembered in _batches(snapshot.recent_proposals.items()):
         yield ProposalsPart(remembered)
     for removed in _batches(snapshot.removed_ids.items()):
-        yield RemovedPart([*removed])
+        yield RemovedPart(removed)
     for entries in _batches(snapshot.events):
         yield HistoryPart(entries)
     for usage in snapshot.usage.values():  # A single day of statistics can be as large as a whole part of tasks.
@@ -265,7 +265,7 @@ def restore(written: Iterable[Part]) -> ClusterState:
                 state.recent_proposals.update(remembered)
             case RemovedPart(removed) if not any(task_id in state.removed_ids for task_id, _ in removed):
                 for task_id, with_data in removed:
-                    state.note_removed(task_id, bool(with_data))
+                    state.note_removed(task_id, with_data)
             case HistoryPart(entries) if _continues(entries, state.history.entries):
                 state.history.entries.extend(entries)
             case UsagePart([usage]) if usage.day not in state.usage:

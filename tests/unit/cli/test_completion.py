@@ -44,7 +44,7 @@ async def asked(line: str, api: ServedApi) -> list[str]:
 def test_completion_offers_commands() -> None:
     assert {"up", "status", "add", "verify", "node", "events"} <= set(offered(""))
     assert "tasks" not in offered(""), "an alias is there for those who know it"
-    assert offered("ta") == [] and offered("mo") == offered("task mo") == ["move"]
+    assert offered("ta") == [] and offered("mo") == ["move"]
     assert offered("ls x") == offered("nothing here") == offered("status ") == []
 
 

@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from ariacluster.cli.aliases import ALIASES, expand
-from ariacluster.cli.main import build, main
+from ariacluster.cli.main import ALIASES, build, main
 from tests.support.documentation.commands import ROOT
 
 FORBIDDEN = re.compile(r"(?i)\b(task|job|group|member|worker|vote|voter|witness|quorum)s?\b|\btask_")
@@ -18,37 +17,6 @@ FORBIDDEN = re.compile(r"(?i)\b(task|job|group|member|worker|vote|voter|witness|
 QUOTED_COMMAND = re.compile(
     r"(?:^|(?<=[`(\"])|(?<=[:|$] )|(?<=sudo ))ariacluster ([\w-][^`|#;<>()\"\n]+)", re.MULTILINE
 )
-
-OLD_SPELLINGS = {
-    "create URL --tag a=b --wait": "add URL --tag a=b --watch",
-    "add --group=papers URL": "add --as-folder=papers URL",
-    "add --out group -- --group": "add --out group -- --group",
-    "tasks --status failed": "ls --status failed",
-    "workers -o json": "node status -o json",
-    "--url task -o json task --debug rm task": "--url task -o json --debug rm task",
-    "task --help": "--help",
-    "task edit a --node nas --tag=a=b": "edit a --set-node nas --set-tag=a=b",
-    "task keep a b": "retry --keep a b",
-    "task stop-seeding a": "cancel --seeding a",
-    "task trust --user ann a one.org two.org": "login --user ann a --host=one.org --host=two.org",
-    "task ls --sort -updated -w -n 5 --limit=6 --node nas": "watch --node nas",
-    "ls -aw": "watch",
-    "ls -w -n5": "watch",
-    "group ls": "ls --all --folders",
-    "group show a --status failed": "show a --files failed",
-    "group show a -a": "show a --files=all",
-    "group sync a --wait": "sync a --watch",
-    "events --task a": "events --download a",
-    "node ls": "node status",
-    "node show nas": "node status nas",
-    "node undrain nas": "node drain --undo nas",
-    "settings get slots": "settings slots",
-    "settings set slots=8": "settings slots=8",
-    "cluster status": "status",
-    "token ls": "token list",
-    "version": "--version",
-    "completion bash": "--completion bash",
-}
 
 
 def every_command() -> dict[str, Any]:
@@ -88,7 +56,7 @@ def test_add_begins_with_eight_options(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_help_of_every_command_has_an_example_and_no_forbidden_noun(capsys: pytest.CaptureFixture[str]) -> None:
-    assert help_page(capsys, "help task ls") == help_page(capsys, "ls -h")
+    assert help_page(capsys, "help tasks") == help_page(capsys, "ls -h")
     # `doctor` hands over to another program, also for its help.
     for words in {*COMMANDS, "node", "cluster", "token", "service", ""} - {"doctor"}:
         page = help_page(capsys, f"{words} --help")
@@ -109,33 +77,24 @@ def texts_in(path: Path) -> Iterator[str]:
 
 
 def test_output_has_no_forbidden_noun() -> None:
-    paths = [path for path in (ROOT / "ariacluster/cli").rglob("*.py") if path.name != "aliases.py"]
+    paths = (ROOT / "ariacluster/cli").rglob("*.py")
     # Kinds of events, keys of messages and templates of rich are code, not text.
     texts = [text for path in paths for text in texts_in(path) if not re.fullmatch(r"\{?\w+[._][\w.]+\}?", text)]
-    assert [text for text in texts if FORBIDDEN.search(text)] == []
+    assert [text for text in texts if FORBIDDEN.search(text) and text not in ALIASES] == []
 
 
-def test_group_is_no_prefix_of_other_verbs() -> None:
-    """`group rm --all` never existed. As `rm --all`, it would remove single files, too."""
-    assert expand(["group", "rm", "--all"]) == ["group", "rm", "--all"]
+@pytest.mark.parametrize(("alias", "words"), [("create", "add"), ("tasks", "ls"), ("workers", "node status")])
+def test_alias_runs_its_command(capsys: pytest.CaptureFixture[str], alias: str, words: str) -> None:
+    assert help_page(capsys, f"-o json {alias} --help") == help_page(capsys, f"{words} --help")
 
 
-def test_aliases_expand_to_valid_commands() -> None:
-    for old, new in OLD_SPELLINGS.items():
-        assert expand(old.split()) == new.split()
-        assert fault_of(new.partition(" -- ")[0].split()) == "", new
-
-
-@pytest.mark.parametrize("position", range(len(ALIASES)))
-def test_every_alias_has_a_case(position: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ariacluster.cli.aliases.ALIASES", ALIASES[:position] + ALIASES[position + 1 :])
-    assert any(expand(old.split()) != new.split() for old, new in OLD_SPELLINGS.items())
+@pytest.mark.parametrize("words", ["task ls", "node ls", "ls --watch", "add URL --wait", "pause a -y", "up --witness"])
+def test_other_spelling_is_a_usage_error(words: str) -> None:
+    assert main(words.split()) == 2
 
 
 def fault_of(arguments: list[str]) -> str:
     """Return why the help doesn't have this command line; empty if it does."""
-    if expand(arguments) != arguments:
-        return "an old spelling"
     while arguments and arguments[0].startswith("-"):
         arguments = arguments[1 if arguments[0] == "--debug" else 2 :]
     if not arguments or arguments[0] in ("help", "COMMAND", "X"):

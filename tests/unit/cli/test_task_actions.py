@@ -38,7 +38,7 @@ async def test_bulk_action_changes_matching_tasks(site: ServedSite, run: Run) ->
 
 async def test_bulk_action_lists_the_first_errors(site: ServedSite, run: Run) -> None:
     await site.put(*["completed"] * 13, "pending")
-    ran = await run("pause", "--status", "completed,pending", "--yes")
+    ran = await run("pause", "--status", "completed,pending")
     assert ran.code == 1 and ran.out == "1 download paused.\n"
     assert ran.err.count("is completed; pause requires") == 10 and "… and 3 more errors." in ran.err
 

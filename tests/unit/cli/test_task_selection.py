@@ -251,8 +251,3 @@ async def test_share_warns_if_the_files_are_offline(site: ServedSite, run: Run) 
     await site.commit(MarkLost(beta.me.id, 1))
     ran = await run("share", task)
     assert ran.code == 0 and "offline" in ran.err
-
-
-async def test_settings_get_changes_nothing(site: ServedSite, run: Run) -> None:
-    assert (await run("settings", "get", "slots=8")).code == 2
-    assert site.leader().replica.state.settings.slots != 8

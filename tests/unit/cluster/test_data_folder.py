@@ -17,7 +17,7 @@ from ariacluster_node.peers.mutual_tls import create_identity
 from ariacluster_node.peers.node_info import Membership
 
 MEMBERSHIP = Membership(cluster_id="c0ffee", cluster_name="Zuhause", key="ab" * 32, peers={"a" * 16: "10.0.0.1:8001"})
-RENAMED = msgspec.json.encode({"v": 5, "identity": msgspec.structs.replace(create_identity("a"), node_id="../../etc")})
+RENAMED = msgspec.json.encode({"v": 6, "identity": msgspec.structs.replace(create_identity("a"), node_id="../../etc")})
 
 
 def mode(path: Path) -> int:
@@ -107,7 +107,7 @@ async def test_second_node_is_refused_with_the_lock_holder(folder: DataFolder) -
     assert third.returncode == 0, third.stderr
 
 
-@pytest.mark.parametrize("data", [b"", b"{", b"\xff", b"[]", b'{"v":5}', RENAMED], ids=range(6))
+@pytest.mark.parametrize("data", [b"", b"{", b"\xff", b"[]", b'{"v":6}', RENAMED], ids=range(6))
 async def test_damaged_identity_stops_the_start(folder: DataFolder, data: bytes) -> None:
     await folder.lock()
     (folder.path / "identity.json").write_bytes(data)
@@ -120,9 +120,9 @@ async def test_damaged_identity_stops_the_start(folder: DataFolder, data: bytes)
 async def test_damaged_membership_stops_the_start(folder: DataFolder, change: dict[str, object]) -> None:
     whole = {"cluster_id": "c", "cluster_name": "n", "key": "ab", "peers": {}}
     await folder.lock()
-    (folder.path / "membership.json").write_text(json.dumps({"v": 5, "membership": whole}))
+    (folder.path / "membership.json").write_text(json.dumps({"v": 6, "membership": whole}))
     assert await folder.membership()
-    (folder.path / "membership.json").write_text(json.dumps({"v": 5, "membership": whole | change}))
+    (folder.path / "membership.json").write_text(json.dumps({"v": 6, "membership": whole | change}))
     with pytest.raises(StartFailed, match=r"membership\.json is damaged"):
         await folder.membership()
     await folder.unlock()
@@ -130,7 +130,7 @@ async def test_damaged_membership_stops_the_start(folder: DataFolder, change: di
 
 async def test_newer_format_is_named(folder: DataFolder) -> None:
     await folder.lock()
-    (folder.path / "membership.json").write_text('{"v": 6, "what": "ever"}')
+    (folder.path / "membership.json").write_text('{"v": 7, "what": "ever"}')
     with pytest.raises(StartFailed, match=r"membership\.json was written by a newer Aria Cluster"):
         await folder.membership()
     await folder.unlock()

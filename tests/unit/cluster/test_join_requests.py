@@ -16,6 +16,7 @@ from ariacluster_node.standalone.hand_over import hand_over_commands
 from ariacluster_node.standalone.local_changes import LocalTable
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
+    OLDEST_COMMAND_VERSION,
     Admit,
     Cancel,
     ImportMember,
@@ -123,7 +124,7 @@ async def test_nodes_from_before_and_after_the_change_of_groups_refuse_each_othe
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = await world.node("g", GROWN)
-    old = replace(member_named("x"), command_version=1)
+    old = replace(member_named("x"), command_version=OLDEST_COMMAND_VERSION - 1)
     with pytest.raises(Conflict, match="on x is too old"):
         await member.join_requests.answer(join_request(old, member.me.certificate))
 

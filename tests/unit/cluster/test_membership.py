@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from ariacluster.domain.errors import Conflict, NoLeader, NotReady, StartFailed
-from ariacluster.domain.member import DRAINED_AT_START, Member, NodeLimits
+from ariacluster.domain.member import DRAINED_AT_START, NodeLimits
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.cluster import membership as membership_module
 from ariacluster_node.peers.node_info import Membership
@@ -206,24 +206,6 @@ async def test_setting_drained_applies_at_each_start(site: FakeSite, setting: in
     await local_node.register()
     await site.settled()
     assert leader.replica.state.members[node.me.id].drain_until == setting
-
-
-async def test_updated_witness_is_drained_before_it_registers(site: FakeSite) -> None:
-    """Only new nodes read a witness as drained. An older leader needs the command."""
-    [leader] = await site.up("m")
-    node = await joined(site, "a", leader.api_address)
-    await site.commit(Drain(node.me.id, DRAINED_AT_START))
-    node.local_node.member = msgspec.structs.replace(node.local_node.member, drain_until=DRAINED_AT_START, slots=9)
-    with patch.object(node.replica, "change", wraps=node.replica.change) as change:
-        await node.local_node.register()
-    assert change.call_args_list[0].args == (Drain(node.me.id, DRAINED_AT_START),)
-
-
-def test_witness_of_an_old_log_is_read_as_drained() -> None:
-    old = {"id": "w", "name": "w", "address": "w", "port": 1, "raft_address": "w:2", "witness": True}
-    member = msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=Member)
-    assert member.is_drained_at_start
-    assert msgspec.structs.replace(member, drain_until=None).drain_until is None
 
 
 async def test_log_is_recorded_before_registration(site: FakeSite) -> None:

@@ -73,20 +73,20 @@ def test_advice_names_machines_ports_and_commands(path: MissingPath, parts: list
 @pytest.mark.parametrize("machine", ["server", "desktop"])
 async def test_node_without_path_to_the_leader_is_not_taken_for_dead(machine: str) -> None:
     site = FakeSite()
-    leader, witness, cut_off = await site.up("abc")
+    leader, observer, cut_off = await site.up("abc")
     await site.commit(Register(replace(cut_off.me, machine=machine)), MarkLost(cut_off.me.id, 1))
     site.consensus.cut(cut_off.me.id)
-    for node in (leader, witness):
+    for node in (leader, observer):
         node.node_status.update(StatusReport(node=leader.me.id))
-        node.node_status.update(StatusReport(node=witness.me.id))
+        node.node_status.update(StatusReport(node=observer.me.id))
     report_no_link(cut_off, leader)
     assert codes(cut_off) == ["cluster.recover_hint"]
 
     cut_off.node_status.leader_of_others = leader.me.id
     assert codes(cut_off) == ["cluster.standalone"], "even before the path is confirmed as missing"
     block(site, "ac")
-    assert codes(leader) == codes(witness) == ["path.missing"]
-    assert shown(leader) == shown(witness) == ["online", "online", "unreachable"]
+    assert codes(leader) == codes(observer) == ["path.missing"]
+    assert shown(leader) == shown(observer) == ["online", "online", "unreachable"]
     assert shown(cut_off) == ["unreachable", "online", "online"]
     status = cut_off.cluster_status.status()
     assert status.problems[1:] == leader.cluster_status.status().problems
@@ -156,12 +156,12 @@ async def test_nodes_are_grouped_by_their_route() -> None:
 
 async def test_missing_path_between_an_away_laptop_and_the_leader_is_a_problem() -> None:
     site = FakeSite()
-    leader, witness, laptop = await site.up("abc")
+    leader, observer, laptop = await site.up("abc")
     site.report_from(*"abc")
     site.consensus.cut(laptop.me.id)
     laptop.node_status.leader_of_others = leader.me.id
     block(site, "ac", away="c")
-    assert all("path.away" in codes(node) for node in (leader, witness, laptop))
+    assert all("path.away" in codes(node) for node in (leader, observer, laptop))
 
 
 async def test_banner_offers_the_command_for_the_firewall_of_each_member() -> None:

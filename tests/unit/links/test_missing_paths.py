@@ -1,7 +1,7 @@
 from msgspec.structs import replace
 
 from ariacluster_node.links.messages import Presence
-from ariacluster_node.links.missing_paths import Witness, combine, not_seen_linked
+from ariacluster_node.links.missing_paths import Observer, combine, not_seen_linked
 from ariacluster_node.peers.network_paths import LASTING_AFTER_S, MISSING_AFTER_S
 from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.missing_paths import missing_path
@@ -16,32 +16,32 @@ APART = {"a": presence("a", "b"), "b": presence("b", "a")}
 
 
 def test_path_is_missing_only_if_both_ends_say_so() -> None:
-    witness, presences = Witness(), {"a": presence("a", "bd", "c"), "b": presence("b", "d"), "c": presence("c", "d")}
-    assert witness.observe(presences, 0) == witness.observe(presences, LASTING_AFTER_S) == ()
+    observer, presences = Observer(), {"a": presence("a", "bd", "c"), "b": presence("b", "d"), "c": presence("c", "d")}
+    assert observer.observe(presences, 0) == observer.observe(presences, LASTING_AFTER_S) == ()
 
 
 def test_short_outages_do_not_add_up() -> None:
-    witness = Witness()
-    assert witness.observe(APART, 0) == ()
-    assert [path.is_lasting for path in witness.observe(APART, MISSING_AFTER_S)] == [False]
-    assert witness.observe({"a": APART["a"]}, LASTING_AFTER_S - 1) == ()
-    assert witness.observe(APART, LASTING_AFTER_S) == ()
-    assert [path.is_lasting for path in witness.observe(APART, 2 * LASTING_AFTER_S)] == [True]
+    observer = Observer()
+    assert observer.observe(APART, 0) == ()
+    assert [path.is_lasting for path in observer.observe(APART, MISSING_AFTER_S)] == [False]
+    assert observer.observe({"a": APART["a"]}, LASTING_AFTER_S - 1) == ()
+    assert observer.observe(APART, LASTING_AFTER_S) == ()
+    assert [path.is_lasting for path in observer.observe(APART, 2 * LASTING_AFTER_S)] == [True]
 
 
 def test_closed_raft_ports_are_told_apart() -> None:
-    witness, presences = Witness(), {"a": presence("a", without_raft="b"), "b": presence("b", without_raft="a")}
-    witness.observe(presences, 0)
-    [path] = witness.observe(presences, MISSING_AFTER_S)
+    observer, presences = Observer(), {"a": presence("a", without_raft="b"), "b": presence("b", without_raft="a")}
+    observer.observe(presences, 0)
+    [path] = observer.observe(presences, MISSING_AFTER_S)
     assert (path.nodes, path.is_raft_only) == (("a", "b"), True)
 
 
-def test_path_is_named_once_and_lasts_if_any_witness_says_so() -> None:
-    witness = Witness()
+def test_path_is_named_once_and_lasts_if_any_observer_says_so() -> None:
+    observer = Observer()
     _, new, old = (
-        replace(presence("c"), witnessed=witness.observe(APART, now)) for now in (0, MISSING_AFTER_S, LASTING_AFTER_S)
+        replace(presence("c"), observed=observer.observe(APART, now)) for now in (0, MISSING_AFTER_S, LASTING_AFTER_S)
     )
-    assert combine([new, old]) == combine([old, new]) == old.witnessed
+    assert combine([new, old]) == combine([old, new]) == old.observed
 
 
 def test_path_is_remembered_until_its_ends_are_linked() -> None:

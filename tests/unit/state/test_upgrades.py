@@ -1,21 +1,14 @@
-"""Nodes of different releases reach the same state, and read each other's snapshots."""
+"""Nodes of different releases reach the same state."""
 
-from pathlib import Path
-
-import msgspec
 import pytest
 
 from ariacluster.domain.settings import ClusterSettings, settings_hash
 from ariacluster.domain.task import FailureKind
-from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Assign, Command, Fail, Release, Start, Submit
 from ariacluster_node.state.handlers import failure_handlers
 from tests.support.fakes.site import SPEC, FakeSite
 
 TASK = "1" * 16
-
-FIRST_SNAPSHOT = Path(__file__).parents[2] / "fixtures" / "snapshot-v8.msgpack"
-"""Never write it again: users have such snapshots on their disks."""
 
 
 @pytest.mark.parametrize(
@@ -32,12 +25,6 @@ async def test_failure_is_applied_without_the_retry_rules(end: Command, monkeypa
     await site.settled()
     expected, state = proposer.replica.state, upgraded.replica.state
     assert (state.tasks, state.holds, state.outages) == (expected.tasks, expected.holds, expected.outages)
-
-
-def test_snapshot_from_before_the_first_release_is_readable() -> None:
-    state = log_codec.decode_snapshot(msgspec.msgpack.decode(FIRST_SNAPSHOT.read_bytes()))
-    assert state.settings.slots == 2 and state.members and state.history.entries and state.tasks
-    assert all(task.spec.urls for task in state.tasks.values())
 
 
 def test_new_setting_keeps_the_hashes_in_the_log_valid() -> None:

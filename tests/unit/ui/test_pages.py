@@ -78,21 +78,6 @@ async def test_page_is_sent_after_a_stall(visitor: Visitor, monkeypatch: pytest.
     assert (await visitor.user.http_client.get("/downloads")).status_code == 200
 
 
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("/tasks?show=failed", "/downloads?show=failed"),
-        ("/tasks/a%3Fb", "/downloads/a%3Fb"),
-        ("/files?node=nas", "/downloads?show=completed&node=nas"),
-        ("/statistics?span=90", "/?span=90"),
-        ("/connect?program=hub", "/settings?focus=programs&program=hub"),
-    ],
-)
-async def test_old_address_redirects(visitor: Visitor, old: str, new: str) -> None:
-    response = await visitor.user.http_client.get(old, headers={"X-Forwarded-Prefix": "/aria"}, follow_redirects=False)
-    assert response.headers["Location"] == f"/aria{new}"
-
-
 async def test_unknown_page_is_reported_inside_the_frame(visitor: Visitor) -> None:
     await visitor.open("/")
     await visitor.go("/nothing/of/ours")

@@ -129,14 +129,11 @@ Command = (
 )  # fmt: skip
 """Any command that the log accepts."""
 
-OLDEST_COMMAND_VERSION = 2
-"""The lowest command version that a node must have to be in one cluster with this program.
+OLDEST_COMMAND_VERSION = 3
+"""The lowest command version that a node must have to be in one cluster with this program."""
 
-Older nodes keep a separate task for each file of a group.
-"""
-
-COMMAND_VERSION = 2
-"""Newest command version that this program understands. Version 2 is that of the first release.
+COMMAND_VERSION = 3
+"""Newest command version that this program understands. Version 3 is that of the first release.
 
 After a release, raise it and add the command to `COMMAND_SINCE` when you add a command, or a field to a command or to a
 struct inside one. The command is refused until all members understand it.

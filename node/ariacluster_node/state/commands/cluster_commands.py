@@ -18,8 +18,6 @@ class SetLock(msgspec.Struct, frozen=True, tag="set_lock"):
 
     With another version the command is refused, so that no concurrent change is lost and no node joins unnoticed.
     """
-    expected_notify: str | None = None
-    """The predecessor of `expected_review`, which occurs only in older logs."""
     expected_review: int | None = None
     """The `review_hash` of the settings that the owner has seen before locking; None if only a password or token changes.
 

@@ -66,7 +66,7 @@ class ImportUsage(msgspec.Struct, frozen=True, tag="import_usage"):
 class ImportTask(msgspec.Struct, frozen=True, omit_defaults=True, tag="import_task"):
     """Import a task, including its running attempt, from another cluster or a standalone node; see `merge_rules`."""
 
-    imported: Task = msgspec.field(name="row")
+    imported: Task
     replaces: int | None = None
     """For a standalone node's task: the `task_hash` of the cluster's version that it replaces, 0 if there is none.
 

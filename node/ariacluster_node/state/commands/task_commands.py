@@ -193,7 +193,7 @@ class Fail(msgspec.Struct, frozen=True, tag="fail"):
     """The delay in ms that the origin server has asked for; 0 if none."""
     fetched: int = 0
     """The bytes that were downloaded until the failure."""
-    permanent: bool = msgspec.field(default=False, name="hopeless")
+    permanent: bool = False
     """Whether no retry can succeed, whatever the error code says. The partial data is then discarded."""
     verdict: Verdict | None = None
 

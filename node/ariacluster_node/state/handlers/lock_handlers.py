@@ -105,9 +105,6 @@ def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
         update_settings(state, UpdateSettings(with_defaults_for(state.settings, unowned_settings(state))), at)
         for task in risky_downloads(state):
             state.put(_made_harmless(state, task, at))
-    elif command.expected_notify is not None and not state.lock:
-        # Older releases cleared the options of aria2 clients when locking. Replaying their logs must give the same state.
-        state.settings = msgspec.structs.replace(state.settings, rpc_options={})
     # Unlocking deletes the Hugging Face token, because anybody can join an open cluster and decrypt it.
     if command.lock is None and state.settings.hf_token:
         update_settings(state, UpdateSettings(with_defaults_for(state.settings, ["hf_token"])), at)
