@@ -114,7 +114,9 @@ async def test_locked_cluster_with_https_offers_a_token(tmp_path: Path, session:
         async with chromium() as browser:
             page = await browser.new_page(ignore_https_errors=True)
             page.set_default_timeout(LOAD_TIMEOUT_MS)
-            await page.goto(f"https://127.0.0.1:{node.ui_port}/connect?program=extension", wait_until="commit")
+            await page.goto(
+                f"https://127.0.0.1:{node.ui_port}/settings?focus=programs&program=extension", wait_until="commit"
+            )
             await page.locator("[autocomplete=current-password]").fill(SECRET)
             await page.get_by_role("button", name="Log in").click()
             await page.get_by_role("region", name="Connection").get_by_role("button", name="Create token").click()
