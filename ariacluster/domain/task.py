@@ -135,7 +135,7 @@ TRANSITIONS: dict[str, Transition] = {
     "take_over": Transition(
         frozenset({P, Q, D, *DOWNLOADED}), P, "a node that is cut off needs the files, and downloads them itself"
     ),
-    "sync": Transition(frozenset(TaskState), P, "a folder was synced, or a user asked for it on another node"),
+    "sync": Transition(frozenset(TaskState), P, "a folder was synced or retried, or a user asked for it on another node"),
     "relink": Transition(frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}), P, "a user added a new link"),
     "edit": Transition(frozenset({Q, D}), P, "a user changed an option that requires a restart"),
     "cancel": Transition(

@@ -19,7 +19,7 @@ MEANING = {
     TaskState.QUEUED: "assigned to a node, not started yet",
     TaskState.DOWNLOADING: "the node's aria2 is downloading it",
     TaskState.DELIVERING: "downloaded, but not yet on the nodes that must have it; the download shows what it waits for",
-    TaskState.PAUSED: "paused by a user; the partial download is kept",
+    TaskState.PAUSED: "paused by a user, or for a review; the partial download is kept",
     TaskState.COMPLETED: "all files are complete, and where you asked for them",
     TaskState.FAILED: "given up; the download shows the reason and all failed attempts",
     TaskState.CANCELED: "canceled by a user; a partial download is deleted, finished files stay",
@@ -32,12 +32,13 @@ TASK_STATES_HEAD = """\
 <!-- Generated from TRANSITIONS in ariacluster/domain/task.py. Change that, then run scripts/docs. -->
 
 The usual way of a download is `pending` → `queued` → `downloading` → `delivering` → `completed`.
-It changes its state only by the transitions below. A request for any other change is rejected with the code `invalid_transition`.
+It changes its state only by the transitions below. Any other request is rejected with the code `invalid_transition`.
 Only when clusters merge, or a node returns that has worked alone, can a download skip steps.
 """
 
 TASK_STATES_TAIL = """\
-A completed file stays `completed` during a copy or move; its `transfers` show them. A folder is `delivering` until they end.
+A file stays `completed` during a copy or move; its `transfers` show them. A folder is `delivering` meanwhile, but doesn't wait
+for a node that sleeps. `copies` never changes the state of a completed download.
 
 You can remove a download in any state. Requests for it then return `task_not_found`.
 """

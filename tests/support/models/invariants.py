@@ -19,7 +19,6 @@ from ariacluster.domain.task import (
     DOWNLOADED,
     FINAL,
     NO_DATA,
-    TRANSITIONS,
     FailureKind,
     Seeding,
     Task,
@@ -76,6 +75,7 @@ from ariacluster_node.state.retry import connection_failure
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from tests.support.models import copy_rules
 from tests.support.models.full_scan import DAY_MS, check, derived, fetched, servers
+from tests.support.models.state_changes import unlisted_changes
 
 __all__ = ["Witness", "check", "derived", "servers"]
 
@@ -86,8 +86,6 @@ USELESS = {8, 10, 32, 104, 108}
 
 NO_RESTART = {"seed-ratio": "", "max-download-limit": ""}
 """Hides those options of the tests that change without a restart."""
-
-EDGES = {(source, move.target) for move in TRANSITIONS.values() for source in move.sources}
 
 P, Q, D = TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING
 
@@ -117,6 +115,7 @@ class Witness:
         rows = dict(self.state.tasks)
         applied = apply(self.state, proposal)
         self.log.append(proposal)
+        assert not list(unlisted_changes(proposal, applied.changes))
         if (answered := self._answered.get(proposal.id)) is not None:
             assert applied == ApplyResult(answered.outcomes), "a repeated proposal changes nothing and answers the same"
             assert rows == self.state.tasks
@@ -173,9 +172,6 @@ class Witness:
                 if row and outcome is None and copy_rules.makes_change(command, row, self._members):
                     before_task, after = next(changes)
                     assert before_task == row and after is not None
-                    assert (
-                        row.state is after.state or (row.state, after.state) in EDGES or after.state is TaskState.FAILED
-                    )
                     judged = _without_sender(Change(row, after), proposal).after
                     assert judged is not None
                     self._worth_telling.update(copy_rules.judge(command, row, judged, self._members))
@@ -302,7 +298,6 @@ class Witness:
         if before.state in FINAL and before.state is not after.state:
             known = isinstance(command, Complete | CompleteEarlier) and before.state is TaskState.FAILED
             assert known or isinstance(command, Retry | Relink), "only a user action leaves a final state"
-        assert before.state is after.state or (before.state, after.state) in EDGES
         assert isinstance(command, Assign | Move) or after.attempt == before.attempt, "attempts only count assignments"
         if (
             isinstance(command, Retry)

@@ -1,9 +1,13 @@
 """The task state transitions."""
 
+import ast
+from pathlib import Path
+
 import msgspec
 import pytest
 
-from ariacluster.domain.task import ASSIGNED, FINAL, TRANSITIONS, Task, TaskState
+import ariacluster_node
+from ariacluster.domain.task import ASSIGNED, FINAL, TRANSITIONS, Task, TaskState, after_transition
 from ariacluster.domain.task_spec import Priority, TaskSpec
 
 BY_A_PERSON = {"sync", "retry", "redeliver", "redownload", "relink", "drop_target", "add_keeper", "review"}
@@ -47,6 +51,37 @@ def test_few_transitions_leave_the_states_completed_and_canceled() -> None:
 def test_only_restarting_transitions_keep_the_state() -> None:
     keeping = {name for name, move in TRANSITIONS.items() if move.target in move.sources}
     assert keeping == {"move", "relink", "sync", "take_over", "review"}
+
+
+def test_transition_from_another_state_raises() -> None:
+    task = Task(id="t", spec=TaskSpec(urls=()), seq=1, created_at=0, updated_at=0)
+    with pytest.raises(ValueError, match="arrive"):
+        after_transition(task, "arrive", 1)
+
+
+def _syntax_of_files_with(text: str) -> list[ast.AST]:
+    """Return all syntax nodes of those modules of the node that contain the text."""
+    sources = (path.read_text(encoding="utf-8") for path in Path(ariacluster_node.__file__).parent.rglob("*.py"))
+    return [node for source in sources if text in source for node in ast.walk(ast.parse(source))]
+
+
+def _is_call(node: ast.AST, name: str) -> bool:
+    return isinstance(node, ast.Call) and ast.unparse(node.func).endswith(name)
+
+
+def test_every_transition_has_a_caller() -> None:
+    functions = [
+        list(ast.walk(node)) for node in _syntax_of_files_with("transition(") if isinstance(node, ast.FunctionDef)
+    ]
+    callers = [nodes for nodes in functions if any(_is_call(node, "transition") for node in nodes)]
+    named = {node.value for nodes in callers for node in nodes if isinstance(node, ast.Constant)}
+    assert TRANSITIONS.keys() - named == set()
+
+
+def test_node_never_replaces_the_state_of_a_task_directly() -> None:
+    calls = [node for node in _syntax_of_files_with("state=") if _is_call(node, "replace")]
+    arguments = [ast.unparse(node) for call in calls for node in ast.iter_child_nodes(call)]
+    assert [text for text in arguments if text.startswith("state=") and "TaskState" in text] == []
 
 
 @pytest.mark.parametrize("state", TaskState)
