@@ -458,6 +458,14 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return self.sync_check.problem if self.sync_check else ""
 
     @property
+    def accepts_moved_files(self) -> bool:
+        """Whether the task is a subscription: a group with a schedule, and without `copies` that would restore its files.
+
+        A file that a user takes from a keeper is then not lost, and only a user's request brings it back.
+        """
+        return self.spec.sync_schedule is not None and not self.spec.copies
+
+    @property
     def is_model(self) -> bool:
         """Whether the task is a group whose source has commits, and that a user has added: a model or a data set."""
         return self.spec.group is not None and bool(self.spec.group.revision) and not self.is_mirrored

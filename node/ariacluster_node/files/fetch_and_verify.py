@@ -308,7 +308,7 @@ class CopyFetcher:
                 if task.result is None or not await group_copy.match_result():
                     return
                 findings = await self._files.survey(task.id, Depth.SURE)
-            if not findings.losses:
+            if not group_copy.losses(findings):
                 current = self._current(task.id)
                 if current.result and current.attempt == task.attempt:
                     log.info("copy arrived", task=task.id)

@@ -219,6 +219,7 @@ class Groups:
                 draft=draft,
                 replaces=schedule.replaces,
                 is_trusted=not schedule.spares_users_files,
+                drops_moved_files=group.accepts_moved_files,
             )
             await self._plan_sync(plan, group, [])
             problem = message("sync.changed", n=plan.outdated_count, id=group.id) if plan.outdated_count else ""
@@ -365,7 +366,7 @@ class Groups:
         async for page in self.downloaded.pages(plan.known):
             async for file in in_turns(page):
                 is_lacking_everywhere = file.needs_retry and not file.may_exist
-                if file.entry.is_dropped or is_lacking_everywhere:
+                if file.entry.is_dropped or is_lacking_everywhere or plan.leaves_out(file):
                     continue
                 if (found := listing.entries.find(file.entry.path)) is None:
                     plan.gone.add(file.entry)

@@ -47,6 +47,8 @@ class KnownFile(NamedTuple):
     """Whether `entry` has been reset to the version on the disk, because the download of a newer version was canceled."""
     is_borrowed: bool = False
     """Whether a node uses an identical file that was already in its folder (`ManifestFile.is_borrowed`)."""
+    is_moved_away: bool = False
+    """Whether a user has deleted or moved the file on at least one keeper, now or before its entry was dropped."""
 
 
 class _PageEvidence(NamedTuple):
@@ -54,6 +56,8 @@ class _PageEvidence(NamedTuple):
 
     answers: list[_Rows]
     """The rows of each folder whose node has answered."""
+    keeping: list[_Rows]
+    """The answers of the keepers."""
     settled: list[_Rows]
     """The answers of the keepers that are not about to fetch any more files."""
     unasked: list[Copy]
@@ -91,7 +95,8 @@ class DownloadedFiles:
             settled = [
                 rows[copy.folder] for copy in copies if copy.folder in rows and _is_settled(group, copy, keepers)
             ]
-            evidence = _PageEvidence(list(rows.values()), settled, unasked)
+            keeping = [rows[folder] for folder in keepers if folder in rows]
+            evidence = _PageEvidence(list(rows.values()), keeping, settled, unasked)
             yield [_judge_file(group, number, entry, evidence) async for number, entry in in_turns(entries.items())]
 
     async def entries(self, group: Task | None) -> AsyncIterator[Entry]:
@@ -140,6 +145,13 @@ def _is_settled(group: Task, copy: Copy, keepers: list[str]) -> bool:
 
 def _judge_file(group: Task, number: int, entry: Entry, evidence: _PageEvidence) -> KnownFile:
     """Return the download status of the group's file with this number."""
+    file = _judge_download(group, number, entry, evidence)
+    rows = (answer[number] for answer in evidence.keeping if number in answer)
+    is_missing = any(row.file.is_for(file.entry) and cause_of(row.fault) is Cause.FILE_MISSING for row in rows)
+    return file._replace(is_moved_away=is_missing or (entry.is_dropped and entry.is_moved_away))
+
+
+def _judge_download(group: Task, number: int, entry: Entry, evidence: _PageEvidence) -> KnownFile:
     if not evidence.answers:
         return _file_without_answers(group, entry, may_exist=bool(evidence.unasked))
     found = [rows[number] for rows in evidence.answers if number in rows]
@@ -162,7 +174,7 @@ def _judge_file(group: Task, number: int, entry: Entry, evidence: _PageEvidence)
         # file needs `--replace` again.
         file = older.file
         kept = replace(entry, size=file.size, checksum=file.checksum or None, version="", changed_at=file.changed_at)
-        return _judge_file(group, number, kept, evidence)._replace(is_restored=True)
+        return _judge_download(group, number, kept, evidence)._replace(is_restored=True)
     return _file_not_found(group, entry, found, evidence.unasked)
 
 

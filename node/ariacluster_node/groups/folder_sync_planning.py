@@ -93,14 +93,20 @@ class FolderPlanner:
     async def _add_page(self, page: list[KnownFile]) -> None:
         """Plan one page of the group's existing files, and append their entries to the draft."""
         pairs = [(file, self._find(file.entry.path)) async for file in in_turns(page)]
-        differences = await self._compare(pairs)
+        differences = await self._compare([pair for pair in pairs if not self._plan.leaves_out(pair[0])])
         async for file, listed in in_turns(pairs):
-            if (updated := self._at_commit(file.entry)) != file.entry:
+            updated = self._at_commit(file.entry)
+            if self._plan.leaves_out(file):
+                if not file.entry.is_dropped:
+                    self._plan.dropped.add(file.entry)
+                entry = replace(updated, is_dropped=True)
+            elif updated != file.entry:
                 entry = self._plan_update(file, updated)
             elif listed:
                 entry = self._plan_listed_file(file, listed, differences.get(listed.path))
             else:
                 entry = self._plan_unlisted_file(file)
+            entry = replace(entry, is_moved_away=entry.is_dropped and file.is_moved_away)
             self._plan.draft.append(entry, is_changed=file.is_restored or entry != file.entry)
 
     def _at_commit(self, entry: Entry) -> Entry:

@@ -17,6 +17,7 @@ from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Changes, Paths
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.task_resources import SkippedResource
+from ariacluster_node.groups.downloaded_files import KnownFile
 from ariacluster_node.groups.preview import Tree
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.tasks.listings import Listings
@@ -205,6 +206,8 @@ class Plan:
     """Whether files that have changed at the source are downloaded again."""
     is_trusted: bool = False
     """Whether the request comes from an owner or `admin`."""
+    drops_moved_files: bool = False
+    """Whether the files that a user has moved away leave the group, instead of being downloaded again."""
     local_servers: tuple[str, ...] = ()
     """The servers on this machine (`host:port`) that the group may use."""
     listing: Listing | None = None
@@ -287,6 +290,9 @@ class Plan:
         another run at every interval.
         """
         assert self.known is not None
+        # A group must keep at least one file. If the user has moved all away, they stay listed until the source has a new one.
+        if not self.draft.files.count:
+            return False
         if self.new.count or self.dropped.count or (self.replaces and self.changed.count):
             return True
         if self.draft.skipped.for_log() != self.draft.old.skipped:
@@ -308,6 +314,10 @@ class Plan:
         is_unreported = self.known.state is not TaskState.COMPLETED and not self.draft.old.replace_asked_at
         has_other_commit = any(cause_of(copy.error) is Cause.OTHER_COMMIT for copy in self.known.copies)
         return is_unreported or has_other_commit or any(copy.kept for copy in self.known.copies)
+
+    def leaves_out(self, file: KnownFile) -> bool:
+        """Return whether the plan ignores the file and its changes at the source, because the user has moved it away."""
+        return self.drops_moved_files and file.is_moved_away
 
     def select(self, entry: Entry) -> None:
         """Count a file that the request asks for."""

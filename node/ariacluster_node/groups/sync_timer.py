@@ -11,11 +11,12 @@ import structlog
 
 from ariacluster.credential_detection import redact_message
 from ariacluster.domain.errors import AriaClusterError, explain
-from ariacluster.domain.task import SYNCED_ON_SCHEDULE, Task
+from ariacluster.domain.task import SYNCED_ON_SCHEDULE, CopyState, Task
 from ariacluster.domain.task_spec import spec_hash, sync_delay_ms
 from ariacluster.messages import message, shorten
 from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.state.commands import Command, RecordSyncCheck
+from ariacluster_node.state.file_locations import folders_of, keeping_folders
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS, MAX_PAUSE_S
 from ariacluster_node.system.concurrency import WakeEvent
 
@@ -58,6 +59,7 @@ class SyncTimer:
         state, now = self._replica.state, self._groups.clock.now()
         groups = (state.tasks[task_id] for task_id in state.scheduled)
         due = [group for group in groups if _is_due(group, now) and self._is_responsible_for(group)]
+        due = [group for group in due if not self._waits_for_keeper(group)]
         return sorted(due, key=lambda group: group.last_sync_check.at)
 
     def _is_responsible_for(self, group: Task) -> bool:
@@ -69,6 +71,19 @@ class SyncTimer:
         if group.spec.node and me:
             return group.spec.node in me.references
         return self._replica.leads_tasks
+
+    def _waits_for_keeper(self, group: Task) -> bool:
+        """Return whether the check of a subscription must wait, because no keeper can tell which files it still has.
+
+        Another node would otherwise download all files again, including those that the user has moved away.
+        """
+        folders = folders_of(self._replica.state.members)
+        keepers = keeping_folders(group, folders)
+        if not (group.accepts_moved_files and keepers):
+            return False
+        mounted = (copy for copy in group.copies if copy.folder in keepers and copy.state is not CopyState.AWAY)
+        nodes = (folders[copy.folder].node_for(group) for copy in mounted)
+        return all(node.folder_away or not self._groups.node_status.is_reachable(node.id) for node in nodes)
 
     async def check(self, group: Task) -> None:
         """Synchronize the group if its source has changed, and record the result of the check.

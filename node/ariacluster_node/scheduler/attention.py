@@ -85,7 +85,7 @@ def concern_of(task: Task) -> Concern | None:
     receivers = frozenset(copy.folder for copy in task.copies if _is_awaited_by_user(task, copy))
     holders = frozenset(folders_with_files(task) if receivers else ())
     if task.state is TaskState.COMPLETED:
-        folders = None if _was_taken_by_client(task) else frozenset(folders_with_files(task))
+        folders = None if _was_moved_on_purpose(task) else frozenset(folders_with_files(task))
         return Concern(
             folders=folders,
             deliver_to=deliver_to,
@@ -131,9 +131,10 @@ def _concern_of_paused(task: Task) -> Concern | None:
     return Concern(Trouble.CHOICE) if file_choice(task) == "ready" and not task.spec.from_rpc else None
 
 
-def _was_taken_by_client(task: Task) -> bool:
-    """Return whether the files of an aria2 client's task have left their folder. Sonarr and others move them on purpose."""
-    return task.spec.from_rpc and any(copy.state is CopyState.DAMAGED for copy in task.copies)
+def _was_moved_on_purpose(task: Task) -> bool:
+    """Return whether files have left a folder, as those of Sonarr and other aria2 clients do, and those of a subscription."""
+    is_expected = task.spec.from_rpc or task.accepts_moved_files
+    return is_expected and any(copy.state is CopyState.DAMAGED for copy in task.copies)
 
 
 def _server_due(task: Task) -> int:

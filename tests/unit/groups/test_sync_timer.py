@@ -11,6 +11,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import FailureKind, Result, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec, SyncSchedule, TaskSpec
+from ariacluster.messages import message
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.protocol.task_resources import SyncScheduleResource
@@ -79,6 +80,9 @@ class Home(FakeSite):
             Start(group.id, attempt),
             Complete(group.id, attempt, result),
         )
+
+    def move_away(self, number: int) -> None:
+        self.rows[number] = FileRow(self.rows[number].file, fault=message("file_error.missing", name="x", node="a"))
 
     async def wait(self, seconds: float) -> list[str]:
         """Let time pass, run the checks that are due, and return the names of the nodes that have run them."""
@@ -156,6 +160,58 @@ async def test_folder_gets_new_files_and_reports_changed_ones(home: Home) -> Non
     assert [row.file.size for row in home.rows.values()] == [1, 1]
     await home.wait(DAY)
     assert (home.shown.problem_code, home.events(Kind.TASK_OUTDATED)) == ("sync.changed", 1)
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+@pytest.mark.parametrize("commit", ["", "commit"])
+async def test_moved_file_stays_away_even_if_it_changes(home: Home, replaces: bool, commit: str) -> None:
+    home.serve(commit, x=1, y=1)
+    await home.add(replace=replaces)
+    await home.download()
+    home.move_away(1)
+    await home.wait(DAY)
+    await home.download()
+    home.serve(commit * 2, x=2, y=1, z=1)
+    await home.wait(DAY)
+    assert (await home.files(), home.shown.problem_code) == ({"y", "z"}, "")
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+async def test_copies_restore_a_moved_file(home: Home, is_dropped: bool) -> None:
+    home.serve(x=1, y=1)
+    await home.add()
+    await home.download()
+    home.move_away(1)
+    if is_dropped:
+        await home.wait(DAY)
+        await home.download()
+    await home.node.task_actions.edit("d", TaskPatch(copies=1))
+    await home.wait(DAY)
+    assert (await home.files(), home.group.state) == ({"x", "y"}, TaskState.PENDING)
+
+
+async def test_file_that_has_never_arrived_is_fetched_when_it_is_back_on_the_server(home: Home) -> None:
+    home.serve(x=1, y=1)
+    await home.add()
+    await home.download()
+    del home.rows[2]
+    home.serve(x=1)
+    await home.wait(DAY)
+    assert await home.files() == {"x"}
+    await home.download()
+    home.serve(x=1, y=1)
+    await home.wait(DAY)
+    assert await home.files() == {"x", "y"}
+
+
+async def test_check_waits_for_a_keeper(home: Home) -> None:
+    await home.add()
+    await home.download()
+    state, keeper = home.node.replica.state, home.node.me.id
+    state.put_member(replace(state.members[keeper], folder_away=True))
+    assert await home.wait(DAY) == []
+    state.put_member(replace(state.members[keeper], folder_away=False))
+    assert await home.wait(0) == ["a"]
 
 
 async def test_model_keeps_its_commit_until_it_may_be_replaced(home: Home) -> None:

@@ -1,0 +1,98 @@
+"""A scheduled sync brings what is new, and not what the user has moved away."""
+
+import shutil
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from ariacluster.units import DAY
+from tests.integration.files.steps import ask, completed, restart, task_when, verify
+from tests.integration.groups.test_sync import Folder, content, folder
+from tests.support import nodes
+from tests.support.nodes import Cluster, Node
+from tests.support.processes import until
+
+__all__ = ["folder"]
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
+
+WITH_SHORT_INTERVALS = """
+from ariacluster.domain import task_spec
+task_spec.MIN_SYNC_INTERVAL_S = 1
+from ariacluster_node.groups import sync_timer
+sync_timer.TICK_S = 0.1
+from ariacluster_node.main import main
+main()
+"""
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
+    programs = [(sys.executable, "-c", WITH_SHORT_INTERVALS)] * 3
+    work = tmp_path_factory.mktemp("subscriptions")
+    async with nodes.cluster(work, names=("nas", "laptop", "desktop"), programs=programs) as made:
+        yield made
+
+
+async def subscribe(nas: Node, folder: Folder, **defaults: str) -> Any:
+    folder.write({"1.mp3": "1", "2.mp3": "2"})
+    request = {"url": folder.url, "sync_every": DAY, "defaults": {"deliver_to": nas.name, **defaults}}
+    return await completed(nas, (await ask(nas, "POST", "/groups", request))["task"])
+
+
+async def check(node: Node, task: Any) -> Any:
+    """Let the schedule check the folder, and return the task once it is completed."""
+    path = f"/tasks/{task['id']}"
+    before = (await ask(node, "PATCH", path, {"sync_every": DAY}))["group"]["sync"]["checked_at"]
+    await ask(node, "PATCH", path, {"sync_every": 1})
+    await task_when(node, task, lambda found: found["group"]["sync"]["checked_at"] != before, "it is checked")
+    await ask(node, "PATCH", path, {"sync_every": DAY})
+    return await completed(node, task)
+
+
+def place(node: Node, folder: Folder) -> Path:
+    return node.downloads / folder.path.name
+
+
+async def test_moved_files_stay_away_until_a_sync_by_hand(cluster: Cluster, folder: Folder) -> None:
+    nas, laptop, desktop = cluster.nodes
+    task = await subscribe(nas, folder, node=desktop.name)
+    shutil.rmtree(place(nas, folder))
+    assert (await verify(nas, task))["attention"] is None
+    assert (await check(nas, task))["attention"] is None
+    folder.write({"1.mp3": "changed", "3.mp3": "3"})
+    task = await check(nas, task)
+    assert (task["attention"], task["group"]["file_count"]) == (None, 1)
+    await ask(nas, "POST", f"/tasks/{task['id']}/copy", {"node": laptop.name})
+    await completed(nas, task)
+    assert content(place(nas, folder)) == content(place(laptop, folder)) == {"3.mp3": "3"}
+    assert sorted(folder.fetched) == ["1.mp3", "2.mp3", "3.mp3"]
+
+    await ask(nas, "POST", f"/groups/{task['id']}/sync", {})
+    await completed(nas, task)
+    assert content(place(nas, folder)) == content(folder.path)
+
+
+async def test_keeper_that_has_missed_a_sync_gets_only_the_new_file(cluster: Cluster, folder: Folder) -> None:
+    nas, laptop, _ = cluster.nodes
+    task = await subscribe(nas, folder)
+    await ask(nas, "POST", f"/tasks/{task['id']}/copy", {"node": laptop.name})
+    await completed(nas, task)
+    await laptop.stop()
+    (place(laptop, folder) / "1.mp3").unlink()
+    folder.write({"3.mp3": "3"})
+    await check(nas, task)
+    await restart(cluster, laptop)
+
+    async def has_new_file() -> bool:
+        return (place(laptop, folder) / "3.mp3").exists()
+
+    await until(has_new_file, "the laptop has caught up", timeout=30)
+    task = await check(nas, task)
+    assert (task["attention"], task["group"]["file_count"]) == (None, 2)
+    assert content(place(laptop, folder)) == {"2.mp3": "2", "3.mp3": "3"}
+    assert content(place(nas, folder)) == content(folder.path)
