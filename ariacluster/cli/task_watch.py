@@ -65,7 +65,7 @@ def nodes_named(deliver_to: str, nodes: Iterable[NodeResource]) -> set[str]:
 def _has_reached(task: TaskResource, nodes: Collection[str]) -> bool:
     """Return whether the files of a completed task have reached one of the nodes with these names."""
     # Damaged copies count, too: another program may move the files away as soon as they arrive, which looks like damage.
-    holders = {place.node.name for place in (*task.locations, *task.damaged) if not place.surplus}
+    holders = {place.node.name for place in (*task.locations, *task.damaged) if not place.temporary}
     receivers = {transfer.node.name for transfer in task.transfers}
     return any(node in holders and node not in receivers for node in nodes)
 

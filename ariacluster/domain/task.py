@@ -101,15 +101,10 @@ TRANSITIONS: dict[str, Transition] = {
     "deliver": Transition(
         frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}),
         TaskState.DELIVERING,
-        "the download has ended, and other nodes may still need the files; every folder takes this way",
+        "the download has ended, and other nodes still need the files",
     ),
     "arrive": Transition(
         frozenset({TaskState.DELIVERING}), TaskState.COMPLETED, "the files are on the nodes that must have them"
-    ),
-    "drop_target": Transition(
-        frozenset({TaskState.DELIVERING, TaskState.CANCELED}),
-        TaskState.COMPLETED,
-        "a user took away a file's target, or removed that node without a replacement",
     ),
     "add_keeper": Transition(
         frozenset({TaskState.COMPLETED}), TaskState.DELIVERING, "a user copied or moved a folder, or changed its target"
@@ -224,6 +219,8 @@ class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     """The number of the attempt that has downloaded the files; for a group, the last one that has downloaded a file."""
     kept: KeptFiles | None = None
     """For a group: the user's differing files in the download folder in which the attempt has run."""
+    folder: str = ""
+    """The id of the download folder in which the attempt has run."""
 
 
 class CopyState(StrEnum):
@@ -245,8 +242,22 @@ class CopyState(StrEnum):
     """The files are being deleted from this folder."""
 
 
+class CopyRole(StrEnum):
+    """Why a download folder has a task's files, which decides when they are deleted there."""
+
+    KEEPER = "keeper"
+    """A user or the task's `copies` wants the files here. They are deleted only on request."""
+    TRANSIT = "transit"
+    """The files are here only on their way to a keeper. They are deleted once a keeper has proved its copy."""
+    LEAVING = "leaving"
+    """The folder has kept the files until a user moved or removed its copy.
+
+    They are deleted like those in transit, except for files that no keeper has.
+    """
+
+
 class CopyJob(IntEnum):
-    """Why a download folder has to get the files that it lacks."""
+    """Why a keeper has to get the files that it lacks."""
 
     NONE = 0
     RULE = 1
@@ -254,14 +265,19 @@ class CopyJob(IntEnum):
     USER = 2
     """A user has asked for a copy or a move."""
     DELIVERY = 3
-    """The task's `deliver_to` names a node with this folder."""
+    """The task's `deliver_to` names a node with this folder, or the task is downloaded or synced again."""
 
 
 class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """The files of one task in one download folder."""
+    """The files of one task in one download folder.
+
+    `role` says why the folder has them, `state` what is on its disk, and `job` what it has to fetch. The function
+    `keepers.broken_rules` states the legal combinations.
+    """
 
     folder: str
     """The id of the download folder; see `Member.folder`."""
+    role: CopyRole = CopyRole.KEEPER
     state: CopyState = CopyState.STORED
     paths: dict[int, str] | None = None
     """The paths that differ from those in `Result.files`, by file number (from 1)."""
@@ -276,17 +292,11 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     lost_files: tuple[int, ...] = ()
     """The numbers of the files that this copy has lost, even if they were repaired since."""
     left_out: bool = False
-    """Whether the folder no longer counts for the task's `copies`, because it has lost the same file twice."""
-    original: bool = False
-    """Whether the files were downloaded into this folder."""
-    delivered: bool = False
-    """Whether the files have arrived here for the current `deliver_to`."""
-    surplus: bool = False
-    """Whether the copy is no longer needed, and may be deleted."""
+    """Whether the task's `copies` skips this folder: a user has removed its copy, or it has lost the same file twice."""
     verify: bool = False
     """Whether a user wants all bytes of the copy checked."""
     arrived_at: int = 0
-    """When the copy's last job was done, in ms since the epoch."""
+    """When the folder last got all files as a keeper, in ms since the epoch; 0 if it never has."""
     changed_at: int = 0
     """When this record last changed, in ms since the epoch."""
     kept: KeptFiles | None = None
@@ -300,17 +310,19 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """For a group: whether the folder's node was removed, and the user has chosen to wait for a new node of that name."""
 
     @property
-    def is_download_only(self) -> bool:
-        """Whether the files were downloaded into this folder only to be delivered elsewhere.
-
-        Such a copy is marked `surplus` when the delivery ends.
-        """
-        return self.original and not self.delivered
+    def is_keeper(self) -> bool:
+        """Whether the files are to stay in this folder."""
+        return self.role is CopyRole.KEEPER
 
     @property
-    def is_in_transit(self) -> bool:
-        """Whether this is a temporary copy that was never meant for the user, unlike the one that a move leaves behind."""
-        return self.surplus and not self.delivered
+    def is_temporary(self) -> bool:
+        """Whether the folder has files that it doesn't keep: they are in transit, or leaving."""
+        return not self.is_keeper and self.state is not CopyState.WANTED
+
+    @property
+    def has_work(self) -> bool:
+        """Whether the folder has to fetch, verify or delete the files."""
+        return bool(self.job) or self.verify or self.is_temporary
 
 
 class Seeding(IntEnum):
@@ -399,7 +411,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     copies: tuple[Copy, ...] = ()
     """The download folders in which the files are or should be, the best copy first."""
     delivery_due: bool = False
-    """Whether the files have yet to reach the nodes in `deliver_to`."""
+    """Whether the task waits for its files to reach the first of the nodes in `deliver_to`."""
     source: str = ""
     """The id of the task whose file this one copies over the LAN instead of downloading it; empty for none."""
     request_hash: int = 0
@@ -443,6 +455,11 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     updated_at: int
 
     @property
+    def is_group(self) -> bool:
+        """Whether the task has many files that a listing names: a folder on a server, a model, or a list of links."""
+        return self.spec.group is not None
+
+    @property
     def listing(self) -> StoredListing | None:
         """The listing of a group; None for other tasks."""
         return self.spec.group.listing if self.spec.group else None
@@ -475,7 +492,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         """Whether the task is a model that was canceled during an update, so that a keeper may have files of two commits."""
         if self.listing is None or not self.is_model or self.state is not TaskState.CANCELED:
             return False
-        return any(0 < copy.arrived_at < self.listing.replaced_at for copy in self.copies)
+        return any(copy.is_keeper and 0 < copy.arrived_at < self.listing.replaced_at for copy in self.copies)
 
     @property
     def is_mirrored(self) -> bool:

@@ -147,7 +147,7 @@ class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
     """Why the copy is `damaged` or `away`, or why its deletion fails."""
     reason_code: str = ""
     reason_values: Values = {}
-    surplus: bool = False
+    temporary: bool = False
     """Whether the files will be deleted from this node once it has proof of another copy."""
     in_doubt: bool = False
     """Whether a file was touched before its digests were known, so that nothing can show that it is intact."""

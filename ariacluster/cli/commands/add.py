@@ -552,7 +552,7 @@ async def _handle_duplicate(
 def _is_delivered(request: TaskCreate, existing: TaskResource) -> bool:
     """Return whether the existing task's files are already on the node to which the new request wants them delivered."""
     return existing.is_settled and any(
-        request.deliver_to in (place.node.id, place.node.name) and place.online and not place.surplus
+        request.deliver_to in (place.node.id, place.node.name) and place.online and not place.temporary
         for place in existing.locations
     )
 

@@ -348,12 +348,12 @@ def _login_arguments(task: TaskResource) -> str:
 def locations(task: TaskResource) -> list[str]:
     """Return the places of a task's files in the notation of `scp`: `nas:/srv/downloads/disk.iso`.
 
-    Surplus copies, which are about to be deleted, are left out unless the task's `copies` still needs them.
+    Temporary copies, which are about to be deleted, are left out unless the task's `copies` still needs them.
     """
     needed = len(task.locations) if task.copies == "all" else int(task.copies or 1)
     places = []
-    for position, copy in enumerate(task.locations):  # The API lists surplus copies last.
-        if copy.surplus and position >= needed:
+    for position, copy in enumerate(task.locations):  # The API lists temporary copies last.
+        if copy.temporary and position >= needed:
             continue
         remark = "" if copy.online else f" ({copy.offline_reason or 'offline'})"
         places.append(f"{copy.node.name}:{copy.path}{remark}")
@@ -486,7 +486,7 @@ def _copy_line(task: TaskResource, copy: LocationResource) -> Text:
         copy.offline_reason or "offline": not copy.online and copy.status != CopyState.AWAY,
         "disk away": copy.status == CopyState.AWAY,
         "being deleted": copy.status == CopyState.DROPPING,
-        "deleted once enough other copies are confirmed": copy.surplus and copy.status == CopyState.STORED,
+        "deleted once enough other copies are confirmed": copy.temporary and copy.status == CopyState.STORED,
         f"being verified, {checked}" if copy.online else "to be verified": copy.verifying,
     }
     if text := "; ".join(note for note, applies in notes.items() if applies):

@@ -30,6 +30,7 @@ from ariacluster_node.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.aria2_rpc.options import shown_urls
 from ariacluster_node.aria2_rpc.task_lists import STOPPED, WAITING, TaskLists, aria2_status, is_active
 from ariacluster_node.peers.status_report import Progress
+from ariacluster_node.state.file_locations import Folders, folders_of, target_folders
 from ariacluster_node.state.retry import details_of
 from ariacluster_node.tasks.contained_files import (
     FETCH_TIMEOUT_S,
@@ -110,6 +111,7 @@ class StatusReader:
     def __init__(self, services: Services, lists: TaskLists, contents: TaskContents) -> None:
         self._live_details = services.live_details
         self._status_reporter = services.status_reporter
+        self._replica = services.replica
         self._lists = lists
         self._contents = contents
         self._active: dict[tuple[str, ...], tuple[float, list[Struct]]] = {}
@@ -124,7 +126,8 @@ class StatusReader:
         """Return the answer of `tellStatus` for each task, with these keys, or with all if `keys` is empty."""
         if any(task.progress_node or is_active(task) for task in tasks if task.attempt):
             await self._status_reporter.refresh()
-        tasks = [_at_destination(task) if len(task.copies) > 1 else task for task in tasks]
+        folders = folders_of(self._replica.state.members)
+        tasks = [_at_destination(task, folders) if len(task.copies) > 1 else task for task in tasks]
         contents = await self._contents_of(tasks) if not keys or not CONTENT_KEYS.isdisjoint(keys) else {}
         wanted = frozenset(keys)
 
@@ -203,13 +206,16 @@ class StatusReader:
         return found
 
 
-def _at_destination(task: Task) -> Task:
+def _at_destination(task: Task, folders: Folders) -> Task:
     """Return the task with its delivered copy first, so that clients see the file names that it has at its destination.
 
     That holds even if a client has moved those files away. Another copy's names may belong to a different download at the
     destination, and Sonarr deletes the path of a download that it has imported.
     """
-    copies = sorted(task.copies, key=lambda copy: (not copy.delivered, copy.surplus, not copy.original))
+    targets, downloader = target_folders(task, folders), task.result.folder if task.result else ""
+    arrived = [copy for copy in task.copies if copy.is_keeper and copy.arrived_at]
+    destination = min(arrived, key=lambda copy: (copy.folder not in targets, copy.folder != downloader), default=None)
+    copies = sorted(task.copies, key=lambda copy: copy is not destination)
     return replace(task, copies=tuple(copies))
 
 

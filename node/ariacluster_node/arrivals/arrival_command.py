@@ -14,14 +14,14 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import StoredListing, numbers_of_page
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import CopyState, Result, Task, TaskState, name_of
+from ariacluster.domain.task import Result, Task, TaskState, name_of
 from ariacluster.host.paths import local_path, valid_path
 from ariacluster.messages import message
 from ariacluster.node_settings import Settings
 from ariacluster_node.arrivals.run_queue import Arrival, RunQueue
 from ariacluster_node.arrivals.shell import run_shell
 from ariacluster_node.state.commands import RecordIncident
-from ariacluster_node.state.file_locations import folders_of, may_drop
+from ariacluster_node.state.file_locations import folders_of, stored_keepers
 from ariacluster_node.state.history import MAX_DETAIL_CHARS, MAX_NAME_CHARS
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -54,14 +54,9 @@ def has_arrived(task: Task | None, folder: str, members: Mapping[str, Member]) -
     """
     if task is None or task.state is not TaskState.COMPLETED or task.is_mirrored:
         return False
-    stored = {copy.folder: copy for copy in task.copies if copy.state is CopyState.STORED}
-    if (own := stored.pop(folder, None)) is None:
-        return False
-    # The downloader's copy of a single task is surplus after the delivery, but stays if `copies` needs it.
-    is_leaving = own.surplus if task.listing else may_drop(task, folder, stored)
     # A move to a node that has left the cluster will never take the files away.
     is_moving = any(copy.replaces == folder and copy.folder in folders_of(members) for copy in task.copies)
-    return not (is_leaving or is_moving)
+    return folder in stored_keepers(task) and not is_moving
 
 
 def _key_of(task: Task, result: Result) -> str:

@@ -15,6 +15,7 @@ from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.state.file_locations import (
     Folders,
     copies_with_files,
+    due_targets,
     folders_with_files,
     has_nothing_to_deliver,
     is_awaited,
@@ -22,7 +23,7 @@ from ariacluster_node.state.file_locations import (
     is_delivered,
     readers_of,
     size_of,
-    target_folders,
+    stored_keepers,
 )
 from ariacluster_node.state.handlers.file_handlers import needs_download
 
@@ -45,60 +46,41 @@ def plan(
     """
     if has_nothing_to_deliver(task, folders):
         return [FinishDelivery(task.id)]
-    if task.listing:
-        return _plan_group(task, folders, free, paths)
-    is_delivering = task.delivery_due or task.result is None
-    named = target_folders(task, folders) if is_delivering else []
+    if task.state is TaskState.CANCELED:
+        return []
+    if _is_stranded(task, folders):
+        return [Retry(task.id)]
     stored = stored_folders(task, folders)
-
-    def is_needed(copy: Copy) -> bool:
-        """Return whether this copy's folder should go on fetching the files. If not, its job is canceled."""
-        if task.state in INACTIVE or copy.folder not in folders:
-            return False
-        if task.result is None and copy.folder in stored:
-            return False
-        if folders[copy.folder].stays_drained and copy.job is not CopyJob.USER:
-            return copy.job is CopyJob.DELIVERY and copy.folder in target_folders(task, folders)
-        if copy.job is CopyJob.RULE:
-            return _needs_more(task, stored)
-        return copy.job is CopyJob.USER or not is_delivering or copy.folder in named
-
-    if needless := [copy for copy in task.copies if copy.job and not is_needed(copy)]:
+    if needless := [copy for copy in task.copies if _is_needless(task, copy, folders, stored)]:
         return [CancelCopy(task.id, copy.folder, copy.job) for copy in needless]
-    follows = task.state is TaskState.DOWNLOADING and task.size >= MIN_FOLLOWED_BYTES and is_followed(task.spec)
-    if task.state in INACTIVE or not (task.result or follows):
+    if not may_fetch(task):
         return []
-    served = {copy.folder for copy in task.copies if copy.delivered or copy.job is CopyJob.DELIVERY}
-    if unserved := [folder for folder in named if folder not in served and (task.result or folder not in stored)]:
+    served = {copy.folder for copy in task.copies if copy.job is CopyJob.DELIVERY}
+    if unserved := [folder for folder in due_targets(task, folders) if folder not in served]:
         return [WantCopy(task.id, folder, CopyJob.DELIVERY) for folder in unserved]
-    if task.delivery_due and is_delivered(task, folders):
-        return [FinishDelivery(task.id)]
-    return [WantCopy(task.id, folder, CopyJob.RULE) for folder in _for_rule(task, folders, free, stored, paths)]
+    if lacking := _for_rule(task, folders, free, stored, paths):
+        return [WantCopy(task.id, folder, CopyJob.RULE) for folder in lacking]
+    return [FinishDelivery(task.id)] if task.state is TaskState.DELIVERING and is_delivered(task, folders) else []
 
 
-def _plan_group(
-    group: Task, folders: Folders, free: Mapping[str, int], paths: DeliveryPaths
-) -> list[CopyCommand | Retry]:
-    """Return the next commands for a group. Its keepers are chosen before the download, and get the files while it runs."""
-    if group.state is TaskState.CANCELED:
-        return []
-    if group.state is TaskState.DELIVERING and _is_stranded(group, folders):
-        return [Retry(group.id)]
-    has_keeper = any(copy.folder in folders and not copy.surplus for copy in group.copies)
-    # If a target node was reinstalled, it has a new folder id, and that folder must become a keeper.
-    if group.delivery_due and not has_keeper and (named := target_folders(group, folders)):
-        return [WantCopy(group.id, folder, CopyJob.DELIVERY) for folder in named]
-    stored = stored_folders(group, folders)
-    for_rule = [copy.folder for copy in group.copies if copy.job is CopyJob.RULE]
-    if _needs_more(group, stored):
-        needless = [folder for folder in for_rule if folder in folders and folders[folder].stays_drained]
-    else:
-        needless = for_rule
-    if needless:
-        return [CancelCopy(group.id, folder, CopyJob.RULE) for folder in needless]
-    if lacking := _for_rule(group, folders, free, stored, paths):
-        return [WantCopy(group.id, folder, CopyJob.RULE) for folder in lacking]
-    return [FinishDelivery(group.id)] if group.delivery_due and is_delivered(group, folders) else []
+def may_fetch(task: Task) -> bool:
+    """Return whether the task's keepers can fetch files from other nodes now.
+
+    A group's files are copied one by one while it runs. A file is copied once it is complete, unless it is followed.
+    """
+    if task.state is TaskState.CANCELED:
+        return False
+    if task.is_group or task.result:
+        return True
+    return task.state is TaskState.DOWNLOADING and task.size >= MIN_FOLLOWED_BYTES and is_followed(task.spec)
+
+
+def _is_needless(task: Task, copy: Copy, folders: Folders, stored: set[str]) -> bool:
+    """Return whether the copy has a job that must be canceled. `stored` has the folders that count for `copies`."""
+    if copy.job is CopyJob.RULE:
+        return not _needs_more(task, stored) or copy.folder not in folders or folders[copy.folder].stays_drained
+    # A folder that has left the cluster with some of the files keeps its job, because its disk may come back.
+    return bool(copy.job) and copy.folder not in folders and copy.state is not CopyState.PARTIAL
 
 
 def _needs_more(task: Task, stored: set[str]) -> bool:
@@ -109,8 +91,10 @@ def _needs_more(task: Task, stored: set[str]) -> bool:
 def _is_stranded(task: Task, folders: Folders) -> bool:
     """Return whether a group should be downloaded again, because a folder waits for files that only lost nodes have.
 
-    The result is False if no available node may run the group.
+    The result is False if no available node may run the group. A file waits instead, because its link may work only once.
     """
+    if not task.is_group or task.state is not TaskState.DELIVERING:
+        return False
     # A copy or move that a user has asked for causes no new download, because the server's files may have changed.
     # It keeps waiting for the lost node.
     is_wanted = any(
@@ -141,14 +125,19 @@ def folder_to_leave(task: Task, held: list[str], target: Member, source: Member 
 
 
 def stored_folders(task: Task, folders: Folders) -> set[str]:
-    """Return the ids of the folders that count for the task's `copies`: those with an intact copy, unless they are lost.
+    """Return the ids of the folders that count for the task's `copies`: keepers with an intact copy, unless they are lost.
 
-    While a single download runs, its own folder counts. Temporary copies of a group never do.
+    While a single download runs, its own folder counts.
     """
-    if task.result is None and not task.listing:
+    if task.result is None and not task.is_group:
         return {member.folder for member in readers_of(task, folders)}
-    stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED} - _non_keepers(task)
-    return {folder for folder in stored if folder in folders and not folders[folder].is_lost}
+    return stored_keepers(task).intersection(reachable_copies(task, folders))
+
+
+def reachable_copies(task: Task, folders: Folders) -> list[str]:
+    """Return the ids of the folders that have an intact copy of the task according to the state, and are not lost."""
+    stored = (copy.folder for copy in task.copies if copy.state is CopyState.STORED)
+    return [folder for folder in stored if folder in folders and not folders[folder].is_lost]
 
 
 def _for_rule(
@@ -161,10 +150,11 @@ def _for_rule(
     damaged = {copy.folder for copy in task.copies if copy.state is CopyState.DAMAGED}
     # Damaged copies that have lost different files can repair each other.
     may_add_up = len(damaged) > 1 and task.result is not None and task.result.file_count > 1
-    has_source = bool(stored) or (task.listing is not None and task.delivery_due)
+    is_unfinished = task.state is not TaskState.COMPLETED
+    has_source = is_unfinished or bool(reachable_copies(task, folders))
     if not task.spec.copies or not (has_source or may_add_up):
         return []
-    begun = damaged | _non_keepers(task)
+    begun = damaged | {copy.folder for copy in task.copies if copy.is_temporary}
     busy = {copy.folder for copy in task.copies if copy.job or copy.left_out or copy.folder not in begun}
     candidates = [folder for folder in folders if folder not in busy | stored and (has_source or folder in damaged)]
     if task.spec.copies == ALL:
@@ -179,11 +169,6 @@ def _for_rule(
     ]
     candidates.sort(key=lambda folder: (folder not in begun, folders[folder].members[0].away, -free[folder], folder))
     return candidates[: max(0, int(task.spec.copies) - len(expected))]
-
-
-def _non_keepers(task: Task) -> set[str]:
-    """Return the folders that have a temporary copy of a group (`Copy.surplus`). Empty if the task is not a group."""
-    return {copy.folder for copy in task.copies if copy.surplus} if task.listing else set()
 
 
 def _has_own_error(copy: Copy) -> bool:
@@ -203,20 +188,21 @@ def _coming(task: Task, folders: Folders) -> set[str]:
 def lacks_copies(task: Task, folders: Folders) -> bool:
     """Return whether the task has fewer copies than it asks for, even with those that are on their way.
 
-    `copies=all` doesn't need lost folders, or those that stay drained. A machine that is asleep counts as having a copy,
-    because it keeps its files or can get them when it wakes.
+    `copies=all` doesn't need lost folders, those that stay drained, or those whose copy a user has removed. A machine that is
+    asleep counts as having a copy, because it keeps its files or can get them when it wakes.
     """
     if task.result is None or task.is_dry_run or not task.spec.copies or task.state in INACTIVE:
         return False
     asleep = {
         name for name, folder in folders.items() if not folder.takes_files and folder.members[0].absence == "asleep"
     }
-    stored = stored_folders(task, folders) | _non_keepers(task)
+    stored = set(reachable_copies(task, folders))
     stored |= asleep & {copy.folder for copy in copies_with_files(task, folders)}
     expected = stored | asleep | _coming(task, folders)
     if task.spec.copies == ALL:
         required = {name for name, folder in folders.items() if not (folder.is_lost or folder.stays_drained)}
-        return not stored or not required <= expected
+        removed = {copy.folder for copy in task.copies if copy.left_out and not copy.is_keeper}
+        return not stored or not required - removed <= expected
     return not stored or len(expected) < int(task.spec.copies)
 
 

@@ -19,12 +19,12 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES
+from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, reachable_copies
 from ariacluster_node.files.group_copy import GroupCopy, NeedsRun
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeReport, TransferContext
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
-from ariacluster_node.files.proven_deletion import ProvenDeletion, current_task, reachable_copies, unchanged_report
+from ariacluster_node.files.proven_deletion import ProvenDeletion, current_task, unchanged_report
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.commands import ReportCopy, Sync
 from ariacluster_node.state.file_locations import (
@@ -170,7 +170,7 @@ class CopyFetcher:
         assert task.result is not None
         copy = task.copy_in(self._files.folder)
         faults = findings.losses if task.listing else findings.faults
-        is_keeper_of_group = task.listing and not (copy and copy.surplus)
+        is_keeper_of_group = task.is_group and (copy is None or copy.is_keeper)
         away = next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None)
         damage = away or next(iter(faults.values()), None) or (None if findings.files else self._files.unknown())
         doubts = (message("copy.in_doubt", name=file.path) for file in findings.files.values() if file.is_doubted)
@@ -211,7 +211,7 @@ class CopyFetcher:
         """Report to the cluster why fetching or deleting the task's copy has failed, so that users see it."""
         task, error = self._replica.state.tasks.get(task_id), shorten(error, MAX_MESSAGE_CHARS)
         copy = task.copy_in(self._files.folder) if task and self.is_responsible_for(task) else None
-        if task and copy and (copy.job or copy.surplus) and copy.error != error:
+        if task and copy and (copy.job or copy.is_temporary) and copy.error != error:
             await self._replica.propose([replace(unchanged_report(task, copy), error=error)])
 
     # -- fetch ----------------------------------------------------------------------------------------------------
@@ -449,8 +449,8 @@ class CopyFetcher:
             if copy.folder in folders and folders[copy.folder].takes_files and not copy.error:
                 node = folders[copy.folder].node_for(task)
                 is_limited = node.limits.download_limit or node.limits.upload_limit or node.away
-                is_downloader = copy.original or (task.listing is not None and node.id == task.node)
-                if copy.state in (*INCOMPLETE, CopyState.STORED) and not (is_limited or is_downloader or copy.surplus):
+                is_receiver = copy.is_keeper and node.id != task.node and copy.state in (*INCOMPLETE, CopyState.STORED)
+                if is_receiver and not is_limited:
                     chain.insert(0, node)
         return [node for node in chain if node.id not in self._replica.no_path_to]
 

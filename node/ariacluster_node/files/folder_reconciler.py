@@ -18,6 +18,7 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.background_hasher import BackgroundHasher
+from ariacluster_node.files.copy_placement import may_fetch
 from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeReport
@@ -26,6 +27,7 @@ from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
 from ariacluster_node.files.proven_deletion import ARRIVAL_S
 from ariacluster_node.files.removals import Removals
 from ariacluster_node.files.retry_delays import MAX_PAUSE_S, RetryDelays
+from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.file_locations import INCOMPLETE, folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -212,7 +214,7 @@ class FolderReconciler:
                 task.result.manifest: (task, copy)
                 for task in map(self._replica.state.tasks.get, task_ids[start : start + TASKS_PER_STEP])
                 if task and task.result and (copy := task.copy_in(self._files.folder))
-                if copy.state not in (*INCOMPLETE, CopyState.DROPPING) and not copy.surplus
+                if copy.state not in (*INCOMPLETE, CopyState.DROPPING) and copy.is_keeper
             }
             intact = await self._files.intact_among(key for key, (task, _) in copies.items() if not task.listing)
             suspects = [
@@ -309,7 +311,7 @@ class FolderReconciler:
     def _has_work(self, task: Task) -> bool:
         """Return whether the task's copy in this folder has to be fetched, verified or deleted."""
         copy = task.copy_in(self._files.folder)
-        return copy is not None and bool(copy.job or copy.verify or copy.surplus or copy.state is CopyState.DROPPING)
+        return copy is not None and (copy.has_work or copy.state is CopyState.DROPPING)
 
     async def _watch_folder(self) -> None:
         while True:
@@ -396,7 +398,7 @@ class FolderReconciler:
             return _Lane.VERIFY
         if not (copy.job and folders_of(self._replica.state.members)[copy.folder].takes_files):
             return _Lane.CHECK
-        if task.listing and (task.state is TaskState.CANCELED or self._runs_here(task)):
+        if not may_fetch(task) or self._runs_here(task):
             return _Lane.CHECK
         if task.result is None:
             return _Lane.FOLLOW
@@ -460,10 +462,11 @@ class FolderReconciler:
         if copy and lane in _FETCHING:
             await self.fetcher.fetch(task, copy)
             return
-        # A canceled group's folders keep their fetch jobs for its next run, so such a job doesn't count here.
-        has_job = copy and copy.job and is_responsible and task.state is not TaskState.CANCELED
-        # A group that runs here uses the same folder for incoming files, so that folder must stay.
-        if not has_job and not (task.listing and self._runs_here(task)):
+        # The keepers of a stopped task keep their jobs for its next run, so such a job doesn't count here.
+        has_job = copy and copy.job and is_responsible and task.state not in INACTIVE
+        # A group that runs here uses the same folder for incoming files. A file that runs here needs no second partial copy.
+        needs_incoming = task.is_group if self._runs_here(task) else has_job
+        if not needs_incoming:
             await self.fetcher.discard(task.id)
         if task.result is None:
             return
@@ -475,9 +478,9 @@ class FolderReconciler:
             if copy.state not in (CopyState.PARTIAL, CopyState.DROPPING):
                 findings = await self.fetcher.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
                 # Another folder may delete its temporary copy only once this one has the downloaded bytes of each file.
-                if not copy.surplus and any(other.surplus for other in task.copies):
+                if copy.is_keeper and any(other.is_temporary for other in task.copies):
                     await self.fetcher.fetch_originals(task, findings)
-            if (copy.surplus or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
+            if (copy.is_temporary or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
                 await self.fetcher.deletion.drop(task, copy, self._arrivals.fresh(task.id))
         if lane is _Lane.CHECK:
             for manifest_id in known - {task.result.manifest, *task.kept_manifests}:
@@ -490,8 +493,8 @@ def _is_audited(task: Task, copy: Copy) -> bool:
     That is done if the task's `copies`, a delivery or a deletion depends on the copy, or its disk is unmounted. A copy that
     is still to be fetched is never checked that way.
     """
-    is_needed = bool(task.spec.copies) or task.state is TaskState.DELIVERING or copy.surplus
-    return not copy.job and (is_needed or copy.state is CopyState.AWAY)
+    is_needed = bool(task.spec.copies) or task.state is TaskState.DELIVERING or copy.is_temporary
+    return copy.state is not CopyState.WANTED and not copy.job and (is_needed or copy.state is CopyState.AWAY)
 
 
 def _situation(task: Task) -> object:
@@ -499,5 +502,5 @@ def _situation(task: Task) -> object:
     return (
         task.spec,
         task.state,
-        [(copy.folder, copy.state, copy.job, copy.surplus, copy.verify) for copy in task.copies],
+        [(copy.folder, copy.state, copy.job, copy.role, copy.verify) for copy in task.copies],
     )

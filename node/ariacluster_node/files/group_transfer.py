@@ -15,7 +15,7 @@ from ariacluster.domain.hub_links import parse_address
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import naming_of
-from ariacluster.domain.task import Task
+from ariacluster.domain.task import CopyRole, Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.group_space import GroupSpace, ReadPage
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
@@ -118,7 +118,7 @@ class _Begun(NamedTuple):
 def head_of(group: Task, folder: str) -> Manifest:
     """Return the head of the group's manifest for the folder with this id: its naming rules and source, without files."""
     copy = group.copy_in(folder)
-    is_keeper = copy is not None and not copy.surplus
+    is_keeper = copy is not None and copy.is_keeper
     naming = naming_of(group, is_destination=is_keeper, is_temporary=not is_keeper)
     if copy and is_keeper:
         # A request to replace files is used up once the folder has had all files.
@@ -137,13 +137,13 @@ def source_of(group: Task) -> int:
 
 
 async def delete_dropped_files(files: StoredFiles, group: Task, entries: Mapping[int, Entry]) -> None:
-    """Delete the files of those `entries` that have left the group, if this copy is temporary and was never delivered.
+    """Delete the files of those `entries` that have left the group, if this copy is in transit.
 
-    In a keeper, such files stay and belong to the user.
+    In any other copy, such files stay and belong to the user.
     """
     copy = group.copy_in(files.folder)
     dropped = {number: f"{group.spec.out}/{entry.path}" for number, entry in entries.items() if entry.is_dropped}
-    if not dropped or copy is None or not copy.is_in_transit:
+    if not dropped or copy is None or copy.role is not CopyRole.TRANSIT:
         return
     rows = (await files.check(group.id, Depth.SURE, numbers=dropped.keys())).files
     if numbers := [number for number, row in rows.items() if row.name == dropped[number]]:

@@ -30,7 +30,7 @@ from ariacluster_node.state.file_locations import (
     size_of,
     stored_bytes,
 )
-from ariacluster_node.state.handlers.file_handlers import needs_download
+from ariacluster_node.state.handlers.file_handlers import has_failed, needs_download
 
 
 class LocationResources:
@@ -67,16 +67,16 @@ class LocationResources:
             "delivering": task.state is TaskState.DELIVERING
             or (bool(locations) and any(transfer.reachable for transfer in transfers)),
             "can_retry_copies": task.state in DOWNLOADED
-            and (needs_download(task, self._folders) or any(copy.error or copy.left_out for copy in task.copies)),
+            and (needs_download(task, self._folders) or any(map(has_failed, task.copies))),
             "can_cancel_copies": task.delivery_due or any(copy.job >= CopyJob.USER for copy in task.copies),
         }
-        if task.listing and task.result is None:
-            # Canceling the copies of an unfinished group would end its whole download.
+        if task.result is None:
+            # Canceling the copies of an unfinished task would end its whole download.
             fields["can_cancel_copies"] = False
             fields["partial"] = self._locations(task, [CopyState.PARTIAL])
         # If the files have left the node that downloaded them, the task shows the node with the best copy.
         best = locations or damaged
-        if best and all(place.node.id != task.node or place.surplus for place in best):
+        if best and all(place.node.id != task.node or place.temporary for place in best):
             fields |= _node_fields(best[0].node)
         if task.result is None:
             return "", fields
@@ -114,13 +114,13 @@ class LocationResources:
         # The error of a job is shown with its transfer instead.
         reason = copy.error if copy.error and not copy.job else copy.damage
         is_only_copy = not any(other.state in HAS_FILES for other in task.copies if other is not copy)
-        # The copy on a group's downloader is temporary from the start. Don't show that while it is the only one.
-        is_leaving = copy.surplus and not (is_only_copy and task.delivery_due)
+        # The downloader's copy is temporary from the start. Don't show that while it is the only one.
+        is_leaving = copy.is_temporary and (task.state is TaskState.COMPLETED or not is_only_copy)
         if member.folder_away:
             reason = message("file_error.folder_away", node=member.name)
         elif is_leaving and is_only_copy and not reason:
             reason = "copy.last"
-        kept = None if copy.surplus else copy.kept
+        kept = copy.kept
         if kept and not reason:
             code = "copy.kept_older" if kept.has_older else "copy.kept"
             reason = message(code, node=member.name, paths=list(kept.paths), id=task.id)
@@ -133,7 +133,7 @@ class LocationResources:
             offline_reason=offline_reason(view),
             status=CopyState.AWAY if member.folder_away and copy.state in HAS_FILES else copy.state,
             **text_fields("reason", reason or self._pending_move(task, copy)),
-            surplus=is_leaving,
+            temporary=is_leaving,
             in_doubt=copy.state is CopyState.STORED and bool(copy.damage),
             lost_files=list(copy.lost_files),
             kept_files=list(kept.paths) if kept else [],
@@ -150,6 +150,8 @@ class LocationResources:
 
     def _transfers(self, task: Task, unavailable: str) -> list[TransferResource]:
         """Describe the copies to be fetched, deliveries first, including those that the leader is about to request."""
+        if task.state is TaskState.CANCELED:
+            return []
         jobs = {copy.folder: copy for copy in task.copies if copy.job}
         if task.id in self._state.watched:
             # An error in one task's plan must not make the whole list of tasks fail. The leader reports that error.
@@ -161,9 +163,9 @@ class LocationResources:
                         jobs.pop(command.folder, None)
         ordered = sorted(jobs.values(), key=lambda copy: copy.job is not CopyJob.DELIVERY)
         transfers = [self._transfer(task, copy, unavailable) for copy in ordered if copy.folder in self._folders]
-        if task.listing and task.result is None:
-            # A group's keepers have fetch jobs from the start. Show no transfer for the node that downloads the files
-            # itself, and no waiting transfers unless the group is running.
+        if task.result is None:
+            # Keepers may have their jobs from the start. Show no transfer for the node that downloads the files itself, and
+            # no waiting transfers unless the download is running.
             is_running = task.state is TaskState.DOWNLOADING
             others = (transfer for transfer in transfers if transfer.node.id != task.assigned_to)
             return [transfer for transfer in others if is_running or transfer.status != "waiting"]

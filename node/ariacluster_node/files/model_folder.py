@@ -61,7 +61,7 @@ def _other_model_in_folder(context: TransferContext, group: Task) -> Task | None
     state, keepers = context.replica.state, []
     for model in (state.tasks[task_id] for task_id in state.groups):
         copy = model.copy_in(context.files.folder)
-        if model.is_model and model.spec.path == group.spec.path and copy and not copy.surplus:
+        if model.is_model and model.spec.path == group.spec.path and copy and copy.is_keeper:
             keepers.append((copy.arrived_at or inf, model.seq, model))
     first = min(keepers)[-1] if keepers else group
     assert first.spec.group is not None

@@ -15,9 +15,10 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import PAGE_ENTRIES
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
+from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Task
 from ariacluster.messages import shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
+from ariacluster_node.files.copy_placement import reachable_copies, stored_folders
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import delete_dropped_files, head_of
 from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy
@@ -26,6 +27,7 @@ from ariacluster_node.state.file_locations import (
     copy_hash,
     folders_of,
     may_drop,
+    proofs_needed,
 )
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
@@ -121,12 +123,12 @@ class ProvenDeletion:
         self._keep_copy = keep_copy
 
     async def drop(self, task: Task, copy: Copy, arrivals: Mapping[str, float]) -> None:
-        """Delete this folder's temporary copy, if enough other copies are proven to be intact and the cluster agrees.
+        """Delete this folder's temporary copy, if enough keepers have proved their copies and the cluster agrees.
 
         `arrivals` is the result of `RecentArrivals.fresh`.
         """
         assert task.result is not None
-        others = [folder for folder in reachable_copies(task, self._folders()) if folder != copy.folder]
+        others = self._provers(task)
         if not may_drop(task, copy.folder, others) or await self._files.is_staged(task.id):
             has_tried = copy.state is CopyState.DROPPING or (copy.error and copy.state is not CopyState.PARTIAL)
             if has_tried:  # The deletion is called off, so the copy must count again.
@@ -182,7 +184,7 @@ class ProvenDeletion:
 
         The group's keepers can still prove their files, because they keep their manifests.
         """
-        others = [folder for folder in reachable_copies(group, self._folders()) if folder != self._files.folder]
+        others = self._provers(group)
         if not may_drop(group, self._files.folder, others):
             return
         with suppress(Conflict, Unavailable):  # Without proof, the files stay like those of any removed task.
@@ -237,12 +239,12 @@ class ProvenDeletion:
         Raises `Unavailable` if there are too few.
         """
         leaving = task.copy_in(self._files.folder)
-        if leaving and leaving.delivered:
+        if leaving and leaving.role is CopyRole.LEAVING:
             # A keeper that shows older files has the newer ones only in `ORIGINALS`, which goes when the group is removed.
             outdated = {copy.folder for copy in task.copies if copy.kept and copy.kept.has_older}
             if folders and outdated.issuperset(folders):
                 raise Conflict("copy.only_newer", id=task.id)
-        needed = needed or (task.spec.copies if isinstance(task.spec.copies, int) else 1)
+        needed = needed or proofs_needed(task)
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")
         contents, fingerprints = _digests_of(own), set[str]()
@@ -258,7 +260,7 @@ class ProvenDeletion:
                 proven[folder] = time.time()
                 contents &= theirs.keys()
                 fingerprints.update(*theirs.values())
-        if len(proven) < max(1, needed):
+        if len(proven) < needed:
             raise Unavailable("copy.unproven", error=error.message)
         return tuple(proven), Proof(contents, min(proven.values()) + PROOF_S, fingerprints)
 
@@ -289,7 +291,7 @@ class ProvenDeletion:
                 raise Conflict(theirs.fault)
             # A keeper's first download of a file is only replaced on request. So a move doesn't delete it in favor of a
             # later download with other bytes.
-            is_original = copy is not None and copy.delivered and row.precedes(theirs.file)
+            is_original = copy is not None and copy.role is CopyRole.LEAVING and row.precedes(theirs.file)
             is_replaced = _supersedes(theirs.file, row) and not is_original
             proven[row.digests if is_replaced else theirs.file.digests].add(theirs.file.fingerprint)
         return proven
@@ -340,14 +342,13 @@ class ProvenDeletion:
         with suppress(AriaClusterError):
             await self._replica.change(RecordIncident(kind, self._replica.node_id, shorten(detail, MAX_MESSAGE_CHARS)))
 
+    def _provers(self, task: Task) -> list[str]:
+        """Return the keepers that can prove their copies now, the best first. A temporary copy is no proof: it may go, too."""
+        stored = stored_folders(task, self._folders())
+        return [copy.folder for copy in task.copies if copy.folder in stored]
+
     def _folders(self) -> Folders:
         return folders_of(self._replica.state.members)
-
-
-def reachable_copies(task: Task, folders: Folders) -> list[str]:
-    """Return the ids of the folders that have an intact copy of the task according to the state, and are not lost."""
-    stored = (copy.folder for copy in task.copies if copy.state is CopyState.STORED)
-    return [folder for folder in stored if folder in folders and not folders[folder].is_lost]
 
 
 def current_task(replica: Replica, task_id: str) -> Task:

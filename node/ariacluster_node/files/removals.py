@@ -68,15 +68,15 @@ class Removals:
 
         The cluster's state is not enough, because it forgets its oldest tombstones if very many tasks are removed at once.
         """
-        self._removed_surplus: dict[str, Task] = {}
+        self._removed_in_transit: dict[str, Task] = {}
         """Groups that were removed from the list before this folder had deleted its temporary copy, by id."""
 
     def on_removed(self, task: Task) -> None:
         """Remember whether a task that has just been removed leaves files to delete. The state may soon forget that."""
         if self._replica.state.removed_ids.get(task.id):
             self._tombstones.add(task.id)
-        elif task.listing and (copy := task.copy_in(self._files.folder)) and copy.surplus:
-            self._removed_surplus[task.id] = task
+        elif task.listing and (copy := task.copy_in(self._files.folder)) and copy.is_temporary:
+            self._removed_in_transit[task.id] = task
 
     def add(self, task_id: str) -> None:
         """Queue a task that is not in the list for the clean-up. No other work on its files may be running."""
@@ -162,7 +162,7 @@ class Removals:
                     await self._deletion.drop_removed(self._deletion.arrivals.last_seen(task_id), arrivals)
                 else:
                     staying.add(task_id)
-                    if group := self._removed_surplus.pop(task_id, None):
+                    if group := self._removed_in_transit.pop(task_id, None):
                         await self._deletion.drop_removed_group(group)
                 if with_data is None:
                     done[task_id] = []

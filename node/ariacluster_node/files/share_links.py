@@ -112,7 +112,7 @@ def node_for_link(task: Task, me: Member, members: Iterable[Member], hidden: Con
     Any node can serve the link, but only while a node with the files is online, too. The members with the ids in
     `hidden` are avoided.
     """
-    keeping = {copy.folder for copy in task.copies if not copy.surplus and copy.state is not CopyState.DAMAGED}
+    keeping = {copy.folder for copy in task.copies if copy.is_keeper and copy.state is not CopyState.DAMAGED}
     # Skip link-local addresses (with "%"), which only work on the machine that has seen them.
     others = [member for member in members if member.id != me.id and "%" not in member.address]
     online = [me, *(member for member in others if not (member.lost_since or member.vote_released))]

@@ -417,7 +417,7 @@ class Groups:
     def _implied_target(self, spec: TaskSpec, groups: list[Task]) -> str:
         """Return the target node for a request that names none. `groups` are the existing groups with the same link."""
         copies = (group.copy_in(self.replica.folder) for group in groups)
-        is_passing_through = any(copy and copy.surplus for copy in copies)
+        is_passing_through = any(copy and copy.is_temporary for copy in copies)
         if groups and self.replica.standalone and not is_passing_through:
             # The cluster has this folder already, so a user who adds it while away from the cluster needs it on this node.
             return self.replica.node_id
@@ -604,7 +604,7 @@ class Groups:
         target = plan.target or self.replica.node_id
         named = named_folders(target, self._folders)
         copy = plan.known.copy_in(named[0]) if len(named) == 1 else None
-        if copy is None or copy.surplus or copy.is_requested or not copy.arrived_at:
+        if copy is None or not copy.is_keeper or copy.is_requested or not copy.arrived_at:
             return None
         is_leaving = any(other.replaces == copy.folder for other in plan.known.copies)
         return target if (must_run or copy.job) and not is_leaving else None

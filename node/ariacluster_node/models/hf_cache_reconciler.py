@@ -218,7 +218,7 @@ class HfCacheReconciler:
         if old and Path(old.repository).parent != self._cache:
             await self._remove(task_id)
         copy = group.copy_in(self._files.folder)
-        is_kept_here = listed and group.result and copy and copy.state is CopyState.STORED and not copy.surplus
+        is_kept_here = listed and group.result and copy and copy.state is CopyState.STORED and copy.is_keeper
         if is_whole or is_kept_here:
             status = await self._remove_faulty(group)
             if is_whole or self._needs_links(task_id, status):

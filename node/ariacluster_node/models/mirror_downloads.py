@@ -161,7 +161,7 @@ class MirrorDownloads:
         """
         node = self.replica.state.members.get(group.spec.node or "")
         copy = group.copy_in(node.folder) if node else None
-        if not group.is_mirrored or node is None or copy is None or copy.surplus:
+        if not group.is_mirrored or node is None or copy is None or not copy.is_keeper:
             return False
         return self.node_status.is_reachable(node.id) and not self.replica.is_cut_off_from(node.id)
 

@@ -109,10 +109,8 @@ def _is_awaited_by_user(task: Task, copy: Copy) -> bool:
 
 
 def _is_undelivered(task: Task) -> bool:
-    if task.listing:
-        # A group stays where it was downloaded if its target is gone, unless a user has chosen to wait for a new machine.
-        return any(copy.awaits_successor for copy in task.copies)
-    return task.result is None or task.delivery_due
+    """Return whether the task waits for its first target, or for a new node that replaces a keeper."""
+    return task.delivery_due or any(copy.awaits_successor for copy in task.copies)
 
 
 def _trouble_of_failed(task: Task) -> Trouble:

@@ -325,7 +325,7 @@ def _distance(task: Task, candidate: Candidate) -> int:
     if task.listing is None:
         return 0
     copy = task.copy_in(candidate.view.member.folder)
-    if copy is None or copy.surplus:
+    if copy is None or not copy.is_keeper:
         return 3
     if copy.job is CopyJob.RULE:
         return 2
@@ -400,7 +400,7 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
     """
     if task.listing is None or task.spec.node or task.spec.tags:
         return ""
-    copies = {copy.folder: copy for copy in task.copies if not copy.surplus}
+    copies = {copy.folder: copy for copy in task.copies if copy.is_keeper}
     reason = ""
     for view in views:
         if (copy := copies.get(view.member.folder)) is None:

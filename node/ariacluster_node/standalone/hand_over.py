@@ -44,7 +44,6 @@ from ariacluster_node.state.file_locations import (
     is_wanted_in,
     other_keepers,
     short_hash,
-    target_folders,
 )
 from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.merge_rules import from_stranger, paused_for_review, recency, task_hash
@@ -220,9 +219,9 @@ def _without_copy(task: Task, cluster: ClusterState, me: str) -> Task:
     if (copy := task.copy_in(folder)) is None:
         return task
     # The copy stays listed until its node has found the files gone, because a restart may have interrupted the deletion.
-    state = CopyState.PARTIAL if task.listing else CopyState.DAMAGED
-    left = replace(keepers.dismissed(copy), state=state, left_out=bool(task.spec.copies))
-    task = replace(task, copies=(*(other for other in task.copies if other is not copy), left))
+    state = CopyState.PARTIAL if task.is_group else CopyState.DAMAGED
+    state = copy.state if copy.state is CopyState.WANTED else state
+    task = keepers.without_copy(task, replace(copy, state=state), folders, task.updated_at)
     has_lost_files = task.result is not None and task.state is not CANCELED and not copies_with_files(task, folders)
     if has_lost_files or task.assigned_to == me:
         name = "redownload" if has_lost_files else "release"
@@ -269,7 +268,7 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
         return task
     if result == task.result:
         return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
-    return task if _is_leaving(own, cluster) else replace(task, kept_manifests=(*task.kept_manifests, result.manifest))
+    return task if _is_in_transit(own) else replace(task, kept_manifests=(*task.kept_manifests, result.manifest))
 
 
 def _with_senders(task: Task, own: Task) -> Task:
@@ -298,7 +297,8 @@ def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_
     if known.listing is None or known.spec.group == base.spec.group or recency(own.listing) > recency(known.listing):
         known = replace(known, spec=replace(known.spec, group=own.spec.group))
     known = replace(known, copies=(*known.copies, *unknown))
-    known = without_files(cluster, keepers.with_keepers(known, sorted(added - _keepers(known))), own.updated_at)
+    known = keepers.with_keepers(known, sorted(added - _keepers(known)), own.updated_at)
+    known = without_files(cluster, replace(known, delivery_due=known.delivery_due and own.delivery_due), own.updated_at)
     if known.state not in (PAUSED, CANCELED):
         known = after_transition(known, "sync", known.updated_at)
     return replace(known, outdated_attempt=max(known.attempt, own.outdated_attempt))
@@ -329,8 +329,13 @@ def _as_last_checked(copy: Copy, own: Task) -> Copy:
 
     A user may have removed the files since the download.
     """
-    found = own.copy_in(copy.folder)
-    return replace(copy, state=found.state, damage=found.damage) if found and found.original else copy
+    found = _downloaded_copy(own)
+    return replace(copy, state=found.state, damage=found.damage) if found and found.folder == copy.folder else copy
+
+
+def _downloaded_copy(task: Task) -> Copy | None:
+    """Return the copy in the folder that has downloaded the task, if it is still there."""
+    return task.copy_in(task.result.folder) if task.result else None
 
 
 def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Iterator[Command]:
@@ -345,8 +350,7 @@ def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Ite
         yield Resume(own.id) if known.state is PAUSED else Retry(own.id)
     yield from _edits(change.base, own, known)
     if result:
-        original = next((copy for copy in own.copies if copy.original), None)
-        yield CompleteEarlier(own.id, own.attempt, me, result, original, files_hash(own.spec))
+        yield CompleteEarlier(own.id, own.attempt, me, result, _downloaded_copy(own), files_hash(own.spec))
     if own.checkpoint and own.checkpoint != change.base.checkpoint:
         yield SetCheckpoint(own.id, me, own.checkpoint, own.size)
     if wanted is PAUSED:
@@ -357,11 +361,10 @@ def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Ite
         yield from (CancelCopy(own.id, folder, CopyJob.USER) for folder in _user_jobs(change.base) - _user_jobs(own))
 
 
-def _is_leaving(task: Task, cluster: ClusterState) -> bool:
+def _is_in_transit(task: Task) -> bool:
     """Return whether the task's files are only temporarily where they were downloaded, until they are delivered elsewhere."""
-    targets = target_folders(task, folders_of(cluster.members))
-    is_at_target = any(copy.original and copy.folder in targets for copy in task.copies)
-    return task.state is TaskState.DELIVERING and not (is_at_target or task.spec.copies)
+    copy = _downloaded_copy(task)
+    return task.state is TaskState.DELIVERING and not (copy and copy.is_keeper) and not task.spec.copies
 
 
 def _user_jobs(task: Task) -> set[str]:
@@ -373,7 +376,7 @@ def _waiting_folders(task: Task) -> set[str]:
 
 
 def _keepers(group: Task) -> set[str]:
-    return {copy.folder for copy in group.copies if not copy.surplus}
+    return {copy.folder for copy in group.copies if copy.is_keeper}
 
 
 def _new_result(change: LocalChange) -> Result | None:

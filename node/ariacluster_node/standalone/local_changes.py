@@ -199,11 +199,11 @@ class LocalTable:
         return found
 
     def _is_delivered_here(self, task: Task) -> bool:
-        """Return whether this node keeps all files of a delivering group, and no available keeper still waits for them."""
+        """Return whether this node keeps all files of a delivering task, and no available keeper still waits for them."""
         copy = task.copy_in(self._me.folder)
-        if not (task.listing and task.state is TaskState.DELIVERING and copy and copy.state is CopyState.STORED):
+        if not (task.state is TaskState.DELIVERING and copy and copy.state is CopyState.STORED):
             return False
-        return not copy.surplus and is_delivered(task, self._folders)
+        return copy.is_keeper and is_delivered(task, self._folders)
 
     def start_work(self, work: LocalWork, proposal: Proposal) -> ApplyResult:
         """Take over and complete the tasks that `find_work` has found.

@@ -590,9 +590,9 @@ def is_watched(task: Task) -> bool:
     That is so if the task asks for `copies` or has a pending delivery, or if a copy must be fetched, verified or deleted, or is
     on a missing disk.
     """
-    if task.spec.copies or (task.spec.deliver_to and task.state is TaskState.DOWNLOADING) or task.delivery_due:
+    if task.spec.copies or task.delivery_due or task.state is TaskState.DELIVERING:
         return task.state is TaskState.DOWNLOADING or bool(task.copies)
-    return any(copy.job or copy.verify or copy.surplus or copy.state is CopyState.AWAY for copy in task.copies)
+    return any(copy.has_work or copy.state is CopyState.AWAY for copy in task.copies)
 
 
 def check_indexable(task: Task) -> None:

@@ -173,7 +173,7 @@ class Redirection:
         replaced: list[tuple[Copy, list[str] | None]] = []
         for copy in task.copies:
             removed = self._by_folder.get(copy.folder)
-            if copy.surplus or removed is None or removed.id not in self._decided:
+            if not copy.is_keeper or removed is None or removed.id not in self._decided:
                 continue
             successors = [member.folder for member in targets(removed.deliver_to, self._members)]
             if removed.is_awaited and not successors:

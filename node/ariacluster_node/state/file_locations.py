@@ -9,7 +9,7 @@ import msgspec
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Task, TaskState
-from ariacluster_node.state.delivery_rules import targets
+from ariacluster_node.state.delivery_rules import ALL, targets
 
 HAS_FILES = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY)
 """States of copies that have all files, as far as anybody knows."""
@@ -108,16 +108,16 @@ def has_duties(task: Task, now: int) -> bool:
     """
     if not any(copy.state is not CopyState.WANTED for copy in task.copies):
         return False
-    if task.listing:
+    if task.is_group:
         return True
-    is_moving = task.delivery_due or any(copy.job or copy.surplus for copy in task.copies)
+    is_moving = task.delivery_due or any(copy.job or copy.is_temporary for copy in task.copies)
     needs_copies = task.state is TaskState.COMPLETED and (is_moving or task.spec.copies not in (None, 1))
     return needs_copies or task.shared_until > now
 
 
 def readers_of(task: Task, folders: Folders) -> list[Member]:
     """Return the nodes from which the task's files may be read: those with the best copies first, or the one that downloads."""
-    if task.listing and task.result is None:
+    if task.is_group and task.result is None:
         members = (member for copy in task.copies if copy.folder in folders for member in folders[copy.folder].members)
         return sorted(members, key=lambda member: member.id != task.node)
     if task.state is TaskState.DOWNLOADING:
@@ -146,13 +146,27 @@ def target_folders(task: Task, folders: Folders) -> list[str]:
     return named_folders(task.spec.deliver_to, folders)
 
 
-def keeping_folders(group: Task, folders: Folders) -> list[str]:
-    """Return the keepers of a group: the folders that must have all its files.
+def due_targets(task: Task, folders: Folders) -> list[str]:
+    """Return the folders that the task's `deliver_to` names, as long as the task waits for them; otherwise none."""
+    # If a keeper's node was reinstalled during a sync, it has a new folder id, and that folder must get the files.
+    has_lost_keepers = task.state is not TaskState.COMPLETED and not keepers_of(task, folders)
+    return target_folders(task, folders) if task.delivery_due or has_lost_keepers else []
 
-    If all keepers have left the cluster, return the folders with temporary copies instead.
-    """
-    copies = [copy for copy in group.copies if copy.folder in folders]
-    return [copy.folder for copy in copies if not copy.surplus] or [copy.folder for copy in copies]
+
+def keepers_of(task: Task, folders: Folders) -> list[Copy]:
+    """Return the copies of those keepers that are still in the cluster, whether or not they have the files yet."""
+    return [copy for copy in task.copies if copy.is_keeper and copy.folder in folders]
+
+
+def keeping_folders(task: Task, folders: Folders) -> list[str]:
+    """Return the folders that keep the task's files. If it has no keeper in the cluster, its temporary copies stand in."""
+    stand_ins = (copy for copy in task.copies if copy.is_temporary and copy.folder in folders)
+    return [copy.folder for copy in keepers_of(task, folders) or stand_ins]
+
+
+def stored_keepers(task: Task) -> set[str]:
+    """Return the folders that have all files, and keep them. Only these can prove that another copy may be deleted."""
+    return {copy.folder for copy in task.copies if copy.is_keeper and copy.state is CopyState.STORED}
 
 
 def is_awaited(task: Task, folders: Folders) -> bool:
@@ -168,64 +182,62 @@ def is_awaited_in(copy: Copy, folders: Folders) -> bool:
 def is_wanted_in(task: Task, folder: str, folders: Folders) -> bool:
     """Return whether the folder waits for the task's files, because it has a pending transfer or is a delivery target."""
     copy = task.copy_in(folder)
-    if copy is not None and copy.job:
-        return True
-    is_undelivered = task.result is None or (task.delivery_due and not (copy and copy.delivered))
-    return task.listing is None and is_undelivered and folder in target_folders(task, folders)
+    return bool(copy and copy.job) or folder in due_targets(task, folders)
 
 
 def other_keepers(task: Task, folder: str, folders: Folders) -> list[str]:
-    """Return the folders besides `folder` that keep the task's files permanently, and are still in the cluster."""
-    if task.listing:
-        keepers = [copy.folder for copy in task.copies if not copy.surplus]
-    else:
-        keepers = [copy.folder for copy in task.copies if not copy.surplus and copy.state in HAS_FILES]
-    return [keeper for keeper in keepers if keeper != folder and keeper in folders]
+    """Return the keepers besides `folder` that are still in the cluster, and may have at least one of the task's files."""
+    occupied = occupied_folders(task)
+    return [copy.folder for copy in keepers_of(task, folders) if copy.folder != folder and copy.folder in occupied]
 
 
 def is_delivered(task: Task, folders: Folders) -> bool:
-    """Return whether the files have arrived at one target at least, and at all targets that can receive files now.
+    """Return whether a downloaded task is complete: one keeper at least has got the files, and none is worth waiting for.
 
-    The targets are the folders that `deliver_to` names or, for a group, its keepers.
+    If the task has targets, one of them must have got the files.
     """
-    if task.listing:
-        if _waits_for_new_keeper(task, folders):
-            return False
-        stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED}
-        awaited = (copy for copy in task.copies if is_awaited_in(copy, folders))
-        is_due = any(not _may_catch_up_later(task, copy, folders) for copy in awaited)
-        return not stored.isdisjoint(keeping_folders(task, folders)) and not is_due
-    delivered, named = {copy.folder for copy in task.copies if copy.delivered}, target_folders(task, folders)
-    if delivered.isdisjoint(named):
+    if task.delivery_due or _waits_for_new_keeper(task, folders):
         return False
-    return all(target in delivered or not folders[target].takes_files for target in named)
+    keeping = keeping_folders(task, folders)
+    has_arrived = any(_has_got_files(copy) for copy in task.copies if copy.folder in keeping)
+    is_due = any(_holds_up(task, copy, folders) for copy in task.copies)
+    return has_arrived and not is_due
 
 
-def _waits_for_new_keeper(group: Task, folders: Folders) -> bool:
-    """Return whether all keepers of the group have left, and it waits for a new node that replaces one of them."""
-    keepers = [copy for copy in group.copies if not copy.surplus]
-    return any(copy.awaits_successor for copy in keepers) and not any(copy.folder in folders for copy in keepers)
+def _has_got_files(copy: Copy) -> bool:
+    """Return whether the folder has the files, or has had them. A user may take them away as soon as they arrive."""
+    return copy.state is CopyState.STORED or (copy.is_keeper and not copy.job)
 
 
-def _may_catch_up_later(group: Task, copy: Copy, folders: Folders) -> bool:
-    """Return whether the group may complete without this keeper because its disk is full, as if the keeper were asleep.
+def _waits_for_new_keeper(task: Task, folders: Folders) -> bool:
+    """Return whether all keepers have left, and the task waits for a new node that replaces one of them."""
+    return any(copy.awaits_successor for copy in task.copies) and not keepers_of(task, folders)
 
-    This doesn't apply to a folder that a user has asked for: the group stays `delivering` until that folder has the files.
-    """
-    is_requested = copy.job is not CopyJob.RULE and not copy.arrived_at
+
+def _holds_up(task: Task, copy: Copy, folders: Folders) -> bool:
+    """Return whether the task stays `delivering` until this keeper has the files. One that is asleep catches up later."""
+    # aria2 clients can't use a file before it is completed, so it doesn't wait for further copies.
+    if not is_awaited_in(copy, folders) or not (task.is_group or copy.job is CopyJob.DELIVERY):
+        return False
+    # A keeper with a full disk catches up later, too, unless a user has asked for that folder.
+    is_new_request = copy.job is not CopyJob.RULE and not copy.arrived_at
     lacks_room = cause_of(copy.error) is Cause.NO_ROOM
-    return lacks_room and not is_requested and copy.folder not in target_folders(group, folders)
+    return not lacks_room or is_new_request or copy.folder in target_folders(task, folders)
 
 
 def may_drop(task: Task, folder: str, kept: Collection[str]) -> bool:
     """Return whether the temporary copy in `folder` may be deleted, given that the copies in the folders `kept` are intact."""
-    stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED} - {folder}
-    copy, count = task.copy_in(folder), task.spec.copies or 1
-    # A group doesn't wait for all its keepers: one may be asleep for weeks, and then fetches the files from the others.
-    is_due = task.delivery_due if task.listing else any(other.job is CopyJob.DELIVERY for other in task.copies)
-    if copy is None or not copy.surplus or is_due:
+    copy = task.copy_in(folder)
+    if copy is None or copy.is_keeper or task.state is not TaskState.COMPLETED:
         return False
-    return isinstance(count, int) and stored >= set(kept) and len(set(kept)) >= max(1, count)
+    if task.spec.copies == ALL and not copy.left_out:
+        return False  # This folder is about to become a keeper.
+    return stored_keepers(task) >= set(kept) and len(set(kept)) >= proofs_needed(task)
+
+
+def proofs_needed(task: Task) -> int:
+    """Return how many keepers must prove their copies before a temporary one is deleted."""
+    return max(1, task.spec.copies) if isinstance(task.spec.copies, int) else 1
 
 
 def differing_paths(result: Result, paths: Sequence[str]) -> dict[int, str] | None:

@@ -1,19 +1,87 @@
-"""Add, replace and dismiss the keepers of a group: the download folders that must have all its files.
+"""Choose and dismiss the keepers of a task: the download folders in which its files are to stay.
 
-The keepers are the group's copies that are not temporary (`surplus`). `deliver_to`, `copies`, a copy and a move only decide
-which folders are keepers. A keeper has a job (`Copy.job`) until it has all files.
+`deliver_to`, `copies`, a copy and a move only decide which folders are keepers, by the same rules for a file and a group. A
+keeper has a job until it has all files. No other module changes the role or the job of a copy.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
+from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Task, TaskState
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Outcome, Refusal
-from ariacluster_node.state.file_locations import Folders, copies_with_files, folders_of, keeping_folders, named_folders
+from ariacluster_node.state.delivery_rules import ALL
+from ariacluster_node.state.file_locations import (
+    INCOMPLETE,
+    Folders,
+    copies_with_files,
+    due_targets,
+    folders_of,
+    is_delivered,
+    keepers_of,
+    keeping_folders,
+    named_folders,
+    target_folders,
+)
+
+_BEST_FIRST = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY, CopyState.DAMAGED, *INCOMPLETE)
+"""The order in which a task lists its copies: those that are most likely to be readable come first."""
+
+
+def broken_rules(task: Task, copy: Copy) -> list[str]:
+    """Return the rules that the combination of this copy's fields breaks. No command may leave a copy that breaks one."""
+    has_job, has_arrived = bool(copy.job), bool(copy.arrived_at)
+    is_wanted, is_partial = copy.state is CopyState.WANTED, copy.state is CopyState.PARTIAL
+    rules = {
+        "a keeper has had the files, or has a job": not copy.is_keeper or has_arrived or has_job,
+        "a copy in transit has never arrived": copy.role is not CopyRole.TRANSIT or not has_arrived,
+        "a leaving copy has arrived": copy.role is not CopyRole.LEAVING or has_arrived,
+        "only a keeper has a job": copy.is_keeper or not has_job,
+        "only a keeper has kept files or a successor": copy.is_keeper or not (copy.kept or copy.awaits_successor),
+        "a move or a request ends with its job": has_job or not (copy.replaces or copy.is_requested),
+        "a folder without files has a job, or is left out": not is_wanted or has_job or copy.left_out,
+        "a partial keeper has a job": not (is_partial and copy.is_keeper) or has_job,
+        "only a group has partial copies": not is_partial or task.is_group,
+        "a group fetches into a partial copy": not (task.is_group and is_wanted and has_job),
+        "no copy is complete before the download is": task.result is not None or copy.state in INCOMPLETE,
+    }
+    return [rule for rule, holds in rules.items() if not holds]
+
+
+def with_copy(task: Task, copy: Copy, at: int) -> Task:
+    """Return the task with this copy, in place of any other in the same folder."""
+    return with_copies(task, ({other.folder: other for other in task.copies} | {copy.folder: copy}).values(), at)
+
+
+def with_copies(task: Task, copies: Iterable[Copy], at: int) -> Task:
+    """Return the task with exactly these copies, the best first, and with the time `at` on those that have changed.
+
+    A copy that has no files and no job is omitted, unless it is marked as `left_out`.
+    """
+    known = {copy.folder: copy for copy in task.copies}
+    listed = [
+        copy if copy == known.get(copy.folder) else replace(copy, changed_at=at)
+        for copy in copies
+        if copy.job or copy.left_out or copy.state is not CopyState.WANTED
+    ]
+    listed.sort(key=lambda copy: (_BEST_FIRST.index(copy.state), not copy.is_keeper))
+    return replace(task, copies=tuple(listed))
+
+
+def copy_or_empty(task: Task, folder: str) -> Copy:
+    """Return the task's copy in a folder. If the folder has no files, return an incomplete copy that is not a keeper yet."""
+    copy = task.copy_in(folder) or Copy(folder=folder, role=CopyRole.TRANSIT, state=CopyState.WANTED)
+    return replace(copy, state=_incomplete_state(task)) if copy.state is CopyState.WANTED else copy
+
+
+def _incomplete_state(task: Task) -> CopyState:
+    return CopyState.PARTIAL if task.is_group else CopyState.WANTED
+
+
+# -- adding keepers -----------------------------------------------------------------------------------------------
 
 
 def refuse_taken_folder(state: ClusterState, spec: TaskSpec, ignored: Collection[str] = ()) -> Outcome:
@@ -29,38 +97,82 @@ def refuse_taken_folder(state: ClusterState, spec: TaskSpec, ignored: Collection
     return None
 
 
-def with_stand_in_keepers(group: Task, folders: Folders) -> Task:
-    """Return a completed group with its temporary copies made permanent, if all its keepers have left the cluster.
+def with_job(task: Task, folder: str, job: CopyJob, at: int, replaces: str = "") -> Task:
+    """Return the task with `folder` as a keeper that has to fetch the files, or to check and repair those that it has.
 
-    Those copies are then the only ones. Without this step, they would be deleted as soon as the group gets a new keeper.
+    For a move, `replaces` is the folder that stops being a keeper once the files have arrived.
     """
-    keeping = keeping_folders(group, folders) if group.state is TaskState.COMPLETED else []
-    stand_ins = {copy.folder for copy in copies_with_files(group, folders) if copy.folder in keeping}
-    copies = (replace(copy, surplus=False) if copy.folder in stand_ins else copy for copy in group.copies)
-    return replace(group, copies=tuple(copies))
+    copy = copy_or_empty(task, folder)
+    copy = replace(copy, role=CopyRole.KEEPER, job=max(copy.job, job), replaces=replaces or copy.replaces)
+    task = with_copy(task, replace(copy, left_out=False), at)
+    if (source := task.copy_in(replaces)) and source.job is CopyJob.USER:
+        # A user's older request for a copy in the move's source folder must not keep the files from leaving that folder.
+        task = with_copy(task, replace(source, job=CopyJob.DELIVERY), at)
+    return task
 
 
-def with_keepers(group: Task, added: Collection[str]) -> Task:
-    """Return the group with the `added` folders as further keepers. A pending move away from one of them becomes a copy."""
-    copies = {copy.folder: replace(copy, replaces="") if copy.replaces in added else copy for copy in group.copies}
+def with_keepers(task: Task, added: Collection[str], at: int) -> Task:
+    """Return the task with deliveries to the `added` folders. A pending move away from one of them becomes a copy."""
+    copies = (replace(copy, replaces="") if copy.replaces in added else copy for copy in task.copies)
+    task = with_copies(task, copies, at)
     for folder in added:
-        copy = copies.get(folder) or Copy(folder=folder, state=CopyState.PARTIAL)
-        copies[folder] = replace(copy, job=CopyJob.DELIVERY, surplus=False, left_out=False)
-    return replace(group, copies=tuple(copies.values()))
+        task = with_job(task, folder, CopyJob.DELIVERY, at)
+    return task
 
 
-def with_replaced_keeper(group: Task, removed: Copy, successors: Collection[str] | None, folders: Folders) -> Task:
+def with_edited_target(task: Task, folders: Folders, at: int) -> Task:
+    """Return the task with the keepers that its new `deliver_to` asks for.
+
+    An earlier target stays a keeper if it has ever had all files.
+    """
+    task = with_stand_in_keepers(replace(task, delivery_due=bool(task.spec.deliver_to)), folders, at)
+    targets = target_folders(task, folders)
+    for copy in task.copies:
+        if copy.job is CopyJob.DELIVERY and not copy.arrived_at and copy.folder not in targets:
+            task = with_copy(task, _dismissed(copy), at)
+    # A file that waits for its download gets its keepers later, so that a long queue takes no memory for them.
+    return with_keepers(task, targets, at) if task.result or task.is_group else task
+
+
+def with_request(group: Task, targets: Collection[str], at: int) -> Task:
+    """Return the group after a request to sync it to its keepers and the `targets` folders, which become keepers.
+
+    A single target is marked with `is_requested`, so that it may download the group itself when it is cut off.
+    """
+    # A sync is done when any keeper has the files. It doesn't wait for a first target that is still asleep.
+    group = with_keepers(replace(group, delivery_due=False), targets, at)
+    if len(targets) != 1:
+        return group
+    copies = (replace(copy, is_requested=True) if copy.folder in targets else copy for copy in group.copies)
+    return with_copies(group, copies, at)
+
+
+def with_stand_in_keepers(task: Task, folders: Folders, at: int) -> Task:
+    """Return a delivered task with its temporary copies made permanent, if it has no keeper in the cluster any more.
+
+    Those copies are then the only ones. Without this step, they would be deleted as soon as the task gets a new keeper.
+    """
+    is_finished = task.state is TaskState.COMPLETED or is_delivered(task, folders)
+    if not is_finished or keepers_of(task, folders):
+        return task
+    for copy in copies_with_files(task, folders):
+        task = with_copy(task, replace(copy, role=CopyRole.KEEPER, arrived_at=copy.arrived_at or at), at)
+    return task
+
+
+def with_replaced_keeper(
+    group: Task, removed: Copy, successors: Collection[str] | None, folders: Folders, at: int
+) -> Task:
     """Return the group with the folders `successors` as keepers, in place of a keeper whose node was removed.
 
     If `successors` is None, the group waits for a new node with the removed node's name.
     """
     if successors is None:
-        copies = (replace(copy, awaits_successor=True) if copy == removed else copy for copy in group.copies)
-        return replace(group, copies=tuple(copies))
-    group = with_stand_in_keepers(group, folders)
-    known = {copy.folder for copy in group.copies if not copy.surplus}
-    group = replace(group, copies=tuple(copy for copy in group.copies if copy.folder != removed.folder))
-    return with_keepers(group, [folder for folder in successors if folder not in known])
+        return with_copy(group, replace(removed, awaits_successor=True), at)
+    group = with_stand_in_keepers(group, folders, at)
+    known = {copy.folder for copy in group.copies if copy.is_keeper}
+    group = with_copies(group, (copy for copy in group.copies if copy.folder != removed.folder), at)
+    return with_keepers(group, [folder for folder in successors if folder not in known], at)
 
 
 def with_awaited_keeper(group: Task, state: ClusterState) -> Task:
@@ -74,73 +186,114 @@ def with_awaited_keeper(group: Task, state: ClusterState) -> Task:
     return group
 
 
-def with_request(group: Task, targets: Collection[str]) -> Task:
-    """Return the group after a user has asked to sync it to the `targets` folders, which become keepers.
+# -- downloading and fetching -------------------------------------------------------------------------------------
 
-    A single target is marked with `is_requested`, so that it may download the group itself when it is cut off.
+
+def with_downloader(group: Task, folder: str, at: int) -> Task:
+    """Return the group with a copy listed for the folder that downloads it, so that the cluster knows of the files there."""
+    return with_copy(group, copy_or_empty(group, folder), at)
+
+
+def with_keepers_of_download(task: Task, folder: str, folders: Folders, at: int) -> Task:
+    """Return the task with all folders as keepers that are to keep the files which `folder` downloads.
+
+    These are the task's targets. Without a target, `folder` itself keeps the files, unless the task has enough keepers.
     """
-    group = with_keepers(group, targets)
-    if len(targets) != 1:
-        return group
-    copies = (replace(copy, is_requested=True) if copy.folder in targets else copy for copy in group.copies)
-    return replace(group, copies=tuple(copies))
+    task = with_keepers(task, due_targets(task, folders), at)
+    count, copy = len(keepers_of(task, folders)), copy_or_empty(task, folder)
+    lacks_keepers = task.spec.copies == ALL or count < int(task.spec.copies or 1)
+    if task.spec.deliver_to or not lacks_keepers or (copy.left_out and count):
+        return task
+    return with_job(task, folder, CopyJob.RULE, at)
 
 
-def with_targets(group: Task, targets: Collection[str]) -> Task:
-    """Return the group with the folders of an edited `deliver_to` as keepers.
+def with_found_copy(task: Task, copy: Copy, at: int) -> Task:
+    """Return the task with a copy that it didn't list, but that a node has found in its folder. That folder is a keeper."""
+    if task.is_group:
+        # The folder may have outdated files, so it gets the job of comparing them with the result.
+        return with_job(with_copy(task, replace(copy, state=CopyState.PARTIAL), at), copy.folder, CopyJob.USER, at)
+    return with_copy(task, replace(copy, role=CopyRole.KEEPER, arrived_at=at), at)
 
-    An earlier target stays a keeper if it has ever had all files.
+
+def with_reported_copy(task: Task, copy: Copy, at: int) -> Task:
+    """Return the task with a copy whose node has found it in another state, or has failed to fetch it."""
+    if copy.job and copy.state is CopyState.WANTED:
+        copy = replace(copy, state=_incomplete_state(task))
+    if copy.is_keeper and copy.state is CopyState.DAMAGED and not copy.job and _is_reaching_keepers(task):
+        copy = replace(copy, job=CopyJob.DELIVERY)
+    return with_copy(task, copy, at)
+
+
+def _is_reaching_keepers(task: Task) -> bool:
+    """Return whether a group is being delivered after a download or sync, as opposed to a user's copy or move.
+
+    All its keepers must then end up with all files, so a damaged copy is repaired at once. A file is delivered only once.
     """
+    has_jobs = any(copy.job in (CopyJob.DELIVERY, CopyJob.RULE) for copy in task.copies)
+    return task.is_group and task.state is TaskState.DELIVERING and has_jobs
+
+
+def with_arrival(task: Task, copy: Copy, folders: Folders, at: int) -> Task:
+    """Return the task after all files have arrived in the folder of `copy`. After a move, the old copy is leaving."""
+    if not copy.is_keeper:
+        return with_copy(task, copy, at)
+    # If a user has asked for a copy in the source folder, it stays: that request is newer than the move.
+    if (source := task.copy_in(copy.replaces)) and source.job is not CopyJob.USER:
+        task = _without_keeper(task, source, folders, at)
+    arrived = replace(_with_job_ended(copy), arrived_at=at)
+    if not (task.delivery_due and copy.folder in target_folders(task, folders)):
+        return with_copy(task, arrived, at)
+    # The target comes first, so that the task shows the paths that its files have there.
+    others = (other for other in task.copies if other.folder != copy.folder)
+    return with_copies(replace(task, delivery_due=False), (arrived, *others), at)
+
+
+def reopened(task: Task, folders: Folders, at: int) -> Task:
+    """Return the task without its result, ready to be downloaded again. Every keeper has the job of getting the next result."""
+    keeping = keeping_folders(task, folders)
     copies = []
-    for copy in group.copies:
-        is_given_up = copy.job is CopyJob.DELIVERY and not copy.arrived_at and copy.folder not in targets
-        copies.append(dismissed(copy) if is_given_up else copy)
-    return with_keepers(replace(group, copies=tuple(copies)), targets)
-
-
-def with_downloader(group: Task, folder: str) -> Task:
-    """Return the group with a copy listed for the folder that downloads it, so that the cluster knows of the files there.
-
-    The copy is temporary, unless the folder already has one.
-    """
-    if group.copy_in(folder):
-        return group
-    return replace(group, copies=(*group.copies, Copy(folder=folder, state=CopyState.PARTIAL, surplus=True)))
-
-
-def dismissed(copy: Copy) -> Copy:
-    """Return the copy as temporary, because its folder is no longer a keeper.
-
-    Its files are deleted once a keeper has proved that it has them.
-    """
-    delivered = bool(copy.arrived_at)
-    copy = replace(copy, is_requested=False)
-    return replace(copy, job=CopyJob.NONE, replaces="", error="", surplus=True, arrived_at=0, delivered=delivered)
-
-
-def reopened(group: Task, folders: Folders, at: int) -> Task:
-    """Return the group without its result, ready to run again. Every keeper will compare its files with the next result."""
-    keeping = keeping_folders(group, folders)
-    copies = []
-    for copy in group.copies:
-        partial = Copy(
-            folder=copy.folder, state=CopyState.PARTIAL, surplus=True, delivered=copy.delivered, changed_at=at
-        )
-        if copy.folder in keeping or not copy.surplus:
+    for copy in task.copies:
+        state = CopyState.WANTED if copy.state is CopyState.WANTED and not copy.job else _incomplete_state(task)
+        reset = Copy(folder=copy.folder, role=copy.role, state=state, arrived_at=copy.arrived_at)
+        if copy.folder in keeping or copy.is_keeper:
             job = copy.job if copy.job and not copy.arrived_at else CopyJob.DELIVERY
-            partial = replace(partial, surplus=False, job=job, replaces=copy.replaces, arrived_at=copy.arrived_at)
-            partial = replace(partial, damage=copy.damage if copy.state is CopyState.DAMAGED else "", kept=copy.kept)
-            partial = replace(partial, is_requested=copy.is_requested, awaits_successor=copy.awaits_successor)
+            reset = replace(reset, role=CopyRole.KEEPER, state=_incomplete_state(task), job=job, replaces=copy.replaces)
+            reset = replace(reset, damage=copy.damage if copy.state is CopyState.DAMAGED else "", kept=copy.kept)
+            reset = replace(reset, is_requested=copy.is_requested, awaits_successor=copy.awaits_successor)
         else:
-            partial = replace(partial, left_out=copy.left_out)
-        copies.append(partial)
-    return replace(
-        group,
-        copies=tuple(copies),
-        result=None,
-        checkpoint=None,
-        needed_space=(),
-        size=max(0, group.listing.total_bytes) if group.listing else 0,
-        delivery_due=True,
-        outdated_attempt=group.attempt,
-    )
+            reset = replace(reset, left_out=copy.left_out)
+        copies.append(reset)
+    return with_copies(replace(task, result=None), copies, at)
+
+
+# -- dismissing keepers -------------------------------------------------------------------------------------------
+
+
+def without_copy(task: Task, copy: Copy, folders: Folders, at: int) -> Task:
+    """Return the task after a user has removed this copy. The task's `copies` doesn't bring it back."""
+    return _without_keeper(task, replace(copy, left_out=bool(task.spec.copies)), folders, at)
+
+
+def _without_keeper(task: Task, copy: Copy, folders: Folders, at: int) -> Task:
+    """Return the task with this copy as a temporary one. If its folder is a target, the task no longer waits for it."""
+    if copy.folder in target_folders(task, folders):
+        task = replace(task, delivery_due=False)
+    return with_copy(task, _dismissed(copy), at)
+
+
+def without_job(copy: Copy) -> Copy:
+    """Return the copy after its job was canceled. A folder that was a keeper only because of that job is dismissed."""
+    if copy.state is CopyState.PARTIAL and copy.job is CopyJob.DELIVERY and copy.arrived_at:
+        # A keeper that has only missed a sync keeps its job and its files.
+        return replace(copy, is_requested=False)
+    return _with_job_ended(copy) if copy.arrived_at and copy.state not in INCOMPLETE else _dismissed(copy)
+
+
+def _with_job_ended(copy: Copy) -> Copy:
+    return replace(copy, job=CopyJob.NONE, replaces="", is_requested=False, error="")
+
+
+def _dismissed(copy: Copy) -> Copy:
+    """Return the copy as a temporary one, whose files are deleted once a keeper has proved that it has them."""
+    role = CopyRole.LEAVING if copy.arrived_at else CopyRole.TRANSIT
+    return replace(_with_job_ended(copy), role=role, kept=None, awaits_successor=False)

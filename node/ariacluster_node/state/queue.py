@@ -128,7 +128,7 @@ def requirements_of(task: Task) -> Requirements:
         room,
         task.data_node if room else None,
         counts_tries(task),
-        tuple(sorted(copy.folder for copy in task.copies if not copy.surplus)) if task.listing else (),
+        tuple(sorted(copy.folder for copy in task.copies if copy.is_keeper)) if task.listing else (),
         task.needed_space,
         task.spec.deliver_to,
         tuple(sorted(task.spec.prefer_tags.items())),

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import ASSIGNED, Copy, CopyState, Task, TaskState
+from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -142,20 +142,20 @@ def note_of(command: Command, before: Task | None, after: Task | None, members: 
         return Note(kind, task, node=before.data_node or "")
     if kind not in NODE_KINDS:
         return Note(kind, task)
-    if kind is Kind.TASK_COMPLETED and task.copies and not (copy := _completing_copy(before, task)).original:
-        folder = folders_of(members).get(copy.folder)
+    if kind is Kind.TASK_COMPLETED and (receiver := _completing_receiver(before, task)):
+        folder = folders_of(members).get(receiver)
         return Note(kind, task, node=folder.node_for(task).id if folder else "", detail=task.spec.deliver_to or "")
     return Note(kind, task, node=task.node or "", detail=_detail(task) if after else "")
 
 
-def _completing_copy(before: Task | None, task: Task) -> Copy:
-    """Return the copy whose arrival has completed a group's delivery, otherwise the best copy."""
-    if before and task.listing and before.state is TaskState.DELIVERING:
-        awaited = {copy.folder for copy in before.copies if copy.job}
-        for copy in task.copies:
-            if copy.folder in awaited and copy.state is CopyState.STORED and not copy.job:
-                return copy
-    return task.copies[0]
+def _completing_receiver(before: Task | None, task: Task) -> str:
+    """Return the folder in which the files have arrived to complete the task; empty if they were downloaded there."""
+    if before is None or before.state is not TaskState.DELIVERING or task.result is None:
+        return ""
+    awaited = {copy.folder for copy in before.copies if copy.job}
+    arrived = [copy.folder for copy in task.copies if copy.is_keeper and not copy.job]
+    receiver = min(arrived, key=lambda folder: folder not in awaited, default="")
+    return "" if receiver == task.result.folder else receiver
 
 
 def _detail(task: Task) -> str:

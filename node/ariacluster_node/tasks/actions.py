@@ -32,7 +32,6 @@ from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.api_resources import can_keep
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, StopSeeding, Verify, WantCopy
 from ariacluster_node.state.file_locations import (
-    copies_with_files,
     folders_of,
     keeping_folders,
     occupied_folders,
@@ -128,8 +127,7 @@ class TaskActions:
         task = self.find(task_id)
         folders = folders_of(self._replica.state.members)
         if task.listing or task.result:
-            stored = [copy.folder for copy in copies_with_files(task, folders)]
-            held = keeping_folders(task, folders) if task.listing else stored
+            held = keeping_folders(task, folders)
             return await self.copy(task.id, target, replaces=folder_to_leave(task, held, target, source))
         for tries_left in reversed(range(MOVE_ATTEMPTS)):
             task = self.find(task.id)

@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, by_code
-from ariacluster.domain.task import Task
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.routes import DESTRUCTIVE_ACTIONS, TASK_BULK_ACTIONS
@@ -18,7 +17,7 @@ from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.scheduler.attention import RETRY_HELPS, advice_for
 from ariacluster_node.state.cluster_state import message_about
 from ariacluster_node.state.commands import Command, Remove
-from ariacluster_node.state.file_locations import Folders, folders_of, occupied_folders, other_keepers
+from ariacluster_node.state.file_locations import folders_of, other_keepers
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
@@ -54,12 +53,6 @@ def refuse_blank_filter(body: dict[str, Any]) -> None:
     for name, value in body["matching"].items():
         if value in (None, []) or (isinstance(value, str) and not value.strip()):
             raise InvalidInput("request.blank_filter", field=f"matching.{name}")
-
-
-def _kept_elsewhere(task: Task, folder: str, folders: Folders) -> set[str]:
-    """Return the ids of the download folders besides `folder` that keep any files of the task."""
-    staying = {copy.folder for copy in task.copies if not copy.surplus and copy.folder in folders} - {folder}
-    return staying.intersection(occupied_folders(task)).union(other_keepers(task, folder, folders))
 
 
 class _Refusals:
@@ -177,7 +170,7 @@ class BulkActions:
                 continue
             if selector.fits_in_part(task, deletes_files=deletes):
                 spared[task_id] = message_about(task, "group.partial_match")
-            elif node and (others := _kept_elsewhere(task, node.folder, folders)):
+            elif node and (others := other_keepers(task, node.folder, folders)):
                 names = sorted(folders[folder].members[0].name for folder in others)
                 spared[task_id] = message_about(
                     task, "file_error.elsewhere_too", others=names, node=state.name_of(node.id), other=names[0]

@@ -101,7 +101,7 @@ class FilePages:
         """
         members = self._replica.state.members
         folders = folders_of(members)
-        ranked = sorted(group.copies, key=lambda copy: (copy.state is not CopyState.STORED, copy.surplus))
+        ranked = sorted(group.copies, key=lambda copy: (copy.state is not CopyState.STORED, not copy.is_keeper))
         nodes = [node for copy in ranked if copy.folder in folders for node in folders[copy.folder].members]
         if group.result is None:
             nodes.sort(key=lambda node: node.id != group.node)

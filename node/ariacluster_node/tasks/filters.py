@@ -43,21 +43,23 @@ class NodeSelector(NamedTuple):
         if task.listing:
             return task.assigned_to == self.id or self.keeps(task)
         for copy in task.copies:
-            if copy.folder == self.folder and copy.state is not CopyState.WANTED and not copy.surplus:
+            if copy.folder == self.folder and copy.state is not CopyState.WANTED and copy.is_keeper:
                 return True
         return folder == self.folder if (folder := moved_to(task)) else task.node == self.id
 
     def keeps(self, group: Task) -> bool:
         """Return whether this node's folder has a permanent copy of the group, even an incomplete one."""
         copy = group.copy_in(self.folder)
-        return copy is not None and not copy.surplus
+        return copy is not None and copy.is_keeper
 
 
 def moved_to(task: Task) -> str:
     """Return the id of the folder to which the task's files were moved or delivered from their downloader; else empty."""
-    if task.result is None or not task.copies or any(copy.original and not copy.surplus for copy in task.copies):
+    if task.result is None or not task.copies:
         return ""
-    return task.copies[0].folder
+    downloaded = task.copy_in(task.result.folder)
+    is_still_there = downloaded is not None and (downloaded.is_keeper or task.state is not TaskState.COMPLETED)
+    return "" if is_still_there else task.copies[0].folder
 
 
 class TaskSelector(NamedTuple):

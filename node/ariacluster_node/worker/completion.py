@@ -14,12 +14,13 @@ from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.name_conflicts import FILE_EXISTS, Naming, naming_of
 from ariacluster.domain.seeding import will_seed
-from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task import CopyJob, Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
 from ariacluster.timing import Backoff, loop_time
+from ariacluster_node.state import keepers
 from ariacluster_node.state.commands import Command, Start
-from ariacluster_node.state.file_locations import folders_of, target_folders
+from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.retry import IO_ERROR, is_file_in_use
 from ariacluster_node.state.task_errors import attempt_failed
@@ -155,9 +156,10 @@ class Completion:
 
     def _naming(self, task: Task) -> Naming:
         """Return the rules for name conflicts, which depend on whether the files stay here or are delivered elsewhere."""
-        members = self._replica.state.members
-        me = members.get(self._replica.node_id)
-        stays = not task.spec.deliver_to or (me is not None and me.folder in target_folders(task, folders_of(members)))
+        folder, folders = self._replica.folder, folders_of(self._replica.state.members)
+        copy = keepers.with_keepers_of_download(task, folder, folders, task.updated_at).copy_in(folder)
+        is_further_copy = copy is not None and copy.job is CopyJob.RULE and bool(task.spec.deliver_to)
+        stays = copy is not None and copy.is_keeper and not is_further_copy
         return naming_of(task, is_destination=stays, is_temporary=not stays)
 
     def _seeds(self, task: Task) -> bool:

@@ -206,7 +206,7 @@ def copy_rows(task: TaskResource) -> list[dict[str, Any]]:
 
     rows = []
     for place in (*task.locations, *task.damaged):
-        state = "surplus" if place.surplus and place.status == "stored" else place.status
+        state = "temporary" if place.temporary and place.status == "stored" else place.status
         rows.append(row(place, state) | {"path": place.path, "intact": state not in ("damaged", "away")})
         if place.verifying and place.online:
             rows[-1] |= {"state": "verifying", "percent": _percent(place.verified_bytes, task.total_bytes)}

@@ -31,6 +31,7 @@ from ariacluster_node.state.commands.file_commands import (
     FinishDelivery,
     RecordShare,
     Redirect,
+    ReleaseCopy,
     Remove,
     ReportCopy,
     RevokeLinks,
@@ -120,7 +121,7 @@ MergeCommand = (
 )
 """Commands that merge clusters."""
 
-CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDelivery
+CopyCommand = Verify | WantCopy | CancelCopy | ReleaseCopy | ReportCopy | DropCopy | FinishDelivery
 """Commands about the copies of one task."""
 
 Command = (

@@ -62,6 +62,16 @@ class CancelCopy(msgspec.Struct, frozen=True, tag="cancel_copy"):
     """The job to end. If the folder has another job by now, nothing changes."""
 
 
+class ReleaseCopy(msgspec.Struct, frozen=True, tag="release_copy"):
+    """Remove one folder's copy of a task, and keep the others. It is deleted like the old copy of a move.
+
+    The command is refused unless another keeper has the files. It lowers the task's `copies` to the keepers that remain.
+    """
+
+    task: str
+    folder: str
+
+
 class ReportCopy(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="report_copy"):
     """Record the condition in which a node has found a task's files in its download folder.
 
@@ -88,12 +98,12 @@ class ReportCopy(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, 
 
 
 class DropCopy(msgspec.Struct, frozen=True, tag="drop_copy"):
-    """Ask the cluster for permission to delete a temporary (`surplus`) copy."""
+    """Ask the cluster for permission to delete a temporary copy."""
 
     task: str
     folder: str
     kept: tuple[str, ...]
-    """The other folders whose copies were just confirmed to be intact."""
+    """The keepers whose copies were just confirmed to be intact."""
 
 
 class FinishDelivery(msgspec.Struct, frozen=True, tag="finish_delivery"):

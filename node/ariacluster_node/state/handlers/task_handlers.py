@@ -58,7 +58,14 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.delivery_rules import with_defaults
 from ariacluster_node.state.duplicates import normalize_url
-from ariacluster_node.state.file_locations import Folders, folders_of, keeping_folders, named_folders, target_folders
+from ariacluster_node.state.file_locations import (
+    Folders,
+    folders_of,
+    keepers_of,
+    keeping_folders,
+    named_folders,
+    target_folders,
+)
 from ariacluster_node.state.handlers import failure_handlers, file_handlers
 from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import hash_links, origins_of
@@ -87,7 +94,6 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
         return Refusal(error.code, error.message, field=error.field or "")
     if spec.group and (refusal := keepers.refuse_taken_folder(state, spec)):
         return refusal
-    size = max(0, spec.document.size) if spec.document else 0
     source = file_handlers.source_for(state, spec) if command.reject_duplicate else ""
     if isinstance(source, Refusal):
         return source
@@ -103,20 +109,27 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
         seq=state.next_seq,
         state=TaskState.PAUSED if command.paused else TaskState.PENDING,
         queue_position=queue_position(state.latest_submit_at, spec.priority),
-        size=size,
+        size=_known_size(spec),
         source=source,
         not_before=0 if command.paused else _not_before(spec.not_before, at),
+        delivery_due=bool(spec.deliver_to),
         request_hash=command.request_hash,
         created_at=at,
         updated_at=at,
     )
-    if task.listing:
+    if task.is_group:
         folders = folders_of(state.members)
-        task = keepers.with_awaited_keeper(keepers.with_keepers(task, target_folders(task, folders)), state)
-        task = keepers.reopened(task, folders, at)
+        task = keepers.with_awaited_keeper(keepers.with_keepers(task, target_folders(task, folders), at), state)
     state.put(task)
     state.next_seq += 1
     return None
+
+
+def _known_size(spec: TaskSpec) -> int:
+    """Return the size in bytes that a new task's listing, torrent or Metalink states; 0 if unknown."""
+    if spec.group:
+        return max(0, spec.group.listing.total_bytes)
+    return max(0, spec.document.size) if spec.document else 0
 
 
 def _set_file_info(state: ClusterState, task: Task, command: SetFileInfo, at: int) -> Outcome:
@@ -160,7 +173,7 @@ def _linked_document_for(task: Task, new: TaskSpec) -> Document | None:
 def _assign(state: ClusterState, task: Task, command: Assign, at: int) -> Outcome:
     if refusal := _refuse_assignment(state, command, task):
         return refusal
-    if refusal := state.transition(task, "assign", at, **_assignment_fields(state, task, command)):
+    if refusal := state.transition(task, "assign", at, **_assignment_fields(state, task, command, at)):
         return refusal
     failure_handlers.send_probe(state, task, command.node, at)
     return None
@@ -175,7 +188,7 @@ def _move(state: ClusterState, task: Task, command: Move, at: int) -> Outcome:
         return Refusal("invalid_transition", message_about(task, "refused.finished", state=task.state))
     if task.state is TaskState.PENDING and state.downloads_left() <= 0:
         return Refusal("conflict", message("waiting.max_downloads", n=state.settings.max_downloads))
-    return state.transition(task, "move", at, **_assignment_fields(state, task, command))
+    return state.transition(task, "move", at, **_assignment_fields(state, task, command, at))
 
 
 def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) -> Outcome:
@@ -189,10 +202,10 @@ def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) 
     return None
 
 
-def _assignment_fields(state: ClusterState, task: Task, command: Assign | Move) -> dict[str, Any]:
+def _assignment_fields(state: ClusterState, task: Task, command: Assign | Move, at: int) -> dict[str, Any]:
     """Return the fields of a task that change when it is assigned or moved to a node."""
     if task.listing:
-        task = keepers.with_downloader(task, state.members[command.node].folder)
+        task = keepers.with_downloader(task, state.members[command.node].folder, at)
     nodes_with_data = (*task.spare_nodes, task.data_node) if task.data_node else task.spare_nodes
     data_node = task.data_node if command.transfer else None
     if data_node is None and command.node in nodes_with_data:
@@ -390,12 +403,12 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     pause_reason = task.reason if task.state is TaskState.PAUSED else ""
     position = task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority)
     folders = folders_of(state.members)
-    task = keepers.with_stand_in_keepers(msgspec.structs.replace(task, spec=new, queue_position=position), folders)
+    task = keepers.with_stand_in_keepers(msgspec.structs.replace(task, spec=new, queue_position=position), folders, at)
     for absorbed_id in command.absorbs:
         if absorbed_id != task.id and (absorbed := state.tasks.get(absorbed_id)) and _is_same_group(absorbed.spec, new):
-            task = keepers.with_keepers(task, keeping_folders(absorbed, folders))
+            task = keepers.with_keepers(task, keeping_folders(absorbed, folders), at)
             state.drop(absorbed)
-    _run_again(state, keepers.with_request(task, named_folders(command.deliver_to, folders)), at)
+    _run_again(state, keepers.with_request(task, named_folders(command.deliver_to, folders), at), at)
     return state.transition(state.tasks[task.id], "pause", at, reason=pause_reason, not_before=0) if is_paused else None
 
 
@@ -429,7 +442,7 @@ def _lacks_files(group: Task, folders: Folders) -> bool:
     """Return whether a retry must run the group again: it has failed, was canceled, is delivering, or has a damaged copy."""
     if group.state is not TaskState.COMPLETED:
         return group.state in FINAL or group.state is TaskState.DELIVERING
-    return any(copy.state is CopyState.DAMAGED and not copy.surplus and copy.folder in folders for copy in group.copies)
+    return any(copy.state is CopyState.DAMAGED for copy in keepers_of(group, folders))
 
 
 def _run_again(state: ClusterState, group: Task, at: int) -> Outcome:
@@ -453,15 +466,11 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         return Refusal("conflict", message_about(task, "refused.edited"))
     if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
+    if task.is_dry_run:
+        return Refusal("conflict", "file_error.dry_run")
     task = _without_sync_problem(task)
-    if task.listing and new.deliver_to != old.deliver_to:
-        folders = folders_of(state.members)
-        task = keepers.with_targets(
-            keepers.with_stand_in_keepers(task, folders), named_folders(new.deliver_to, folders)
-        )
-        task = file_handlers.as_delivering(state, task, at)
-    if task.result and not task.listing:
-        return file_handlers.edit_delivery(state, task, new, at)
+    if new.deliver_to != old.deliver_to:
+        task = file_handlers.with_target(state, task, new.deliver_to, at)
     fields: dict[str, Any] = {
         "spec": new,
         "linked_document": _linked_document_for(task, new),

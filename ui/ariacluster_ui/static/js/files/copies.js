@@ -17,7 +17,7 @@ const COPY_STATES = {
   asleep: { icon: "moon", tone: "plain" },
   stopped: { icon: "power-off", tone: "plain" },
   dropping: { icon: "trash-2", tone: "plain" },
-  surplus: { icon: "log-out", tone: "plain" },
+  temporary: { icon: "log-out", tone: "plain" },
   stored: { icon: "check", tone: "ok" },
 };
 
@@ -64,7 +64,7 @@ function describe(copy) {
   const showsNodeStatus = !isOnline(copy) && (copy.intact || isNormalWait(copy));
   const name = showsNodeStatus ? state.nodes[copy.node].shown_status : copy.state;
   const percent = "percent" in copy ? format.wholePercent(Math.floor(copy.percent)) : "";
-  const reason = translate(copy.reason) || (name === "surplus" ? t("copies.surplus_help") : "");
+  const reason = translate(copy.reason) || (name === "temporary" ? t("copies.temporary_help") : "");
   return { ...copy, ...COPY_STATES[name], state: name, label: t(`copies.state.${name}`), progress: percent, reason };
 }
 
