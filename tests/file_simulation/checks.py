@@ -62,7 +62,7 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
         folder = folders.get(copy.folder)
         if folder and copy.state is not CopyState.WANTED and not cluster.disks.is_touched(folder, task.id):
             is_intact = copy.state is CopyState.STORED and cluster.disks.had_all(folder, task.id, 0)
-            if not (is_intact or copy.surplus):  # a crash may have interrupted its deletion
+            if not (is_intact or copy.is_temporary):  # a crash may have interrupted its deletion
                 yield f"the untouched copy in {folder.name} is not intact"
         if folder and copy.state is CopyState.STORED and copy.error and not copy.job:
             yield f"an old error is left in {folder.name}"
@@ -80,7 +80,7 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
         yield "a job does not end"
     wanted = len(folders) if task.spec.copies == "all" else int(task.spec.copies or 1)
     if len(intact) > wanted and not any(copy.job for copy in task.copies):
-        yield from (f"the surplus copy in {folders[one.folder].name} is left" for one in intact if one.surplus)
+        yield from (f"the temporary copy in {folders[one.folder].name} is left" for one in intact if one.is_temporary)
     possible = len(folders.keys() - {copy.folder for copy in task.copies if copy.left_out})
     if len(intact) < min(possible, wanted):
         yield "copies are lacking"

@@ -68,7 +68,7 @@ class Checks:
 
     def _on_group_changed(self, before: Task | None, after: Task) -> None:
         self._home.group_ids.add(after.id)
-        copies = [f"{copy.folder} {copy.state} {copy.job.name} surplus={copy.surplus}" for copy in after.copies]
+        copies = [f"{copy.folder} {copy.state} {copy.job.name} {copy.role}" for copy in after.copies]
         self._home.note(f"{after.id} is {after.state}: {copies}")
         if after.state is TaskState.COMPLETED and not (before and before.state is TaskState.COMPLETED):
             for problem in self.groups.when_completed(after):

@@ -136,7 +136,7 @@ MUTATIONS = {
     ),
     "sleeping-keeper": Mutation(
         keepers.reopened,
-        "copy.folder in keeping or not copy.surplus",
+        "copy.folder in keeping or copy.is_keeper",
         "copy.folder in keeping and folders[copy.folder].takes_files",
         "a keeper has lost files",
         "sl add_group:a wait add_group:b wait suspend:b update:a wait",

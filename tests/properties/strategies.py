@@ -390,9 +390,9 @@ def command(intent: Intent, state: ClusterState) -> Command:
 
 
 def about_copies(action: str, intent: Intent, row: Task | None) -> Command | None:
-    """Prefer the copy that the command is meant for: one with a job, or a surplus one."""
+    """Prefer the copy that the command is meant for: one with a job, or a temporary one."""
     copies = row.copies if row else ()
-    meant = (copy for copy in copies if (copy.surplus if action == "drop" else copy.job) and not intent.offset)
+    meant = (copy for copy in copies if (copy.is_temporary if action == "drop" else copy.job) and not intent.offset)
     copy = next(meant, None) or (row and row.copy_in(intent.node)) or Copy(folder=intent.node)
     spec = row.spec if row else intent.spec
     match action:

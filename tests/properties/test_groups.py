@@ -47,19 +47,19 @@ def may_lose_keeper(before: Task, folder: str, step: c.Command) -> bool:
 
 def check_step(before: Task, step: c.Command, state: ClusterState) -> None:
     after, folders = state.tasks["g"], folders_of(state.members)
-    keepers = {copy.folder for copy in after.copies if not copy.surplus}
+    keepers = {copy.folder for copy in after.copies if copy.is_keeper}
     for copy in before.copies:
-        assert copy.surplus or copy.folder in keepers or may_lose_keeper(before, copy.folder, step)
+        assert copy.is_temporary or copy.folder in keepers or may_lose_keeper(before, copy.folder, step)
     if after.state is not TaskState.CANCELED:
         assert (after.result is not None) == (after.state in (TaskState.DELIVERING, TaskState.COMPLETED))
     if after.result is None:
         assert all(copy.state is CopyState.PARTIAL for copy in after.copies)
     for copy in after.copies:
-        assert copy.job or copy.surplus or copy.state is not CopyState.PARTIAL, "a keeper never gets its files"
+        assert copy.job or copy.is_temporary or copy.state is not CopyState.PARTIAL, "a keeper never gets its files"
     if after.state is TaskState.COMPLETED is not before.state:
         assert any(copy.state is CopyState.STORED and copy.folder in folders for copy in after.copies)
         reachable = [copy for copy in after.copies if copy.folder in folders and folders[copy.folder].takes_files]
-        assert all(copy.surplus or copy.state is not CopyState.PARTIAL for copy in reachable)
+        assert all(copy.is_temporary or copy.state is not CopyState.PARTIAL for copy in reachable)
 
 
 @given(st.lists(st.tuples(st.sampled_from(VERBS), intents), min_size=15, max_size=30))

@@ -74,7 +74,7 @@ def files_elsewhere(task: Task, cluster: ClusterState) -> list[Copy]:
 def is_deleted_only_here(change: LocalChange, known: Task, cluster: ClusterState) -> bool:
     """Return whether `ME` has deleted its copy of a task that another folder of the cluster keeps."""
     folders = folders_of(cluster.members)
-    is_kept = any(not copy.surplus and copy.folder in folders for copy in files_elsewhere(known, cluster))
+    is_kept = any(copy.is_keeper and copy.folder in folders for copy in files_elsewhere(known, cluster))
     return change.task is None and change.with_data and bool(change.base.copy_in(my_folder(cluster))) and is_kept
 
 
@@ -90,7 +90,7 @@ def check_deletion(known: Task, row: Task, cluster: ClusterState) -> None:
     """The other folders keep their files, and that of `ME` is no longer counted as having them."""
     assert files_elsewhere(row, cluster) == files_elsewhere(known, cluster)
     own_copy = row.copy_in(my_folder(cluster))
-    assert own_copy is None or (own_copy.surplus and own_copy.state not in HAS_FILES)
+    assert own_copy is None or (own_copy.is_temporary and own_copy.state not in HAS_FILES)
 
 
 def check_takeover(known: Task, own: Task, row: Task, cluster: ClusterState) -> None:

@@ -89,7 +89,7 @@ class GroupChecks:
                     path for path, entry in entries if not self._origin.is_right(path, entry, _content(folder, path))
                 )
                 users = {path for path in differing if _is_users(folder, path)}
-                if not copy.surplus and users != set(copy.kept.paths if copy.kept else ()):
+                if copy.is_keeper and users != set(copy.kept.paths if copy.kept else ()):
                     yield f"the kept files are not those of the user: {users} in {folder.name} of {group}"
             if any(copy.job for copy in copies):
                 yield f"a job does not end: {group}"
@@ -122,7 +122,7 @@ class GroupChecks:
         """Return those that the user has asked for, and those that the table claims."""
         members = {member.folder for member in self._cluster.truth.members.values()}
         copies = [copy for copy in group.copies if copy.folder in members]
-        claimed = [copy for copy in copies if not copy.surplus] or copies
+        claimed = [copy for copy in copies if copy.is_keeper] or copies
         return self._disks.keepers(group.id) | {self._markers[copy.folder] for copy in claimed}
 
     def _has_latest_commit(self, model: GroupSpec) -> bool:

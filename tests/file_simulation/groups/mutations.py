@@ -16,7 +16,7 @@ from tests.file_simulation.mutations import Mutation
 MUTATIONS = {
     "keepers-stay": Mutation(
         keepers.reopened,
-        "copy.folder in keeping or not copy.surplus",
+        "copy.folder in keeping or copy.is_keeper",
         "copy.folder in keeping[-1:]",
         "a keeper has lost a file",
         "add rest add rest",
@@ -80,7 +80,7 @@ MUTATIONS = {
     ),
     "edits-reported": Mutation(
         file_handlers._with_kept,
-        "kept is None or copy.surplus",
+        "kept is None or not copy.is_keeper",
         "True",
         "the kept files are not those of the user",
         "add rest change_file update rest",

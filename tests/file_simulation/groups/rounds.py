@@ -55,7 +55,7 @@ class GroupRound(Round):
             if before and not after:  # The user has removed it, or a sync has folded it into its twin.
                 self._disks.removed.add(before.id)
             if after:
-                copies = [f"{one.folder[:4]} {one.state} {one.job.name} {one.surplus=}" for one in after.copies]
+                copies = [f"{one.folder[:4]} {one.state} {one.job.name} {one.role}" for one in after.copies]
                 self.note(f"{after.id} is {after.state}: {copies}")
                 self._checks.on_changed(after)
             if before and after and before.state is not after.state is TaskState.COMPLETED:

@@ -174,7 +174,7 @@ class GroupSteps(Steps):
 
     def delete_kept_file(self) -> None:
         """Delete a file in a folder that the table counts on. This step is only for scripts."""
-        stored = {copy.folder for copy in self._task().copies if copy.state is CopyState.STORED and not copy.surplus}
+        stored = {copy.folder for copy in self._task().copies if copy.state is CopyState.STORED and copy.is_keeper}
         member = self._rng.choice([one for one in self._cluster.truth.members.values() if one.folder in stored])
         folder = self._cluster.machines[member.name].folder
         path = self._rng.choice(list(folder.files) if folder.away is None else [])

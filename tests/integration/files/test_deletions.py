@@ -58,7 +58,7 @@ async def test_opposite_moves_keep_one_copy(cluster: Cluster, web: Origin) -> No
     await asyncio.gather(a.post(path, {"node": b.name, "from": a.name}), b.post(path, {"node": a.name, "from": b.name}))
 
     def is_settled(found: Any) -> bool:
-        return not found["transfers"] and not any(place["surplus"] for place in found["locations"])
+        return not found["transfers"] and not any(place["temporary"] for place in found["locations"])
 
     found = await task_when(a, task, is_settled, "both moves have ended")
     assert holders(found) == {node.name for node in (a, b) if content_of(node.downloads / "opposite.bin")} != set()

@@ -149,7 +149,7 @@ async def finish(cluster: Cluster, task_id: str, changing: ChangingFile) -> None
 
     async def is_settled() -> bool:
         task.update((await node.get(f"/tasks/{task_id}"))[1])
-        return not task["transfers"] and not any(place["surplus"] for place in task["locations"])
+        return not task["transfers"] and not any(place["temporary"] for place in task["locations"])
 
     await until(is_settled, "a move of the completed file has ended", timeout=60)
     data = await content(cluster.node(task["locations"][0]["node"]["name"]), task)

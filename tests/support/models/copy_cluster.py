@@ -70,7 +70,7 @@ class CopyCluster:
         raise AssertionError("The plan keeps changing.")
 
     def settle(self) -> str:
-        """Let all folders that take files do their jobs and drop their surplus copies. Return those that have the files."""
+        """Let all folders that take files do their jobs and drop their temporary copies. Return those that have the files."""
         while ready := [folder for folder in self.jobs() if self.folders[folder].takes_files]:
             self.report(ready[0], arrived=True)
         for folder in self.stored():

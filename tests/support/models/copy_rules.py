@@ -87,10 +87,10 @@ def expected_refusal(command: Command, task: Task | None, members: Members) -> s
             allowed &= command.state is not CopyState.PARTIAL  # only groups have partial copies
         case DropCopy(_, folder, kept):
             stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED and copy.folder != folder}
-            is_surplus = any(copy.surplus and copy.folder == folder for copy in task.copies)
+            is_temporary = any(copy.is_temporary and copy.folder == folder for copy in task.copies)
             is_enough = task.spec.copies != "all" and len(set(kept)) >= int(task.spec.copies or 1)
             is_idle = all(copy.job is not CopyJob.DELIVERY for copy in task.copies)
-            allowed = is_surplus and is_enough and is_idle and set(kept) <= stored
+            allowed = is_temporary and is_enough and is_idle and set(kept) <= stored
         case Verify():
             code, allowed = "invalid_transition", task.result is not None
         case Retry():

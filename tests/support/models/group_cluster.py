@@ -48,7 +48,7 @@ class GroupCluster(CopyCluster):
         assert self.apply(completion(self.task)) == [None]
 
     def settle(self) -> str:
-        """Let all folders that take files do their jobs and drop their surplus copies. Return those that have the files."""
+        """Let all folders that take files do their jobs and drop their temporary copies. Return those that have the files."""
         while ready := [one for one in self.jobs() if one in self.folders and self.folders[one].takes_files]:
             self.report(ready[0], arrived=True)
         for folder in [copy.folder for copy in self.task.copies]:

@@ -27,8 +27,8 @@ def stored(*places: LocationResource, **fields: Any) -> TaskResource:
 
 
 @pytest.mark.parametrize(("copies", "nodes"), [(None, "b"), (1, "b"), (2, "ba"), ("all", "ba")])
-def test_surplus_copy_is_a_final_path_only_if_copies_needs_it(copies: object, nodes: str) -> None:
-    assert locations(stored(copy("b"), copy("a", surplus=True), copies=copies)) == [f"{node}:/d/f" for node in nodes]
+def test_temporary_copy_is_a_final_path_only_if_copies_needs_it(copies: object, nodes: str) -> None:
+    assert locations(stored(copy("b"), copy("a", temporary=True), copies=copies)) == [f"{node}:/d/f" for node in nodes]
 
 
 def test_details_list_each_copy_and_transfer() -> None:

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Copy, CopyState
+from ariacluster.domain.task import Copy, CopyRole, CopyState
 from ariacluster.protocol.cluster_resources import OnlyCopiesResource
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster_node.cluster.status.resources import OnlyCopies
@@ -89,7 +89,7 @@ async def test_only_copies_follow_tasks_and_members(site: ServedSite, run: Run) 
 
 
 @pytest.mark.parametrize(
-    ("state", "surplus", "is_online", "warns"),
+    ("state", "is_temporary", "is_online", "warns"),
     [
         (CopyState.STORED, False, True, False),
         (CopyState.STORED, False, False, True),
@@ -98,7 +98,7 @@ async def test_only_copies_follow_tasks_and_members(site: ServedSite, run: Run) 
     ],
 )
 async def test_other_copy_counts_only_if_it_is_safe(
-    site: ServedSite, state: CopyState, surplus: bool, is_online: bool, warns: bool
+    site: ServedSite, state: CopyState, is_temporary: bool, is_online: bool, warns: bool
 ) -> None:
     await site.add("beta")
     [task_id] = await site.put("pending")
@@ -106,7 +106,10 @@ async def test_other_copy_counts_only_if_it_is_safe(
     replica, task = site.leader().replica, site.leader().task(task_id)
     [beta] = (member for member in replica.state.members.values() if member.name == "beta")
     assert task.result
-    copies = (replace(task.copies[0], state=state), Copy(folder=beta.folder, state=state, surplus=surplus))
+    copies = (
+        replace(task.copies[0], state=state),
+        Copy(folder=beta.folder, state=state, role=CopyRole.TRANSIT if is_temporary else CopyRole.KEEPER),
+    )
     replica.state.put(replace(task, copies=copies, result=replace(task.result, file_count=2)))
     assert bool(OnlyCopies(replica).on(replica.node_id, [beta.id] if is_online else [])) is warns
 

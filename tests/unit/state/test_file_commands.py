@@ -64,7 +64,7 @@ def test_two_drops_cannot_rely_on_each_other() -> None:
     ("folder", "kept", "copies"),
     [("a", "", 1), ("a", "a", 1), ("a", "c", 1), ("a", "bc", 1), ("b", "a", 1), ("a", "bb", 2), ("a", "b", "all")],
 )
-def test_drop_needs_a_surplus_copy_and_enough_stored_ones(folder: str, kept: str, copies: object) -> None:
+def test_drop_needs_a_temporary_copy_and_enough_stored_ones(folder: str, kept: str, copies: object) -> None:
     cluster = downloaded(copies=copies)
     copy(cluster, "b", replaces="a")
     copy(cluster, "c")

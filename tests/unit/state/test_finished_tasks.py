@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Seeding, Task, TaskState
+from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Result, Seeding, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
 from ariacluster_node.state import finished_tasks
@@ -46,7 +46,7 @@ KEPT: dict[str, dict[str, Any]] = {
     "ended a day ago": {"updated_at": NOW - MIN_AGE_MS},
     "delivery": {"delivery_due": True},
     "copy job": {"copies": (STORED, Copy(folder="b", state=CopyState.WANTED, job=CopyJob.USER))},
-    "unfinished move": {"copies": (STORED, Copy(folder="b", surplus=True))},
+    "unfinished move": {"copies": (STORED, Copy(folder="b", role=CopyRole.LEAVING, arrived_at=1))},
     "check": {"copies": (replace(STORED, verify=True),)},
     "damaged": {"copies": (replace(STORED, state=CopyState.DAMAGED),)},
     "no copy": {"copies": ()},

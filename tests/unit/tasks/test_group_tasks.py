@@ -151,7 +151,7 @@ async def test_group_is_settled_only_when_every_copy_is_whole(copies: str | int)
 async def test_only_copy_of_a_group_is_not_leaving_while_it_waits_for_its_delivery() -> None:
     site = await site_with_group()
     await site.commit(*start(N), COMPLETE)
-    assert [(place.node.id, place.surplus, place.reason) for place in show(site).locations] == [(N, False, "")]
+    assert [(place.node.id, place.temporary, place.reason) for place in show(site).locations] == [(N, False, "")]
 
 
 @pytest.mark.parametrize("is_move", [True, False])

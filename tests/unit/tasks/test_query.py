@@ -106,7 +106,7 @@ async def test_delivered_task_is_listed_under_its_target(site: FakeSite, listing
     assert [await found(listing, node=node) for node in "mn"] == ["", "15"]
     assert await found(listing, sort="node") == "150234"
     await site.commit(Unregister(N))
-    assert await found(listing, sort="node") == "510234", "the surplus copy is the only one"
+    assert await found(listing, sort="node") == "510234", "the temporary copy is the only one"
 
 
 async def test_search_follows_state(site: FakeSite, listing: TaskQuery) -> None:

@@ -54,7 +54,7 @@ def test_row_says_what_a_delivery_waits_for() -> None:
     ("fields", "shown"),
     [
         ({}, ("stored", True, None)),
-        ({"surplus": True}, ("surplus", True, None)),
+        ({"temporary": True}, ("temporary", True, None)),
         ({"status": "away", "online": False}, ("away", False, None)),
         ({"verifying": True, "verified_bytes": 250}, ("verifying", True, 25)),
         ({"verifying": True, "status": "damaged"}, ("verifying", False, 0)),
