@@ -112,9 +112,10 @@ MUTATIONS = {
     ),
     "jobs-done-once": Mutation(
         plan,
-        "is_delivering = task.delivery_due or task.result is None",
-        "from msgspec.structs import replace; is_delivering = True; task = replace(task, copies=["
-        "replace(one, delivered=one.delivered and one.state is CopyState.STORED) for one in task.copies])",
+        "stored = stored_folders(task, folders)",
+        "stored = stored_folders(task, folders)\n    if task.state is TaskState.COMPLETED and (damaged := ["
+        "one for one in task.copies if one.state is CopyState.DAMAGED and not one.job]):\n"
+        "        return [WantCopy(task.id, damaged[0].folder, CopyJob.RULE)]",
         "a file has returned",
         "add rest delete_file read rest",
     ),
@@ -127,7 +128,7 @@ MUTATIONS = {
         seed=2,
     ),
     "completed-on-arrival": Mutation(
-        file_handlers.add_files, '"deliver" if is_due', '"complete" if is_due', "is completed before", "add rest"
+        file_handlers.add_files, "not is_delivered(task, folders)", "False", "is completed before", "add rest"
     ),
     "audit": Mutation(
         FolderReconciler._audit, "self.enqueue([task_id])", "pass", "copies are lacking", "add rest delete_file", seed=2

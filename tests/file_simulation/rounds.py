@@ -16,7 +16,7 @@ from ariacluster.domain.task import FINAL, CopyState, Task, TaskState
 from ariacluster_node.state.commands import Proposal, Remove, ReportCopy
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage import download_folder
-from tests.support.models.state_changes import unlisted_changes
+from tests.support.models.state_changes import illegal_changes
 
 from . import checks
 from .cluster import Cluster, Machine
@@ -131,7 +131,7 @@ class Round(Timeline):
             )
             if isinstance(command, Remove) and command.data and outcome is None:
                 self._disks.wishes[command.task].is_deleted = True
-        for problem in unlisted_changes(proposal, applied.changes):
+        for problem in illegal_changes(proposal, applied.changes):
             self.fail(problem)
         self._judge_commit(proposal, applied)
 

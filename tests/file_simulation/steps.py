@@ -355,7 +355,7 @@ class Steps:
 
     def _victim(self) -> Node:
         """Choose a node; often one that is about to get or drop files."""
-        copies = (task := self._task()).copies
+        copies = self._task().copies
         leaving = {one.folder if one.is_temporary else one.replaces for one in copies}
         busy = self._rng.choice((leaving, leaving, {copy.folder for copy in copies if copy.job}))
         return max((self._node() for _ in range(4)), key=lambda node: node.me.folder in busy)

@@ -11,7 +11,7 @@ from ariacluster_node.raft.core_interfaces import Status
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.state_machine import apply
-from tests.support.models.state_changes import unlisted_changes
+from tests.support.models.state_changes import illegal_changes
 
 from .group_checks import GroupChecks
 from .machine import SLOTS, HomeNode, Machine
@@ -56,7 +56,7 @@ class Checks:
         for command, outcome in zip(proposal.commands, applied.outcomes, strict=True):
             self._home.on_commit(type(command).__name__)
             self._home.note(f"commits {msgspec.json.encode(command).decode()} {type(command).__name__} {outcome or ''}")
-        for problem in unlisted_changes(proposal, applied.changes):
+        for problem in illegal_changes(proposal, applied.changes):
             self._home.fail(problem)
         for before, after in applied.changes:
             if after:

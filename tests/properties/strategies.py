@@ -47,6 +47,7 @@ from ariacluster_node.state.commands import (
     RecordLeader,
     Register,
     Release,
+    ReleaseCopy,
     ReleaseVote,
     Relink,
     Remove,
@@ -222,7 +223,7 @@ VERBS = 60 * ("next",) + (
         "register",
     ),
     *("withdraw", "unregister", "introduce", "miss", "resign", "drain", "undrain", "tune", "configure", "elect"),
-    *("want", "unwant", "report", "arrive", "drop", "finish", "finish", "verify", "redirect", "mount"),
+    *("want", "unwant", "free", "report", "arrive", "drop", "finish", "finish", "verify", "redirect", "mount"),
 )
 
 NEXT: dict[TaskState | None, tuple[str, ...]] = {
@@ -245,7 +246,7 @@ NEXT: dict[TaskState | None, tuple[str, ...]] = {
     TaskState.PAUSED: ("resume",),
     TaskState.FAILED: ("retry", "relink"),
     TaskState.CANCELED: ("retry",),
-    TaskState.COMPLETED: ("remove", "want", "arrive", "report", "drop", "redirect"),
+    TaskState.COMPLETED: ("remove", "want", "free", "arrive", "report", "drop", "redirect"),
 }
 """The commands that `next` expands to in each state, so that random histories reach late states."""
 
@@ -406,6 +407,8 @@ def about_copies(action: str, intent: Intent, row: Task | None) -> Command | Non
             )
         case "unwant":
             return CancelCopy(intent.task, copy.folder, CopyJob(intent.way % 4))
+        case "free":
+            return ReleaseCopy(intent.task, copy.folder)
         case "report" | "arrive":
             return ReportCopy(
                 task=intent.task,

@@ -24,6 +24,7 @@ from ariacluster_node.state.file_locations import (
     readers_of,
     size_of,
     stored_keepers,
+    target_folders,
 )
 from ariacluster_node.state.handlers.file_handlers import needs_download
 
@@ -77,10 +78,16 @@ def may_fetch(task: Task) -> bool:
 
 def _is_needless(task: Task, copy: Copy, folders: Folders, stored: set[str]) -> bool:
     """Return whether the copy has a job that must be canceled. `stored` has the folders that count for `copies`."""
+    folder = folders.get(copy.folder)
     if copy.job is CopyJob.RULE:
-        return not _needs_more(task, stored) or copy.folder not in folders or folders[copy.folder].stays_drained
-    # A folder that has left the cluster with some of the files keeps its job, because its disk may come back.
-    return bool(copy.job) and copy.folder not in folders and copy.state is not CopyState.PARTIAL
+        return folder is None or folder.stays_drained or not _needs_more(task, stored)
+    # A folder that may have some of a group's files keeps its job, because it may come back.
+    if not copy.job or copy.state is CopyState.PARTIAL:
+        return False
+    if folder is None:
+        return True
+    is_named = copy.job is CopyJob.USER or copy.folder in target_folders(task, folders)
+    return folder.stays_drained and not is_named
 
 
 def _needs_more(task: Task, stored: set[str]) -> bool:

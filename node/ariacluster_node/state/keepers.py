@@ -250,7 +250,7 @@ def with_arrival(task: Task, copy: Copy, folders: Folders, at: int) -> Task:
 
 def reopened(task: Task, folders: Folders, at: int) -> Task:
     """Return the task without its result, ready to be downloaded again. Every keeper has the job of getting the next result."""
-    keeping = keeping_folders(task, folders)
+    keeping = [] if task.delivery_due else keeping_folders(task, folders)
     copies = []
     for copy in task.copies:
         state = CopyState.WANTED if copy.state is CopyState.WANTED and not copy.job else _incomplete_state(task)
@@ -263,7 +263,8 @@ def reopened(task: Task, folders: Folders, at: int) -> Task:
         else:
             reset = replace(reset, left_out=copy.left_out)
         copies.append(reset)
-    return with_copies(replace(task, result=None), copies, at)
+    is_due = bool(task.spec.deliver_to) and not keeping
+    return with_copies(replace(task, result=None, delivery_due=is_due), copies, at)
 
 
 # -- dismissing keepers -------------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.files import copy_placement
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Complete, DropCopy, Proposal, Register, ReportCopy, Submit
-from ariacluster_node.state.file_locations import Folders, copy_hash, folders_of
+from ariacluster_node.state.file_locations import Folders, copy_hash, folders_of, stored_keepers
 from ariacluster_node.state.state_machine import apply
 from tests.support.models import full_scan
 
@@ -62,10 +62,12 @@ class CopyCluster:
         return [*copy_placement.plan(self.task, self.folders, self.free)] if "t" in self.state.watched else []
 
     def jobs(self) -> str:
-        """Run the leader's plan to its end, and return the folders that have a job."""
+        """Run the leader's plan to its end, and return the folders that have to fetch files now."""
         for _ in range(10):
             if not (commands := self.plan()):
-                return "".join(sorted(copy.folder for copy in self.task.copies if copy.job))
+                return "".join(
+                    sorted(copy.folder for copy in self.task.copies if copy.job and copy_placement.may_fetch(self.task))
+                )
             assert not any(self.apply(*commands))
         raise AssertionError("The plan keeps changing.")
 
@@ -74,10 +76,13 @@ class CopyCluster:
         while ready := [folder for folder in self.jobs() if self.folders[folder].takes_files]:
             self.report(ready[0], arrived=True)
         for folder in self.stored():
-            if self.apply(DropCopy("t", folder, tuple(self.stored().replace(folder, "")))) == [None]:
+            if self.apply(DropCopy("t", folder, self.provers())) == [None]:
                 self.report(folder, CopyState.WANTED)
         assert not self.plan()
         return self.stored()
+
+    def provers(self) -> tuple[str, ...]:
+        return tuple(sorted(stored_keepers(self.task) & self.folders.keys()))
 
     def stored(self) -> str:
         return "".join(sorted(copy.folder for copy in self.task.copies if copy.state is CopyState.STORED))

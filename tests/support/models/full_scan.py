@@ -5,8 +5,9 @@ from collections import Counter
 
 from sortedcontainers import SortedDict
 
-from ariacluster.domain.task import ASSIGNED, DOWNLOADED, MAX_FAILURES, CopyState, Task, TaskState
+from ariacluster.domain.task import ASSIGNED, DOWNLOADED, MAX_FAILURES, Task, TaskState
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster_node.state import keepers
 from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState, is_watched
 from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.queue import Requirements, queue_key, requirements_of
@@ -169,17 +170,10 @@ def _check_queue(state: ClusterState) -> None:
 def _check_row(row: Task) -> None:
     assert row.attempt >= 0
     assert (row.node is None) == (row.attempt == 0), "the node is that of the last attempt"
-    assert row.delivery_due or row.state is not TaskState.DELIVERING
-    if row.listing:  # its delivery is due from the start
-        assert row.state is TaskState.CANCELED or (row.result is not None) == (row.state in DOWNLOADED)
-    else:
-        assert (row.result is not None) == (row.state in DOWNLOADED or row.delivery_due)
-        assert not row.delivery_due or (row.spec.deliver_to and row.state in (*DOWNLOADED, TaskState.CANCELED))
+    assert row.state is TaskState.CANCELED or (row.result is not None) == (row.state in DOWNLOADED)
+    assert row.spec.deliver_to or not row.delivery_due
     assert len({copy.folder for copy in row.copies}) == len(row.copies), "one copy per folder"
-    assert all(copy.job or copy.state is not CopyState.WANTED for copy in row.copies), "a copy has files or a job"
-    unfinished, other = (CopyState.PARTIAL, CopyState.WANTED) if row.listing else (CopyState.WANTED, CopyState.PARTIAL)
-    assert all(copy.state is not other for copy in row.copies), "only groups have partial copies"
-    assert row.result or all(copy.state is unfinished for copy in row.copies), "files before the download ended"
+    assert not [rule for copy in row.copies for rule in keepers.broken_rules(row, copy)], row.copies
     assert row.not_before == 0 or row.state is TaskState.PENDING
     assert len(row.failures) <= MAX_FAILURES
     assert all(failure.attempt <= row.attempt for failure in row.failures)

@@ -52,8 +52,7 @@ class GroupCluster(CopyCluster):
         while ready := [one for one in self.jobs() if one in self.folders and self.folders[one].takes_files]:
             self.report(ready[0], arrived=True)
         for folder in [copy.folder for copy in self.task.copies]:
-            proof = tuple(one for one in self.stored() if one != folder and one in self.folders)
-            if self.apply(DropCopy("t", folder, proof)) == [None]:
+            if self.apply(DropCopy("t", folder, self.provers())) == [None]:
                 self.report(folder, CopyState.WANTED)
         assert not self.plan()
         return self.stored()

@@ -75,7 +75,7 @@ from ariacluster_node.state.retry import connection_failure
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from tests.support.models import copy_rules
 from tests.support.models.full_scan import DAY_MS, check, derived, fetched, servers
-from tests.support.models.state_changes import unlisted_changes
+from tests.support.models.state_changes import illegal_changes
 
 __all__ = ["Witness", "check", "derived", "servers"]
 
@@ -115,7 +115,7 @@ class Witness:
         rows = dict(self.state.tasks)
         applied = apply(self.state, proposal)
         self.log.append(proposal)
-        assert not list(unlisted_changes(proposal, applied.changes))
+        assert not list(illegal_changes(proposal, applied.changes))
         if (answered := self._answered.get(proposal.id)) is not None:
             assert applied == ApplyResult(answered.outcomes), "a repeated proposal changes nothing and answers the same"
             assert rows == self.state.tasks
@@ -313,11 +313,16 @@ class Witness:
             _judge_end(command, before, after, at)
         elif isinstance(command, Complete | CompleteEarlier):
             files = copy_rules.judge_download(before, after, self._members)
+            files["result"] = msgspec.structs.replace(
+                command.result, folder=after.result.folder if after.result else ""
+            )
             if before.torrent and "seed-ratio" in before.spec.options:
                 files["seeding"] = Seeding.ACTIVE
             assert after == msgspec.structs.replace(before, **_expected(command, before, at) | files), command
         else:
-            assert after == msgspec.structs.replace(before, **_expected(command, before, at)), command
+            is_reopened = before.result is not None and after.result is None
+            files = copy_rules.judge_reopening(before, after, self._members) if is_reopened else {}
+            assert after == msgspec.structs.replace(before, **_expected(command, before, at) | files), command
         if isinstance(command, Fail) and command.kind is FailureKind.THROTTLED:
             self._hold(command, before, at)
         if isinstance(command, Assign | Move):
@@ -354,7 +359,7 @@ class Witness:
             )
             if text or misplaced:
                 kept |= {"state": P, "reason": "", "not_before": due}
-        assert after == msgspec.structs.replace(before, **kept), command
+        assert after == msgspec.structs.replace(before, **kept | copy_rules.judge_target(before, after)), command
 
     def _submitted(self, command: Submit, at: int) -> Task:
         self._latest = max(self._latest, at)
@@ -368,6 +373,7 @@ class Witness:
             queue_position=self._latest - AGE_MS * int(command.spec.priority),
             size=command.spec.document.size if command.spec.document else 0,
             not_before=waits if waits > at and not command.paused else 0,
+            delivery_due=bool(command.spec.deliver_to),
             created_at=at,
             updated_at=at,
         )
@@ -528,8 +534,7 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
         case Resume():
             return {"state": P, "not_before": due, "updated_at": at}
         case Retry() if row.state in DOWNLOADED:
-            files = {"result": None, "copies": copy_rules.user_jobs(row), "delivery_due": False}
-            return {"state": P, "seeding": Seeding.NONE, "source": "", "validator": "", **files, **restarts}
+            return {"state": P, "seeding": Seeding.NONE, "source": "", "validator": "", "result": None, **restarts}
         case Retry():
             return {"state": P, **restarts}
         case Relink():

@@ -154,7 +154,7 @@ def test_delivery_waits_for_all_reachable_targets_and_serves_the_others_later() 
     assert (cluster.jobs(), cluster.task.state) == ("cd", TaskState.DELIVERING)
     cluster.apply(Drain("c", 1))
     assert (cluster.jobs(), cluster.task.state.value) == ("cd", "completed")
-    assert cluster.settle() == "ab", "the downloader keeps its copy for the targets that still wait"
+    assert cluster.settle() == "b", "the other targets can fetch it from this one"
     cluster.apply(MarkLost("d", 0), Undrain("c"))
     assert cluster.settle() == "bcd"
 

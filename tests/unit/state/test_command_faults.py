@@ -40,6 +40,7 @@ from ariacluster_node.state.commands import (
     Refusal,
     Register,
     Release,
+    ReleaseCopy,
     Relink,
     Remove,
     ReportCopy,
@@ -67,7 +68,7 @@ ANN, BOB = (
 ONE = TaskSpec(urls=("http://one/f", "HTTP://me:x@two:81/f"), tags={"a": "b"})
 TWO = TaskSpec(urls=("magnet:?xt=urn:btih:" + 40 * "a",))
 WHOLE = Result(total_bytes=7, file_count=1, files=(FileEntry("f", 7),))
-WANTED = Copy(folder="b", state=CopyState.WANTED, job=CopyJob.DELIVERY, changed_at=4700)
+WANTED = Copy(folder="b", state=CopyState.WANTED, job=CopyJob.DELIVERY, changed_at=4400)
 
 LOG: tuple[Command, ...] = (
     Register(ANN), Register(BOB), RecordLeader("a", 3), SetNodeLimits("a", NodeLimits(slots=3)), Drain("b", 9),
@@ -86,7 +87,7 @@ LOG: tuple[Command, ...] = (
     Submit("z", TaskSpec(urls=("http://one/z",), deliver_to="bob")), Assign("z", 1, "a", ""), Complete("z", 1, WHOLE),
     WantCopy("z", "c", CopyJob.USER), CancelCopy("z", "c", CopyJob.USER), WantCopy("z", "b", CopyJob.DELIVERY),
     ReportCopy(task="z", folder="b", manifest="", expected=copy_hash(WANTED), state=CopyState.STORED, arrived=True),
-    Verify("z"), DropCopy("z", "a", ("b",)), Remove("z", data=True), Unregister("b"),
+    Verify("z"), ReleaseCopy("z", "a"), DropCopy("z", "a", ("b",)), Remove("z", data=True), Unregister("b"),
 )  # fmt: skip
 
 

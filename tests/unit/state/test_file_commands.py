@@ -21,6 +21,7 @@ from ariacluster_node.state.commands import (
     Edit,
     FinishDelivery,
     Proposal,
+    ReleaseCopy,
     Retry,
     Submit,
     Unregister,
@@ -57,7 +58,25 @@ def test_two_drops_cannot_rely_on_each_other() -> None:
     cluster = downloaded()
     copy(cluster, "b", replaces="a")
     copy(cluster, "c", replaces="b")
-    assert cluster.apply(DropCopy("t", "a", ("b",)), DropCopy("t", "b", ("a",))) == [None, "conflict"]
+    assert cluster.apply(DropCopy("t", "a", ("b",)), DropCopy("t", "b", ("a",))) == ["conflict", "conflict"]
+    assert cluster.settle() == "c"
+
+
+def test_two_removals_at_once_leave_one_copy() -> None:
+    cluster = downloaded(copies=2)
+    assert cluster.settle() == "ab"
+    assert cluster.apply(ReleaseCopy("t", "a"), ReleaseCopy("t", "b")) == [None, "conflict"]
+    assert (cluster.settle(), cluster.task.spec.copies) == ("b", 1)
+
+
+def test_removed_copy_returns_only_on_request() -> None:
+    cluster = downloaded(copies="all")
+    everywhere = cluster.settle()
+    assert cluster.apply(ReleaseCopy("t", "a")) == [None]
+    assert cluster.settle() == everywhere.replace("a", "")
+    assert cluster.apply(Retry("t"), WantCopy("t", "a", CopyJob.RULE)) == ["invalid_transition", "conflict"]
+    copy(cluster, "a")
+    assert cluster.settle() == everywhere
 
 
 @pytest.mark.parametrize(
@@ -133,7 +152,8 @@ def test_removing_the_target_does_not_complete_a_task_without_files(left: CopySt
     cluster.report("a", left)
     spec = cluster.task.spec
     without_target = Edit("t", replace(spec, deliver_to=None), spec_hash(spec))
-    assert cluster.apply(without_target, FinishDelivery("t"), without_target) == ["conflict", None, None]
+    assert (cluster.apply(without_target), cluster.task.state) == ([None], TaskState.DELIVERING)
+    assert cluster.apply(FinishDelivery("t")) == [None]
     assert cluster.task.state is TaskState.PENDING
 
 

@@ -162,8 +162,9 @@ def test_removed_node_is_no_keeper() -> None:
 def test_folder_that_has_replaced_a_removed_keeper_keeps_its_files(request_: str) -> None:
     cluster = GroupCluster()
     cluster.download_on("b")
+    cluster.report("a", arrived=True)
     cluster.apply(c.Unregister("a"))
-    assert (cluster.settle(), cluster.keepers(), cluster.task.state) == ("b", "b", TaskState.COMPLETED)
+    assert (cluster.settle(), cluster.keepers(), cluster.task.state) == ("ab", "b", TaskState.COMPLETED)
     requests: dict[str, c.Command] = {
         "sync": sync(cluster.task, "c"),
         "copy": COPY_TO_C,
@@ -172,7 +173,7 @@ def test_folder_that_has_replaced_a_removed_keeper_keeps_its_files(request_: str
     cluster.apply(requests[request_])
     if cluster.task.state is TaskState.PENDING:
         cluster.download_on("c")
-    assert cluster.settle() == "bc"
+    assert cluster.settle().removeprefix("a") == "bc"
 
 
 def test_failed_group_keeps_its_keepers_and_gets_further_ones() -> None:

@@ -500,7 +500,11 @@ def test_completion_of_an_ended_attempt_counts() -> None:
         life = Life(*STARTED, end)
         assert life.row.state is state
         assert life.commit(Complete("t", 1, RESULT)) is None
-        assert (life.row.state, life.row.result, life.row.data_node) == (TaskState.COMPLETED, RESULT, None)
+        assert (life.row.state, life.row.result, life.row.data_node) == (
+            TaskState.COMPLETED,
+            msgspec.structs.replace(RESULT, folder="a"),
+            None,
+        )
     life = Life()
     refusal = life.commit(Complete("t", 0, RESULT))
     assert isinstance(refusal, Refusal) and refusal.code == "stale_attempt", "it was never assigned"
