@@ -38,10 +38,6 @@ _MESSAGE = re.compile(r"([a-z_]+(?:\.[a-z0-9_]+)+)(?: (\{.*\}))?", re.DOTALL)
 """Matches a message. The groups are its code and, if it has any, its values as JSON."""
 
 
-_SETTING_LABEL_PREFIX = "set."
-"""The start of the codes for the labels of cluster settings, such as `set.speed_limit`."""
-
-
 @cache
 def texts(language: str = ENGLISH) -> dict[str, str]:
     """Return the texts of a language by code. `CODE.one` is used instead of `CODE` when the value `n` is 1."""
@@ -188,7 +184,7 @@ def _show(value: Any, kind: str, language: str) -> str:
             return _nested_text(value, language).rstrip(". ")
         case "clauses" | "phrases":
             separator = "; " if kind == "clauses" else ", "
-            return separator.join(_clause(part, language) for part in _as_list(value))
+            return separator.join(_show(part, "clause", language) for part in _as_list(value))
     if type(value) is int:
         return f"{value:,}".replace(",", known["language.thousands"])
     return _list(value, known["language.and"]) if isinstance(value, list | tuple) else str(value)
@@ -196,20 +192,6 @@ def _show(value: Any, kind: str, language: str) -> str:
 
 def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]
-
-
-def _clause(part: Any, language: str) -> str:
-    """Return the text for one item in a list of messages, without a final period."""
-    if _is_setting_label(part):
-        # If the history has no value for a changed setting, such as a secret one, it lists only the setting's label.
-        # The reader then gets a whole clause: "“LABEL” has a new value".
-        return fill("event.setting_new", {"label": part}, language)
-    return _nested_text(part, language).rstrip(". ")
-
-
-def _is_setting_label(part: Any) -> bool:
-    code = part.get("code") if isinstance(part, dict) else part
-    return str(code).startswith(_SETTING_LABEL_PREFIX)
 
 
 def _list(names: Sequence[Any], last: str) -> str:

@@ -14,6 +14,7 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output_format import OutputFormat
 from ariacluster.cli.safe_text import hide_secrets, json_safe, plain
 from ariacluster.cli.tables_and_bars import wrap_words
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, NoLeader
 from ariacluster.protocol.error_documents import problem_of
 
@@ -135,7 +136,7 @@ class Output:
             line.append(f"{plain(name)}: ", style="default")
         line.append(plain(hide_secrets(error.detail)), style="red")
         _print_wrapped(self.err_console, line)
-        if error.message == "auth.token_needed":
+        if cause_of(error.message) is Cause.TOKEN_NEEDED:
             self.say(TOKEN_ADVICE)
         if error.code == "not_enough_space":
             self.say("To add them anyway, use --force.")

@@ -27,12 +27,11 @@ from ariacluster.cli.tables_and_bars import (
     task_state,
 )
 from ariacluster.cli.task_options import describe_filter
-from ariacluster.cli.task_watch import NO_FAILOVER, View, Watch, follow, is_finished
+from ariacluster.cli.task_watch import View, Watch, follow, is_finished
 from ariacluster.cli.typer_setup import Invocation
 from ariacluster.cli.views.task_view import kept_notes, known_size, locations, next_steps, obstacles, reason_text, title
 from ariacluster.client.client import NodeClient
 from ariacluster.host.terminal import quote
-from ariacluster.messages import to_text
 from ariacluster.node_settings import TEMPORARY_NODE
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.task_resources import TaskResource
@@ -134,7 +133,7 @@ class LinesView(RecordsView):
     def draw(self, watch: Watch, problem: str) -> None:
         has_connection_changed = bool(problem) != bool(self._problem)
         # A changed error during an outage is printed only if the other nodes refuse this client, which the user can fix.
-        is_newly_refused = problem != self._problem and problem == to_text(NO_FAILOVER)
+        is_newly_refused = problem != self._problem and watch.is_refused
         if has_connection_changed or is_newly_refused:
             self._output.note(f"reconnecting… {problem}" if problem else "connected again")
         self._problem = problem

@@ -11,12 +11,13 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from ariacluster.client.client import NodeClient, node_urls
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Unauthorized
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.messages import to_text
 from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.task_resources import SERVER_WAITS, TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 
 POLL_INTERVAL_S = 0.5
 """The minimum seconds between two polls of the watched tasks."""
@@ -33,9 +34,6 @@ MAX_OUTAGE_S = 300.0
 MAX_MISSES = 4
 """How many responses in a row must lack a task before it counts as removed. A restarted node may lag behind."""
 
-NO_FAILOVER = "auth.no_failover"
-"""The message shown when the watched node is down, and the other nodes refuse this client's owner token."""
-
 FINAL_STATES = frozenset(state.value for state in FINAL)
 ACTIVE_STATES = tuple(state for state in UNFINISHED_STATES if state != TaskState.PAUSED)
 
@@ -48,8 +46,9 @@ def is_finished(task: TaskResource) -> bool:
 def _has_failed(task: TaskResource) -> bool:
     """Return whether a task has failed or was canceled, or is completed but its files can't be stored as requested."""
     if task.status == TaskState.COMPLETED:
-        lacks_room = any(transfer.reason_code.startswith("storage.no_room") for transfer in task.transfers)
-        return lacks_room or task.reason_code == "copy.too_few" or bool(task.transfers and not task.locations)
+        lacks_room = any(cause_of(transfer.reason_code) is Cause.NO_ROOM for transfer in task.transfers)
+        lacks_nodes = cause_of(task.reason_code) is Cause.TOO_FEW_COPIES
+        return lacks_room or lacks_nodes or bool(task.transfers and not task.locations)
     return task.status in FINAL_STATES
 
 
@@ -76,7 +75,7 @@ def milestone(task: TaskResource) -> tuple[object, ...]:
     It holds the task's state, node and attempt, and what its files wait for. It leaves out bytes and speed.
     """
     # While a task waits for its server, each test of the connection is a new attempt, which is not worth a line.
-    if task.reason_code in SERVER_WAITS:
+    if cause_of(task.reason_code) is Cause.SERVER_UNREACHABLE:
         return task.status, task.reason_code
     obstacles = [(transfer.node, transfer.reason) for transfer in task.transfers if transfer.reason]
     return task.status, task.node_id, task.attempt, is_finished(task), bool(task.transfers and task.result), obstacles
@@ -136,6 +135,8 @@ class Watch:
         """The latest known value of each followed task by id, in the order in which they were first seen."""
         self.gone: set[str] = set()
         """The ids of the followed tasks that were removed from the list."""
+        self.is_refused = False
+        """Whether the watched node is down, and another node has refused this client's owner token since then."""
 
     @property
     def unfinished(self) -> list[TaskResource]:
@@ -289,11 +290,12 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
                     raise
                 # A refusal stays on the screen while further nodes are tried, because it is the only error that the user can
                 # fix.
-                is_refused = isinstance(error, Unauthorized) or problem == to_text(NO_FAILOVER)
-                problem = to_text(NO_FAILOVER) if is_refused else error.detail
+                watch.is_refused |= isinstance(error, Unauthorized)
+                problem = to_text("auth.no_failover") if watch.is_refused else error.detail
                 watch.use_next_node()
             else:
                 last_response, problem = time.monotonic(), ""
+                watch.is_refused = False
                 view.draw(watch, problem)
                 for task in changed:
                     view.changed(task)

@@ -17,6 +17,7 @@ from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header
 from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import NotReached
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Unauthorized
 from ariacluster.messages import message
 from ariacluster.protocol import routes
@@ -39,9 +40,6 @@ HEARTBEAT_S = 6.0
 
 MAX_FRAME_BYTES = 64 * 1024 * 1024
 """Maximum bytes per frame; 1,000 watched tasks with long histories need far less."""
-
-TOKEN_NEEDED = "auth.token_needed"
-"""The `Disconnected.reason` when a locked node refuses the stream. Unlike other reasons, it is reported on every attempt."""
 
 
 class Disconnected(NamedTuple):
@@ -130,7 +128,8 @@ class EventStream:
                     self._attempts = 0
                 self._connected_at = float("inf")
                 reason = _reason(error)
-                if reason == TOKEN_NEEDED or not self._is_disconnected:
+                # Unlike other reasons, a refusal by a locked node is reported on every attempt.
+                if cause_of(reason) is Cause.TOKEN_NEEDED or not self._is_disconnected:
                     self._is_disconnected = True
                     return Disconnected(reason)
 
@@ -212,12 +211,12 @@ async def check_refusal(client: NodeClient, frame: Frame | Disconnected) -> Fram
     Otherwise return the frame to show. A refusal by a fallback node proves nothing, because an owner token is valid at one node
     only. It is shown as a lost connection.
     """
-    if frame == Disconnected(TOKEN_NEEDED):
+    if isinstance(frame, Disconnected) and cause_of(frame.reason) is Cause.TOKEN_NEEDED:
         with suppress(NotReached):
             # A new client gives up at once if the node is down, whereas `client` would retry until its deadline.
             async with NodeClient(client.url, deadline=CONNECT_TIMEOUT_S, token=client.token, as_owner=True) as probe:
                 if (await probe.access()).scope is None:
-                    raise Unauthorized(TOKEN_NEEDED)
+                    raise Unauthorized("auth.token_needed")
         return Disconnected("auth.no_failover")
     return frame
 
@@ -228,7 +227,7 @@ def _reason(error: Exception) -> str:
         case ConnectionError() if error.args and isinstance(error.args[0], str):
             return error.args[0]
         case aiohttp.WSServerHandshakeError(status=Unauthorized.status):
-            return TOKEN_NEEDED
+            return "auth.token_needed"
         case aiohttp.WSServerHandshakeError():
             return message("client.no_events", status=error.status)
         case TimeoutError():

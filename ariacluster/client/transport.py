@@ -140,6 +140,10 @@ class ConnectFailed(Exception):
     """The connection could not be made, so nothing was sent. The text is the cause, as a message or a few words."""
 
 
+class ConnectTimedOut(ConnectFailed):
+    """Nothing has answered at the address."""
+
+
 class Transport:
     """Sends requests to the node at `url`, each over its own connection. An async context manager.
 
@@ -227,7 +231,7 @@ class Transport:
                 error = self._not_reached(str(problem))
                 # A refused connection is retried a few times, because the node may be starting. A timeout is not, because
                 # probably no machine has this address.
-                is_starting = budget.attempts < FIRST_ATTEMPTS - 1 and str(problem) != TIMED_OUT
+                is_starting = budget.attempts < FIRST_ATTEMPTS - 1 and not isinstance(problem, ConnectTimedOut)
                 should_retry = self._connected_once or is_starting
             except (h11.RemoteProtocolError, TimeoutError, OSError) as problem:
                 error = self._not_reached(_reason(problem))
@@ -373,7 +377,9 @@ class Transport:
                 )
         except ssl.SSLCertVerificationError as error:
             raise NotReached("client.certificate", url=self.url, reason=error.verify_message.rstrip(".")) from None
-        except (OSError, TimeoutError, UnicodeError) as error:
+        except TimeoutError as error:
+            raise ConnectTimedOut(_reason(error)) from None
+        except (OSError, UnicodeError) as error:
             raise ConnectFailed(_reason(error)) from None
         try:
             yield reader, writer
@@ -465,9 +471,6 @@ async def _read_all(response: Stream) -> Response:
     return Response(response.status, media_type, bytes(body), headers.get("x-total-count", ""), headers.get("link", ""))
 
 
-TIMED_OUT = "client.timed_out"
-
-
 def _reason(error: Exception) -> str:
     """Return why a request has failed, as a message code or in the words of the operating system."""
     match error:
@@ -476,7 +479,7 @@ def _reason(error: Exception) -> str:
         case ssl.SSLError():
             return "client.tls"
         case TimeoutError():
-            return TIMED_OUT
+            return "client.timed_out"
         case h11.RemoteProtocolError():
             return "client.closed"
         case OSError(errno=int(number)) if number:

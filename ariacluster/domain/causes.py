@@ -4,6 +4,7 @@ Messages are stored and sent as a code with values; see `ariacluster.messages`. 
 be renamed, or a second wording added, by changing one line of `CODES`.
 """
 
+import re
 from collections.abc import Iterator
 from enum import Enum, auto
 
@@ -13,6 +14,7 @@ from ariacluster.messages import Values, parse
 class Cause(Enum):
     """The reason for an error or a wait, whatever its wording. Causes are neither stored nor sent."""
 
+    # Files and copies
     NO_ROOM = auto()
     """The files don't fit on a disk."""
     DISK_FULL = auto()
@@ -40,10 +42,94 @@ class Cause(Enum):
     ENTRIES_SKIPPED = auto()
     """A group may lack files, because its listing has skipped entries."""
 
+    # Attempts and servers
+    LOGIN_NEEDED = auto()
+    """The login for a server is missing or wrong."""
+    LOGIN_AT_OTHER_HOST = auto()
+    """A host that is not the one in the link has asked for the login."""
+    NOT_FOUND = auto()
+    """A server doesn't have the file."""
+    FOLDER_LINK = auto()
+    """The link of a file leads to a folder."""
+    UNKNOWN_HOST = auto()
+    """A server's name was not found."""
+    TIMED_OUT = auto()
+    CONNECTION_CLOSED = auto()
+    MALFORMED_RESPONSE = auto()
+    PROXY_FAILED = auto()
+    REDIRECT_FAILED = auto()
+    """The quoted error has occurred at the target of a redirect."""
+    GROUP_FILE_FAILED = auto()
+    """The quoted error has occurred at one file of a group."""
+    ARIA2_CRASHED = auto()
+    LOST_BEFORE_DELIVERY = auto()
+    """The files were downloaded, but no node has them any more."""
+
+    # Hugging Face
+    REPOSITORY_GATED = auto()
+    NO_REPOSITORY = auto()
+    NO_REVISION = auto()
+    NOT_IN_REPOSITORY = auto()
+    TOKEN_NOT_FOR_MIRROR = auto()
+    """The node doesn't pass a user's token to the Hugging Face mirror in the cluster's settings."""
+
+    # The reasons of tasks
+    NODE_CHOSEN = auto()
+    """Nothing is wrong: the message only says why the task has its node."""
+    SERVER_UNREACHABLE = auto()
+    """A task waits for a server that can't be reached."""
+    BACKING_OFF = auto()
+    """Tasks wait for a pause to end, such as one that their server has asked for."""
+    NEEDS_REVIEW = auto()
+    """A task is paused, because it may be a stranger's."""
+    COPYING = auto()
+    """Nothing is wrong: the message only gives the progress of the task's copies."""
+    COPY_BLOCKED = auto()
+    """No copy of the task makes progress. Each transfer has its own reason."""
+    TOO_FEW_COPIES = auto()
+    """No further node can take a copy."""
+    SOURCE_CHANGED = auto()
+    """A scheduled sync has found changed files, and may not replace them."""
+    UPDATE_CANCELED = auto()
+    """A user has canceled a model's update halfway."""
+
+    # Nodes and the cluster
+    NODE_STARTING = auto()
+    NODE_UNREACHABLE = auto()
+    """A request has not reached another node."""
+    NODE_OFFLINE = auto()
+    NODE_GONE = auto()
+    """A node has been offline for so long that it may never come back."""
+    MAJORITY_GONE = auto()
+    """The cluster has no majority until the missing nodes return or are removed."""
+    AWAY_FROM_HOME = auto()
+    WRONG_CLOCK = auto()
+    NEEDS_ATTENTION = auto()
+    """Some downloads can't go on without the user."""
+    NO_DEFAULT_TARGET = auto()
+    """The setting `deliver_to` names no node of the cluster."""
+    NO_RULE_TARGET = auto()
+    """A delivery rule names no node of the cluster."""
+    NOT_JOINED = auto()
+    """This node waits to join a cluster, or sees another one."""
+    REMOVED = auto()
+    """This node was removed from an open cluster."""
+    REMOVED_FROM_LOCKED = auto()
+    NEEDS_INVITATION = auto()
+    """A locked cluster doesn't know this node."""
+    WRONG_SECRET = auto()
+    """This node lacks the secret of the cluster."""
+    TOKEN_NEEDED = auto()
+    """A request has no valid token."""
+    NOT_PERMITTED = auto()
+    """A request needs an admin or the node's owner."""
+    LOCK_UNCONFIRMED = auto()
+    """A change of the lock is saved, but not all nodes have confirmed it."""
+
 
 CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NO_ROOM: ("storage.no_room", "storage.no_room_beside_older"),
-    Cause.DISK_FULL: ("health.disk", "health.folder_full"),
+    Cause.DISK_FULL: ("health.disk", "health.folder_full", "cluster.min_free"),
     Cause.FOLDER_MISSING: ("storage.folder_replaced", "storage.marker_damaged", "storage.with_advice"),
     Cause.NAME_TAKEN: ("storage.name_taken", "storage.name_taken_by_other"),
     Cause.FILE_IN_USE: ("storage.in_use",),
@@ -53,8 +139,65 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NO_ORIGINAL: ("group.no_original",),
     Cause.OTHER_COMMIT: ("group.earlier_commit", "group.users_commit", "group.listed_commit"),
     Cause.SENDER_FAILED: ("copy.source_error",),
-    Cause.NO_PATH: ("unavailable.no_path", "path.missing", "path.raft_only", "path.suspected", "path.away", "path.more"),
+    Cause.NO_PATH: (
+        "unavailable.no_path",
+        "path.missing",
+        "path.raft_only",
+        "path.suspected",
+        "path.away",
+        "path.more",
+    ),
     Cause.ENTRIES_SKIPPED: ("group.skipped",),
+    Cause.LOGIN_NEEDED: ("failure.login", "failure.ftp_login", "failure.login_page"),
+    Cause.LOGIN_AT_OTHER_HOST: ("failure.login_host",),
+    Cause.NOT_FOUND: ("failure.not_found",),
+    Cause.FOLDER_LINK: ("failure.folder_link",),
+    Cause.UNKNOWN_HOST: ("failure.lookup", "failure.server_name"),
+    Cause.TIMED_OUT: ("detail.timeout",),
+    Cause.CONNECTION_CLOSED: ("detail.closed",),
+    Cause.MALFORMED_RESPONSE: ("detail.malformed",),
+    Cause.PROXY_FAILED: ("failure.proxy",),
+    Cause.REDIRECT_FAILED: ("failure.redirected",),
+    Cause.GROUP_FILE_FAILED: ("group.file_error",),
+    Cause.ARIA2_CRASHED: ("failure.crashes",),
+    Cause.LOST_BEFORE_DELIVERY: ("failure.undelivered",),
+    Cause.REPOSITORY_GATED: ("failure.hub_gated",),
+    Cause.NO_REPOSITORY: ("failure.hub_repository",),
+    Cause.NO_REVISION: ("failure.hub_revision",),
+    Cause.NOT_IN_REPOSITORY: ("failure.hub_path",),
+    Cause.TOKEN_NOT_FOR_MIRROR: ("group.token_for_mirror",),
+    Cause.NODE_CHOSEN: ("placement.chosen", "placement.moved", "placement.by_user", "released.completed"),
+    Cause.SERVER_UNREACHABLE: ("waiting.unknown_host", "waiting.no_connection"),
+    Cause.BACKING_OFF: ("waiting.retry", "waiting.throttled", "waiting.cause", "cluster.more_throttled"),
+    Cause.NEEDS_REVIEW: ("auth.paused_for_review",),
+    Cause.COPYING: ("copy.to", "copy.delivering"),
+    Cause.COPY_BLOCKED: ("copy.waiting",),
+    Cause.TOO_FEW_COPIES: ("copy.too_few",),
+    Cause.SOURCE_CHANGED: ("sync.changed",),
+    Cause.UPDATE_CANCELED: ("sync.canceled_update",),
+    Cause.NODE_STARTING: ("health.starting",),
+    Cause.NODE_UNREACHABLE: ("peer.unreachable",),
+    Cause.NODE_OFFLINE: (
+        "unavailable.offline",
+        "cluster.offline",
+        "cluster.offline_waiting",
+        "cluster.offline_restarted",
+    ),
+    Cause.NODE_GONE: ("cluster.offline_for_good",),
+    Cause.MAJORITY_GONE: ("cluster.recover_hint",),
+    Cause.AWAY_FROM_HOME: ("cluster.private",),
+    Cause.WRONG_CLOCK: ("cluster.clock_ahead", "cluster.clock_behind"),
+    Cause.NEEDS_ATTENTION: ("attention.count",),
+    Cause.NO_DEFAULT_TARGET: ("attention.deliver_to", "attention.removed_target"),
+    Cause.NO_RULE_TARGET: ("attention.delivery_rules",),
+    Cause.NOT_JOINED: ("join.waiting", "join.waiting_for_locked", "join.waiting_for_creator", "cluster.other"),
+    Cause.REMOVED: ("join.removed",),
+    Cause.REMOVED_FROM_LOCKED: ("join.removed_from_locked",),
+    Cause.NEEDS_INVITATION: ("join.locked",),
+    Cause.WRONG_SECRET: ("join.wrong_secret",),
+    Cause.TOKEN_NEEDED: ("auth.token_needed",),
+    Cause.NOT_PERMITTED: ("auth.admin_needed", "auth.owner_needed"),
+    Cause.LOCK_UNCONFIRMED: ("auth.unconfirmed", "auth.unconfirmed_no_path"),
 }
 """The exact codes of the messages that report each cause. A code has at most one cause, and most have none."""
 
@@ -74,9 +217,40 @@ def causes_in(message: str) -> set[Cause]:
     return {_CAUSE_BY_CODE[code] for code, _ in _quoted_errors(message) if code in _CAUSE_BY_CODE}
 
 
+def quoted_cause(value: object) -> Cause | None:
+    """Return the cause of a message that is one of the values of another, in the API's form."""
+    return cause_of(str(value.get("code"))) if isinstance(value, dict) else None
+
+
 def blames_older_files(message: str) -> bool:
     """Return whether a message or its bare code says that a folder keeps the files of an earlier download."""
     return _code_of(message) in OLDER_FILES_CODES
+
+
+def quoted_error(message: str) -> str:
+    """Return the error that a message quotes; empty if it quotes none."""
+    return str(_values_of(message).get("error", ""))
+
+
+def names_server(message: str) -> bool:
+    """Return whether the message itself names the host or the proxy that has failed."""
+    return not _values_of(message).keys().isdisjoint({"host", "proxy"})
+
+
+def http_status_in(message: str) -> int | None:
+    """Return the HTTP status that a message or an error that it quotes reports; None if there is none."""
+    status = str(details_of(message).get("status", ""))
+    return int(status) if re.fullmatch("[0-9]{3}", status) else None
+
+
+def details_of(message: str) -> Values:
+    """Return the values of a message and of the errors that it quotes, such as `host`. Use them only to show them."""
+    return {name: value for _, values in _quoted_errors(message) for name, value in values.items()}
+
+
+def _values_of(message: str) -> Values:
+    _, values = parse(message) or ("", {})
+    return values
 
 
 def _code_of(message: str) -> str:

@@ -23,9 +23,6 @@ from ariacluster.messages import Values, text_fields
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.error_documents import Problem
 
-SERVER_WAITS = ("waiting.unknown_host", "waiting.no_connection")
-"""Reason codes of a task that can't reach its server."""
-
 
 class BatchItem(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result for one download of a batch, an import or a bulk action."""

@@ -10,6 +10,7 @@ from nicegui import app
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import RedirectResponse, Response
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import (
     AriaClusterError,
     Forbidden,
@@ -162,7 +163,7 @@ class LoginForms:
             offline = (await change).offline
             warning = t("account.offline_nodes", nodes=", ".join(offline)) if offline else ""
         except UnknownOutcome as error:
-            if not error.message.startswith("auth.unconfirmed"):
+            if cause_of(error.message) is not Cause.LOCK_UNCONFIRMED:
                 raise
             warning = translate(error.message)
         await self._logins.recheck()

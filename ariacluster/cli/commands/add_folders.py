@@ -25,6 +25,7 @@ from ariacluster.cli.views.group_view import (
 from ariacluster.client.address import URL_VARIABLE
 from ariacluster.client.client import NodeClient
 from ariacluster.domain import folder_links
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotAFolder, NotEnoughSpace
 from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.hub_links import is_hub_link
@@ -149,7 +150,7 @@ class GroupAdder:
         try:
             return await send(replace(request, defaults=self.hub.with_token(link, request.defaults)))
         except InvalidInput as error:
-            if not (self.hub.saved_token and error.message.startswith("group.token_for_mirror")):
+            if not (self.hub.saved_token and cause_of(error.message) is Cause.TOKEN_NOT_FOR_MIRROR):
                 raise
             # An earlier `hf auth login` must not keep the user from getting a public model.
             self.output.note("The cluster's mirror gets your saved token only if you name it with `--hf-endpoint`.")

@@ -17,6 +17,7 @@ from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client import local_nodes
 from ariacluster.client.address import configured_token, locate
 from ariacluster.client.client import NodeClient
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Forbidden, Unauthorized
 from ariacluster.domain.member import host_port
 from ariacluster.host import terminal
@@ -56,7 +57,7 @@ async def _create_link(node_url: str, token: str) -> LoginLinkResource:
         async with NodeClient(node_url, token=token) as client:
             return await client.create_login_link()
     except (Forbidden, Unauthorized) as error:
-        if not error.message.startswith("auth."):
+        if cause_of(error.message) not in (Cause.TOKEN_NEEDED, Cause.NOT_PERMITTED):
             raise
         raise Forbidden(
             f"You are not the owner of the node at {node_url}. Run `ariacluster ui` on its machine, as the user who runs the "

@@ -11,12 +11,12 @@ from ariacluster.cli.output import PIPE_WIDTH
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
 from ariacluster.cli.views.group_view import skipped_lines
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.task import CopyState, Trouble
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY
 from ariacluster.host.terminal import quote
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.task_resources import (
-    SERVER_WAITS,
     GroupResource,
     LiveResource,
     LocationResource,
@@ -303,15 +303,12 @@ def reason_text(task: TaskResource) -> str:
         return f"needs a new link: {error}" if task.needs_link and not (task.login_host or task.needs_login) else error
     if task.attention == Trouble.CHOICE:
         return f"choose its files: ariacluster show {task.id}"
-    # A `placement.*` reason only says why the task's node was chosen, so it is not shown as a problem.
-    if task.reason_code.startswith("placement."):
-        return ""
-    return "" if task.is_settled and not task.reason_code.startswith(("copy.", "seeding.", "sync.")) else task.reason
+    return "" if cause_of(task.reason_code) is Cause.NODE_CHOSEN else task.reason
 
 
 def obstacles(task: TaskResource) -> list[str]:
     """Return a sentence for each node that can't get the task's files now."""
-    if task.reason_code == "copy.too_few":
+    if cause_of(task.reason_code) is Cause.TOO_FEW_COPIES:
         return [task.reason]
     blocked = (transfer for transfer in task.transfers if transfer.reason)
     return [to_text(message("copy.waiting", node=transfer.node.name, reason=transfer.reason)) for transfer in blocked]
@@ -404,10 +401,11 @@ def _under_one_label(label: str, values: Iterable[Text]) -> list[tuple[str, Text
 
 def _reason_label(task: TaskResource) -> str:
     """Return the label under which the details show `task.reason`, which depends on what that explains."""
-    if (task.result and not task.is_settled) or task.reason_code.startswith("seeding."):
-        return "files"
-    if task.reason_code in SERVER_WAITS or task.attention == Trouble.OUTDATED:
+    cause = cause_of(task.reason_code)
+    if cause is Cause.SERVER_UNREACHABLE or task.attention == Trouble.OUTDATED:
         return "reason"
+    if task.result and cause is not Cause.NODE_CHOSEN:
+        return "files"
     if task.node_id:
         return "chosen for"
     return "waiting for" if task.status == "pending" else "reason"

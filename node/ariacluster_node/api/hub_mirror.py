@@ -13,6 +13,7 @@ from urllib.parse import parse_qs
 import structlog
 from aiohttp import web
 
+from ariacluster.domain.causes import Cause, causes_in, http_status_in
 from ariacluster.domain.errors import AriaClusterError, NotEnoughSpace, NotFound, Unauthorized
 from ariacluster.domain.hub_links import HubFolder, parse_address
 from ariacluster.domain.listing import Entry
@@ -28,7 +29,6 @@ from ariacluster_node.api.services import read_services
 from ariacluster_node.models.hub_catalog import HubCatalog
 from ariacluster_node.models.known_models import Commit, oid_of
 from ariacluster_node.models.mirror import Mirror, Request, WrongContent
-from ariacluster_node.state.retry import details_of
 from ariacluster_node.system.concurrency import in_turns
 
 log = structlog.get_logger()
@@ -48,14 +48,14 @@ _DOWNLOAD_RANGE = re.compile(r"(?:bytes=\d+-)?")
 """Matches the header `Range` of a client that saves the whole file: it is missing, or resumes at an offset."""
 
 _HUB_ERRORS = {
-    "failure.hub_gated": ("GatedRepo", "mirror.gated"),
-    "failure.hub_repository": ("RepoNotFound", "mirror.no_repository"),
+    Cause.REPOSITORY_GATED: ("GatedRepo", "mirror.gated"),
+    Cause.NO_REPOSITORY: ("RepoNotFound", "mirror.no_repository"),
     # Without a login, the real hub answers an unknown repository name with no `X-Error-Code`. The mirror adds one, because its
     # clients need that header when they use plain HTTP.
-    "failure.login": ("RepoNotFound", "mirror.no_repository"),
-    "failure.not_found": ("RepoNotFound", "mirror.no_repository"),
-    "failure.hub_revision": ("RevisionNotFound", "mirror.no_revision"),
-    "failure.hub_path": ("EntryNotFound", "failure.hub_path"),
+    Cause.LOGIN_NEEDED: ("RepoNotFound", "mirror.no_repository"),
+    Cause.NOT_FOUND: ("RepoNotFound", "mirror.no_repository"),
+    Cause.NO_REVISION: ("RevisionNotFound", "mirror.no_revision"),
+    Cause.NOT_IN_REPOSITORY: ("EntryNotFound", "failure.hub_path"),
 }
 """For each message about a refusal of the real hub: the `X-Error-Code` and the message that the mirror's client gets."""
 
@@ -117,9 +117,10 @@ def is_for_mirror(request: web.Request) -> bool:
 
 def hub_error_response(error: AriaClusterError) -> web.Response:
     """Return an error in the hub's form. Clients choose their exception by `X-Error-Code`, and print `X-Error-Message`."""
-    details = details_of(error.message)
-    if hub_error := _HUB_ERRORS.get(details.get("error", "")):
-        return _error(int(details.get("status", 404)), *hub_error)
+    causes = causes_in(error.message)
+    for cause, hub_error in _HUB_ERRORS.items():
+        if cause in causes:
+            return _error(http_status_in(error.message) or 404, *hub_error)
     if isinstance(error, Unauthorized):
         return _error(401, "", "mirror.token_needed")
     if isinstance(error, NotEnoughSpace):

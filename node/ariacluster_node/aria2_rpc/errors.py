@@ -1,6 +1,7 @@
 """The errors of aria2's RPC interface, with their codes and HTTP statuses, and the errors of downloads."""
 
 from ariacluster.domain.aria2_options import LAST_ERROR_CODE
+from ariacluster.domain.causes import Cause, cause_of, details_of, http_status_in
 from ariacluster.domain.task import FINAL, Failure, Task, TaskState, name_of
 from ariacluster.domain.url_parser import info_hash_of
 from ariacluster.messages import to_text
@@ -41,8 +42,8 @@ _WORDS = {
 }
 """aria2 1.37's own message for each error that the node detects instead of aria2. Programs search for these words."""
 
-_BROKEN_RESPONSES = {"detail.closed": "Got EOF from the server.", "detail.malformed": "Bad Status-Line"}
-"""aria2's messages for a response that ends early or is not HTTP, by the gateway's code for the fault."""
+_BROKEN_RESPONSES = {Cause.CONNECTION_CLOSED: "Got EOF from the server.", Cause.MALFORMED_RESPONSE: "Bad Status-Line"}
+"""aria2's messages for a response that ends early or is not HTTP."""
 TOO_LARGE = "The response is too large. Ask for fewer downloads or keys at a time."
 
 MAX_MESSAGE_CHARS = 1_000
@@ -109,20 +110,21 @@ def _describe(task: Task, failure: Failure, reason: str) -> tuple[int, str]:
 
 def _as_in_aria2(task: Task, failure: Failure) -> tuple[int, str]:
     """Return the error code and the message that aria2 itself would report for this failure."""
-    code, details = failure.code, retry.details_of(failure.message)
+    code, details = failure.code, details_of(failure.message)
     detail = str(details.get("detail") or details.get("reason") or "unknown")
     if code == retry.NOT_FOUND and retry.not_found_left(task) == 0:
         return TOO_OFTEN_NOT_FOUND, f"Reached max-file-not-found count={task.spec.options['max-file-not-found']}"
     if "aria2_text" in details:
         return code, str(details["aria2_text"])
-    if "status" in details and code not in (retry.NOT_FOUND, retry.LOGIN_FAILED):
-        words = f"The response status is not successful. status={details['status']}"
+    if (status := http_status_in(failure.message)) and code not in (retry.NOT_FOUND, retry.LOGIN_FAILED):
+        words = f"The response status is not successful. status={status}"
         return code if code == retry.OVERLOADED else retry.BAD_RESPONSE, words
+    cause = cause_of(detail)
     # aria2 has the same error for a timeout while connecting as for any other timeout.
-    if detail == "detail.timeout":
+    if cause is Cause.TIMED_OUT:
         return retry.TIMEOUT, _WORDS[retry.TIMEOUT]
-    if detail in _BROKEN_RESPONSES:
-        return retry.UNKNOWN_ERROR, _BROKEN_RESPONSES[detail]
+    if cause in _BROKEN_RESPONSES:
+        return retry.UNKNOWN_ERROR, _BROKEN_RESPONSES[cause]
     info_hash = task.torrent.info_hash if task.torrent else "".join(map(info_hash_of, task.spec.urls[:1]))
     host = details.get("host", "the server")
     return code, _WORDS.get(code, "").format(host=host, detail=to_text(detail), name=name_of(task), info_hash=info_hash)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_tracker
 from ariacluster.domain import task_validation
-from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.causes import Cause, cause_of, details_of
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.domain.torrent import Torrent
@@ -31,7 +31,6 @@ from ariacluster_node.aria2_rpc.options import shown_urls
 from ariacluster_node.aria2_rpc.task_lists import STOPPED, WAITING, TaskLists, aria2_status, is_active
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.file_locations import Folders, folders_of, target_folders
-from ariacluster_node.state.retry import details_of
 from ariacluster_node.tasks.contained_files import (
     FETCH_TIMEOUT_S,
     MAX_CACHED_BYTES,

@@ -6,9 +6,10 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import structlog
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, ConfigError, Conflict, Forbidden, NoLeader, StartFailed
 from ariacluster.domain.member import Member
-from ariacluster.messages import message, split, to_text
+from ariacluster.messages import message, to_text
 from ariacluster.node_settings import Settings
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
@@ -369,9 +370,9 @@ class Bootstrap:
         """Return a message about why this node waits, with the name of the other node if that is known."""
         names = {node.api_address: node.node_name for node in self._discovered.nodes()}
         node, reason = names.get(api_address, api_address), error.message
-        if reason == "join.locked":
+        if cause_of(reason) is Cause.NEEDS_INVITATION:
             reason = message("join.needs_invitation", staying=node, moving=self._local_node.member.name)
-        elif split(reason)[0] == "peer.unreachable":
+        elif cause_of(reason) is Cause.NODE_UNREACHABLE:
             reason = message("join.unreachable", reason=reason, advice=cluster_choice.advise_opening(api_address))
         return message("join.waiting", node=node, reason=reason)
 

@@ -25,6 +25,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import (
     AriaClusterError,
     ClusterMerging,
@@ -92,10 +93,10 @@ CHUNK_SIZE = 200
 MERGE_TIMEOUT_S = 20.0
 """Seconds that an API request waits for the move to another cluster. The move goes on after the request has timed out."""
 
-_LOCKOUTS = ("join.removed_from_locked", "join.locked")
+_LOCKOUTS = (Cause.REMOVED_FROM_LOCKED, Cause.NEEDS_INVITATION)
 """The refusals which mean that this node is no longer a member, and that the cluster is locked."""
 
-_EXCLUSIONS = (*_LOCKOUTS, "join.removed", "join.wrong_secret")
+_EXCLUSIONS = (*_LOCKOUTS, Cause.REMOVED, Cause.WRONG_SECRET)
 """The refusals which mean that this node is no longer a member."""
 
 
@@ -255,7 +256,7 @@ class ClusterMerge:
                     node.api_address, pinned=True, disconnected=local_node.has_registered
                 )
             except AriaClusterError as error:
-                return error.message if error.message in _EXCLUSIONS else None
+                return error.message if cause_of(error.message) in _EXCLUSIONS else None
             if response.membership.cluster_id == own.cluster_id:
                 local_node.learn(response.membership)
             return ""
@@ -266,7 +267,7 @@ class ClusterMerge:
         if answers:
             # A stranger could remove this node just before the cluster is locked, so that it never learns of the lock.
             # The node has all secrets of the cluster, so it must stop serving strangers all the same.
-            await local_node.set_locked_out(any(answer in _LOCKOUTS for answer in answers))
+            await local_node.set_locked_out(any(cause_of(answer) in _LOCKOUTS for answer in answers))
         elif local_node.lock is None and any(node.locked for node in known):
             # A member behind a firewall can't be asked. Its announcement proves nothing, but is enough to be careful.
             await local_node.set_locked_out(True)

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.host import firewall
 from ariacluster.messages import to_text
 from ariacluster.protocol.cluster_resources import RouteResource
@@ -55,6 +56,6 @@ def _evaluate_own_ports(me: MemberFields) -> list[Finding]:
 
 def evaluate_member_clocks(status: StatusFields) -> list[Finding]:
     """Confirm that the clocks agree. The node compares them through its leader, and reports a wrong one as a problem."""
-    if status.cluster.leader is None or any(code.startswith("cluster.clock_") for code in status.problem_codes):
+    if status.cluster.leader is None or Cause.WRONG_CLOCK in map(cause_of, status.problem_codes):
         return []
     return [ok(CLOCKS, "The clocks of the cluster agree.")]

@@ -18,6 +18,7 @@ import msgspec
 from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Unauthorized, Unavailable
 from ariacluster.domain.member import is_address
 from ariacluster.messages import to_text
@@ -410,7 +411,7 @@ def evaluate_cluster(status: StatusFields) -> list[Finding]:
             )
         ]
     reported = [
-        Finding(CLUSTER, "problem" if code.startswith("path.") else "warning", text)
+        Finding(CLUSTER, "problem" if cause_of(code) is Cause.NO_PATH else "warning", text)
         for text, code in zip_longest(status.problems, status.problem_codes, fillvalue="")
     ]
     if cluster.private and reported:

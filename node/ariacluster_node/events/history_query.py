@@ -167,7 +167,8 @@ def _setting_changes(detail: str) -> list[str]:
         name, has_value, value = line.partition("=")
         label = "set.slow_mode" if name == "slow_mode_until" else f"set.{name}"
         if label in texts():
-            changes.setdefault(label, _setting_change(name, value) if has_value else label)
+            change = _setting_change(name, value) if has_value else message("event.setting_new", label=label)
+            changes.setdefault(label, change)
     return list(changes.values())
 
 

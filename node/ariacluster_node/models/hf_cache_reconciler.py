@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 
 import structlog
 
+from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
 from ariacluster.domain.file_names import split_path
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
@@ -31,7 +32,6 @@ from ariacluster_node.models.hf_cache_links import CacheLinks, Link, Snapshot
 from ariacluster_node.models.known_models import by_path, oid_of
 from ariacluster_node.models.provenance import genuine_repository, is_file_of_commit
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.retry import is_file_in_use
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import BLOCK_BYTES, ManifestFile
@@ -359,7 +359,7 @@ class HfCacheReconciler:
         except NoHardLinks:
             raise
         except Unavailable as error:
-            if is_file_in_use(error.message):
+            if Cause.FILE_IN_USE in causes_in(error.message):
                 raise _CacheFailed(error.message) from None
             raise _CacheFailed(message("hf_cache.unwritable", error=error.message)) from None
 

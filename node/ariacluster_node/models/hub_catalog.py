@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import ListingFailed, Overloaded
 from ariacluster.domain.hub_links import SOURCE, HubFolder
 from ariacluster.domain.listing import Entry
@@ -16,7 +17,6 @@ from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.models.known_models import Commit, KnownModels, by_path
 from ariacluster_node.sources.hugging_face import commit_in
 from ariacluster_node.sources.interface import Lister
-from ariacluster_node.state.retry import details_of
 from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 
 MAX_FILES = 100_000
@@ -118,7 +118,7 @@ class HubCatalog:
             try:
                 await self._request(file.url, "HEAD")
             except ListingFailed as error:
-                if details_of(error.message).get("error") == "failure.hub_gated":
+                if Cause.REPOSITORY_GATED in causes_in(error.message):
                     raise
 
     def ref_of(self, commit: Commit) -> str:

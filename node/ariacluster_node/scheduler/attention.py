@@ -12,7 +12,7 @@ import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.causes import Cause, cause_of, causes_in
 from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.messages import message
@@ -23,14 +23,7 @@ from ariacluster_node.state.delivery_rules import parse_rules, targets
 from ariacluster_node.state.file_locations import folders_of, folders_with_files
 from ariacluster_node.state.origin_servers import common_outage, origins_of
 from ariacluster_node.state.queue import NO_REQUIREMENTS, Requirements, requirements_of
-from ariacluster_node.state.retry import (
-    connection_failure,
-    counts_tries,
-    is_folder_link,
-    is_unknown_host,
-    login_host,
-    needs_login,
-)
+from ariacluster_node.state.retry import connection_failure, counts_tries, is_folder_link, login_host, needs_login
 
 UNKNOWN_HOST_MS = 30_000
 """A task needs attention if its host name was not found for this long, and has never answered: it is probably misspelled."""
@@ -146,7 +139,7 @@ def _server_due(task: Task) -> int:
 
 def _patience_ms(error: str, *, has_answered: bool) -> int:
     """Return how long a server may be unreachable with this error before its tasks need attention."""
-    return UNKNOWN_HOST_MS if not has_answered and is_unknown_host(error) else LONG_OUTAGE_MS
+    return UNKNOWN_HOST_MS if not has_answered and Cause.UNKNOWN_HOST in causes_in(error) else LONG_OUTAGE_MS
 
 
 def awaited_origins(task: Task) -> tuple[str, ...]:

@@ -7,18 +7,18 @@ import hashlib
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from ariacluster.domain.causes import Cause, blames_older_files, cause_of
+from ariacluster.domain.causes import Cause, blames_older_files, cause_of, causes_in, quoted_error
 from ariacluster.domain.member import UNKNOWN_FREE, Member
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
-from ariacluster.messages import message, parse
+from ariacluster.messages import message
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
-from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries, is_unknown_host
+from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries
 
 PREFETCH_TASKS = 2
 """How many tasks a node gets beyond its slots, so that aria2 can start the next one without waiting for the leader."""
@@ -543,8 +543,8 @@ def server_wait_reason(state: ClusterState, task: Task, now: int) -> str:
 
 def _no_server_reason(error: str) -> str:
     """Return the message that a task waits because of this connection error. `error` is empty if the cause is unknown."""
-    if (parsed := parse(error)) and parsed[0] == "group.file_error":
+    if cause_of(error) is Cause.GROUP_FILE_FAILED:
         # The file's name is left out, because it may differ with each attempt, and the reason should stay the same.
-        error = str(parsed[1].get("error", ""))
-    code = "waiting.unknown_host" if is_unknown_host(error) else "waiting.no_connection"
+        error = quoted_error(error)
+    code = "waiting.unknown_host" if Cause.UNKNOWN_HOST in causes_in(error) else "waiting.no_connection"
     return message(code, error=error or "failure.unreachable")

@@ -8,6 +8,7 @@ from typing import Annotated, Literal, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.checksums import GIT_BLOB, MAX_BLOB_BYTES
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address, with_part
@@ -18,7 +19,6 @@ from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import clean_path, problem_of
 from ariacluster_node.sources.walk import Walk
-from ariacluster_node.state.retry import details_of
 from ariacluster_node.system.concurrency import in_turns
 
 T = TypeVar("T")
@@ -96,7 +96,7 @@ async def _find_revision(walk: Walk, folder: HubFolder) -> _Revision:
             return _decode(page.body, _Revision)
     except GatewayError as error:
         # The hub doesn't reveal whether a private repository exists, so a wrong name gets 401, too.
-        if details_of(error.message).get("error") in ("failure.login", "failure.not_found"):
+        if causes_in(error.message) & {Cause.LOGIN_NEEDED, Cause.NOT_FOUND}:
             raise status_error(error.status, name_of_server(folder.hub), 0, "RepoNotFound") from None
         raise
 
@@ -148,7 +148,7 @@ async def _check_access(walk: Walk) -> None:
         except GatewayError as error:
             # A refusal after a redirect may only mean that a signed link is not valid for HEAD. It counts if the hub says
             # "gated", because a renamed repository redirects, too.
-            is_from_hub = not error.is_redirected or details_of(error.message).get("error") == "failure.hub_gated"
+            is_from_hub = not error.is_redirected or Cause.REPOSITORY_GATED in causes_in(error.message)
             if error.status in (401, 403) and is_from_hub:
                 raise
 

@@ -4,6 +4,7 @@ import re
 from datetime import UTC, datetime
 
 from ariacluster import credential_detection
+from ariacluster.domain.causes import details_of
 from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.member import UNKNOWN_FREE, Member
@@ -18,7 +19,6 @@ from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.state.retry import (
     LOCAL_SERVER,
     WHOLE_PAGE,
-    details_of,
     final_failure,
     is_folder_link,
     login_host,

@@ -5,6 +5,7 @@ from itertools import islice
 
 import msgspec
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Seeding, Task, TaskState, after_transition
@@ -24,8 +25,6 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.file_locations import folders_with_files, short_hash
 from ariacluster_node.state.redownload import without_files
-
-_REVIEW_REASON = "auth.paused_for_review"
 
 _STATE_ORDER = (
     TaskState.PENDING,
@@ -127,7 +126,7 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
         "review",
         at,
         spec=without_replacing(task.spec),
-        reason=message(_REVIEW_REASON, id=task.id),
+        reason=message("auth.paused_for_review", id=task.id),
         not_before=0,
         is_reviewed=True,
         # Marking the last attempt as outdated keeps it from completing the task, and a group's keepers from copying its files.
@@ -137,7 +136,7 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
 
 def waits_for_review(task: Task) -> bool:
     """Return whether `paused_for_review` has paused the task."""
-    return task.state is TaskState.PAUSED and task.reason.startswith(_REVIEW_REASON)
+    return task.state is TaskState.PAUSED and cause_of(task.reason) is Cause.NEEDS_REVIEW
 
 
 def from_stranger(state: ClusterState, task: Task) -> Task:

@@ -8,6 +8,7 @@ from zlib import crc32
 
 import msgspec
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import PORTS, split
@@ -105,7 +106,7 @@ def common_outage(outages: Mapping[str, Mapping[str, Outage]], origins: tuple[st
 def hold_reason(origin: str, hold: Hold, now: int) -> str:
     """Return the message that tells users why all nodes wait for a busy origin server, and for how long."""
     time = format_wait((hold.until - now) / 1000)
-    if hold.cause.startswith(("failure.proxy ", "failure.redirected ")):
+    if cause_of(hold.cause) in (Cause.PROXY_FAILED, Cause.REDIRECT_FAILED):
         # A proxy or the target of a redirect is at fault, so the message doesn't blame the origin server.
         return message("waiting.retry", reason=hold.cause, time=time)
     reason = message("waiting.throttled", server=origin, time=time)

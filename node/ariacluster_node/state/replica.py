@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
 import structlog
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
@@ -251,7 +252,7 @@ class Replica:
     @property
     def was_removed(self) -> bool:
         """Whether another node has reported that this node was removed from the cluster."""
-        return self.exclusion in ("join.removed", "join.removed_from_locked")
+        return cause_of(self.exclusion) in (Cause.REMOVED, Cause.REMOVED_FROM_LOCKED)
 
     @property
     def unsynced(self) -> Collection[str]:

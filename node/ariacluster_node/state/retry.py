@@ -3,12 +3,12 @@
 Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides where the next attempt runs.
 """
 
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from ariacluster.domain.causes import Cause, causes_in
+from ariacluster.domain.causes import Cause, cause_of, causes_in, details_of, quoted_error
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, Task, TaskState
-from ariacluster.messages import message, parse
+from ariacluster.messages import message
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, number_option, origins_of
 
 MAX_NODES = 3
@@ -102,15 +102,6 @@ WHOLE_PAGE = 111
 WRONG_SIZE = 112
 """The error code for a response whose size differs from the listing of its folder. The partial file may still be good."""
 
-GOT_INDEX = "failure.folder_link"
-"""Message code for `WHOLE_PAGE` if the page is the index of a folder."""
-
-GOT_LOGIN_PAGE = "failure.login_page"
-"""Message code for `WHOLE_PAGE` if the page asks for a login."""
-
-CRASHED_ARIA2 = "failure.crashes"
-"""The message code of an attempt that crashed aria2. Such a failure has the error code 0, like other faults of a node."""
-
 
 class ErrorMeaning(NamedTuple):
     """The meaning of an error code."""
@@ -191,20 +182,6 @@ def meaning_of(code: int, text: str) -> ErrorMeaning:
     return MEANINGS.get(code, UNKNOWN)
 
 
-def details_of(text: str) -> dict[str, Any]:
-    """Return the values in the message of a failure and in the errors that it quotes, such as `host` and `status`."""
-    details: dict[str, Any] = {}
-    while parsed := parse(text):
-        details |= parsed[1]
-        text = str(parsed[1].get("error", ""))
-    return details
-
-
-def is_file_in_use(error: str) -> bool:
-    """Return whether the message, or an error that it quotes, says that a program on the node has a file open."""
-    return Cause.FILE_IN_USE in causes_in(error)
-
-
 def final_failure(task: Task) -> Failure | None:
     """Return the failure that has ended the task, if it has failed."""
     return task.failures[-1] if task.state is TaskState.FAILED and task.failures else None
@@ -212,22 +189,20 @@ def final_failure(task: Task) -> Failure | None:
 
 def is_folder_link(task: Task) -> bool:
     """Return whether the task failed because its link leads to a folder."""
-    return (last := final_failure(task)) is not None and last.message == GOT_INDEX
+    return (last := final_failure(task)) is not None and cause_of(last.message) is Cause.FOLDER_LINK
 
 
 def needs_login(task: Task) -> bool:
     """Return whether the task failed because its login is missing or wrong."""
-    text = last.message if (last := final_failure(task)) else ""
-    is_refused = details_of(text).get("error", text) in ("failure.login", "failure.ftp_login")
-    return is_refused or text.startswith(GOT_LOGIN_PAGE)
+    return (last := final_failure(task)) is not None and Cause.LOGIN_NEEDED in causes_in(last.message)
 
 
 def login_host(task: Task) -> str | None:
     """Return the host that has asked for a login, if the task failed because that host is not the one in its link."""
-    parsed = parse(last.message) if (last := final_failure(task)) else None
-    if parsed and parsed[0] == "failure.redirected":
-        parsed = parse(str(parsed[1].get("error")))
-    return str(parsed[1].get("host", "")) if parsed and parsed[0] == "failure.login_host" else None
+    error = last.message if (last := final_failure(task)) else ""
+    if cause_of(error) is Cause.REDIRECT_FAILED:
+        error = quoted_error(error)
+    return str(details_of(error).get("host", "")) if cause_of(error) is Cause.LOGIN_AT_OTHER_HOST else None
 
 
 def counts_tries(task: Task, fetched: int = 0) -> bool:
@@ -250,19 +225,6 @@ def connection_failure(task: Task) -> Failure | None:
         return None
     last = task.failures[-1]
     return last if last.kind is FailureKind.UNREACHABLE and last.code in (UNKNOWN_HOST, NO_CONNECTION) else None
-
-
-def is_unknown_host(error: str) -> bool:
-    """Return whether the message, or an error that it quotes, says that the server's name was not found."""
-    return _quotes(error, "failure.lookup", "failure.server_name")
-
-
-def _quotes(error: str, *codes: str) -> bool:
-    while parsed := parse(error):
-        if parsed[0] in codes:
-            return True
-        error = str(parsed[1].get("error", ""))
-    return False
 
 
 def max_attempts(task: Task, settings: ClusterSettings) -> int:
@@ -332,9 +294,9 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
     if failure.kind in (FailureKind.LOST, FailureKind.IN_USE):
         return False
     if counts_tries(task, failure.fetched):
-        if failure.message == "failure.undelivered":
-            # The files were downloaded, but lost before their delivery. That is progress only the first time.
-            return any(f.message == failure.message for f in task.failures)
+        if cause_of(failure.message) is Cause.LOST_BEFORE_DELIVERY:
+            # The download itself has succeeded. That is progress only the first time.
+            return any(cause_of(f.message) is Cause.LOST_BEFORE_DELIVERY for f in task.failures)
         return failure.kind is FailureKind.CONTENT or not _advanced(task, failure, by=1)
     if failure.kind in SERVER_PROBLEMS:
         return False
@@ -441,7 +403,7 @@ def _give_up_on_pattern(task: Task, failure: Failure) -> GiveUp | None:
     if sum((f.node, f.code) == (failure.node, FILE_SYSTEM_LIMIT) for f in failures) > 1:
         # This node's file system has refused the file twice. The retry came back here, so no other node is available.
         return GiveUp(failure.message)
-    if sum(f.message.startswith(f"{CRASHED_ARIA2} ") for f in failures) >= MAX_CRASHING_ATTEMPTS:
+    if sum(cause_of(f.message) is Cause.ARIA2_CRASHED for f in failures) >= MAX_CRASHING_ATTEMPTS:
         return GiveUp(failure.message)
     crashes_by_node = {f.node: f for f in failures if 0 <= f.ran < CRASH_WINDOW_MS}
     if len(crashes_by_node) >= MAX_NODES:

@@ -9,6 +9,7 @@ import msgspec
 import structlog
 
 from ariacluster.credential_detection import redact_message
+from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import Unavailable, UnknownOutcome, UnsupportedCommand, explain
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import FailureKind, Task
@@ -148,7 +149,7 @@ def attempt_failed(
     `kind` overrides the cause that follows from `code`, and `at_fault` blames this node whatever the code. `retry_after` (ms),
     `fetched` (bytes) and `permanent` are the fields of `Fail`.
     """
-    if code == retry.IO_ERROR and retry.is_file_in_use(reason):
+    if code == retry.IO_ERROR and Cause.FILE_IN_USE in causes_in(reason):
         kind = FailureKind.IN_USE
     elif at_fault or code == retry.IO_ERROR:
         kind = FailureKind.NODE

@@ -5,13 +5,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import ASSIGNED, DOWNLOADED, SYNCED_ON_SCHEDULE, Checkpoint, Task, TaskState, Trouble
 from ariacluster.domain.task_spec import GroupSpec, sync_delay_ms
 from ariacluster.messages import message, text_fields
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.task_resources import (
-    SERVER_WAITS,
     GroupResource,
     SkippedResource,
     SyncScheduleResource,
@@ -94,7 +94,7 @@ class TaskResources:
         if trouble is Trouble.OUTDATED:
             reason = why_outdated(task)
         reason = reason or self._reason(task, progress)
-        if task.state is TaskState.QUEUED and reason.startswith(SERVER_WAITS):
+        if task.state is TaskState.QUEUED and cause_of(reason) is Cause.SERVER_UNREACHABLE:
             # While a node only tests whether the server is back, users see the task as still pending.
             fields |= {"status": TaskState.PENDING.value, "node_id": None, "node_name": None, "worker_id": None}
         resource = task_resource(task, progress, self._names, reason, self._state.settings)

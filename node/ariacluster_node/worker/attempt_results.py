@@ -60,7 +60,7 @@ def error_meaning(download: Download) -> retry.ErrorMeaning:
 
 def aria2_crashed(task: Task, crashes: int) -> Fail:
     """Build the failure of a task that crashed aria2c `crashes` times on this node."""
-    return attempt_failed(task, 0, message(retry.CRASHED_ARIA2, n=crashes), at_fault=True)
+    return attempt_failed(task, 0, message("failure.crashes", n=crashes), at_fault=True)
 
 
 def page_message(task: Task, title: str, is_index: bool, obstacle: Obstacle | None = None) -> str:
@@ -78,9 +78,9 @@ def page_message(task: Task, title: str, is_index: bool, obstacle: Obstacle | No
     # accepted for aria2's clients, which expect to get it.
     names_page = any(split(url).path.endswith((".htm", ".html")) for url in spec.urls)
     if is_index and not (spec.out or spec.checksum or spec.from_rpc or names_page):
-        return retry.GOT_INDEX
+        return "failure.folder_link"
     if obstacle is Obstacle.LOGIN:
-        return message(retry.GOT_LOGIN_PAGE, name=name_of(task), text=title)
+        return message("failure.login_page", name=name_of(task), text=title)
     if obstacle is Obstacle.CONFIRMATION:
         return message("failure.confirmation_page", name=name_of(task), text=title)
     return title and message("failure.web_page", name=name_of(task), text=title)

@@ -10,7 +10,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.aria2_options import keeping_page
-from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.causes import Cause, cause_of, causes_in
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.name_conflicts import FILE_EXISTS, Naming, naming_of
 from ariacluster.domain.seeding import will_seed
@@ -22,7 +22,7 @@ from ariacluster_node.state import keepers
 from ariacluster_node.state.commands import Command, Start
 from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.handlers.file_handlers import files_hash
-from ariacluster_node.state.retry import IO_ERROR, is_file_in_use
+from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.storage.interface import PublishRequest, StagingFolder
 from ariacluster_node.worker.attempt_results import (
@@ -212,7 +212,7 @@ class Completion:
         before = self._postponed.get(task.id)
         backoff = before.backoff if before else Backoff(FIRST_PAUSE_S, MAX_PAUSE_S)
         pause = backoff.next_delay()
-        self._postponed[task.id] = Postponed(loop_time() + pause, backoff, is_file_in_use(reason))
+        self._postponed[task.id] = Postponed(loop_time() + pause, backoff, Cause.FILE_IN_USE in causes_in(reason))
         log.warning("not published", task=task.id, reason=to_text(reason), again_in=pause)
         if not self._replica.is_assigned_here(task):
             return []

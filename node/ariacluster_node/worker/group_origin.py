@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import secrets_in_link, without_login
 from ariacluster.domain import aria2_options, task_validation
 from ariacluster.domain.aria2_options import live_options
+from ariacluster.domain.causes import http_status_in
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.settings import ClusterSettings
@@ -258,7 +259,7 @@ class GroupOrigin:
         """
         if is_news:
             self._failures[scope] += 1
-        is_asked_to_wait = error.retry_after or retry.details_of(error.message).get("status") == "429"
+        is_asked_to_wait = error.retry_after or http_status_in(error.message) == 429
         if is_asked_to_wait or self._failures[scope] >= FAILURES_TO_HOLD:
             self._holds[scope] = error
 
@@ -493,6 +494,6 @@ def with_advice(group: Task, entry: Entry, code: int, reason: str) -> str:
     """Return the error of a file, with what the user can do about it."""
     if group.spec.urls and code in (retry.WRONG_SIZE, retry.WRONG_CHECKSUM, retry.NOT_FOUND):
         return message("failure.sync", error=reason, id=group.id)
-    if (entry.size or 0) > MAX_HUB_HTTP_BYTES and retry.details_of(reason).get("status") == "400":
+    if (entry.size or 0) > MAX_HUB_HTTP_BYTES and http_status_in(reason) == 400:
         return message("failure.hub_size", error=reason)
     return reason

@@ -12,6 +12,7 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns
+from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable, explain
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
 from ariacluster.domain.task import FailureKind, Result
@@ -482,7 +483,7 @@ class GroupRun:
                 self._published.add(file.row)
                 continue
             failure = GatewayError(retry.IO_ERROR, self._on_this_node(error.message))
-            if retry.is_file_in_use(error.message):
+            if Cause.FILE_IN_USE in causes_in(error.message):
                 self._file_in_use = failure
             else:
                 self._count_failure(file.row.entry_path, failure)

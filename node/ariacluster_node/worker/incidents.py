@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import structlog
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.messages import message, shorten, to_text
@@ -19,7 +20,7 @@ from ariacluster_node.state.commands import RecordIncident
 from ariacluster_node.state.history import MAX_DETAIL_CHARS
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, until_next
-from ariacluster_node.worker.worker import STARTING, Worker
+from ariacluster_node.worker.worker import Worker
 
 log = structlog.get_logger()
 
@@ -92,7 +93,7 @@ class Incidents:
         """Return why this node takes no tasks; empty if it does."""
         if self._worker.evacuate and not self._worker.problem:
             return message("health.disk_low", size=format_size(self._replica.state.settings.min_free))
-        return "" if self._worker.problem == STARTING else self._worker.problem
+        return "" if cause_of(self._worker.problem) is Cause.NODE_STARTING else self._worker.problem
 
     def _track(self, problem: str, begins: Kind, ends: Kind) -> None:
         """Queue the incident `begins` if `problem` has just appeared, or the incident `ends` if it has just become empty."""

@@ -46,9 +46,6 @@ from ariacluster_node.worker.usage_meter import UsageMeter
 
 log = structlog.get_logger()
 
-STARTING = "health.starting"
-"""The message code that `Worker.problem` has until the worker has checked the node for the first time."""
-
 POLL_INTERVAL_S = 1.0
 """Seconds between polls of aria2 when no event arrives. Also the rate of progress reports."""
 
@@ -110,7 +107,7 @@ class Worker:
         self._checkpoints = Checkpoints(context.replica)
         self._stalls = StallTracker()
         self._wake = context.wake
-        self.problem = STARTING
+        self.problem = "health.starting"
         """A message that says why this node accepts no tasks; empty if it accepts them."""
         self._speed_shares = speed_shares
         self._upload_shares = upload_shares

@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator
 
+from ariacluster.domain.causes import details_of, http_status_in
 from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.path_patterns import group_selector
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster_node.state.file_locations import folders_of
-from ariacluster_node.state.retry import details_of
 from tests.file_simulation.cluster import Cluster
 from tests.file_simulation.disks import Folder
 from tests.file_simulation.origin import MODEL
@@ -52,7 +52,7 @@ class GroupChecks:
 
     def when_failed(self, group: Task) -> Iterator[str]:
         """Check that after a bad file, the folder of the attempt lacks no more files than the error counts."""
-        if details_of(group.reason).get("status") != "404":
+        if http_status_in(group.reason) != 404:
             return
         machine = self._cluster.machines[(group.node or "")[0]]
         lacking = self._lacks(group, machine.folder)

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from ariacluster.cli import command_runner as cli_run
 from ariacluster.cli import discovery, task_watch
 from ariacluster.client.client import NodeClient
-from ariacluster.client.events import TOKEN_NEEDED, Disconnected, check_refusal
+from ariacluster.client.events import Disconnected, check_refusal
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import Conflict, Forbidden, TooManyGuesses, Unauthorized, UnknownOutcome
 from ariacluster.protocol.requests import SettingsPatch, ShareRequest, TaskCreate
@@ -66,7 +66,7 @@ async def test_watch_says_that_failover_needs_a_token_and_waits(
     await until(lambda: "GET /nodes" in api.requests[:-1])
     await api.stop()
     await until(lambda: bool(site.apis["beta"].requests))
-    assert await check_refusal(owner, Disconnected(TOKEN_NEEDED)) == Disconnected("auth.no_failover")
+    assert await check_refusal(owner, Disconnected("auth.token_needed")) == Disconnected("auth.no_failover")
     await api.start()
     await owner.remove(task.id)
     ran = await view

@@ -5,36 +5,21 @@ from collections.abc import Mapping
 from itertools import chain, repeat
 from typing import Any
 
+from ariacluster.domain.causes import Cause, cause_of, quoted_cause
 from ariacluster.messages import Values, message, message_or_text
 from ariacluster.protocol.cluster_resources import NodeResource, StatusResource
 
 WAITING = ("pending", "queued")
 """The statuses that the summary counts as waiting."""
 
-SELF_HEALING = ("waiting.", "cluster.more_throttled")
-"""The prefixes of the problem codes that get no banner, because they end without the user.
+WITHOUT_BANNER = (Cause.BACKING_OFF, Cause.NEEDS_ATTENTION)
+"""The problems that get no banner, because the rows of the waiting downloads or a link in the header already show them."""
 
-Such a problem means that a server has asked for a pause. The rows of the waiting downloads already show that.
-"""
+MISSING_TARGETS = {Cause.NO_DEFAULT_TARGET: "deliver_to", Cause.NO_RULE_TARGET: "delivery_rules"}
+"""The setting that the user has to correct, for each problem about a missing target for files."""
 
-ATTENTION_COUNT = "attention.count"
-"""The code of the problem that some downloads need attention. It gets no banner, but a link in the header."""
-
-MISSING_TARGETS = {
-    "attention.deliver_to": "deliver_to",
-    "attention.delivery_rules": "delivery_rules",
-    "attention.removed_target": "deliver_to",
-}
-"""The setting that the user has to correct, by the code of each problem about a missing target for files."""
-
-DISK_PROBLEMS = ("health.disk", "health.folder_full")
-"""The codes of a node's problems for which the banner offers ways to free disk space."""
-
-MISSING_PATH = "path."
-"""The prefix of the problem codes about two nodes that can't reach each other."""
-
-JOIN_PROBLEMS = ("cluster.other", "join.")
-"""The prefixes of the problem codes that get a Join button: there is another cluster, or this node was removed from its own."""
+JOIN_PROBLEMS = (Cause.NOT_JOINED, Cause.REMOVED, Cause.REMOVED_FROM_LOCKED, Cause.NEEDS_INVITATION, Cause.WRONG_SECRET)
+"""The problems that get a Join button: there is another cluster, or this node was removed from its own."""
 
 _COMMAND = re.compile(r"`((?:ariacluster|New-NetFirewallRule) [\w .:=,'-]+|sudo (?:ufw|firewall-cmd) [\w ,/=&-]+)`")
 """Matches a command in the text of a problem that the banner offers to copy."""
@@ -50,7 +35,7 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "version": status.version,
         "cluster": status.cluster.name,
         "private": status.cluster.private,
-        "away": "cluster.private" in status.problem_codes,
+        "away": Cause.AWAY_FROM_HOME in map(cause_of, status.problem_codes),
         "mode": status.cluster.mode,
         "access_version": status.cluster.access_version,
         "leader": {"id": leader.id, "name": leader.name} if leader else None,
@@ -100,16 +85,16 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
     found = [
         _reported(text, code, values, nodes)
         for text, (code, values) in zip(status.problems, codes, strict=False)
-        if not code.startswith(SELF_HEALING) and code != ATTENTION_COUNT
+        if cause_of(code) not in WITHOUT_BANNER
     ]
     if found and (status.cluster.works_alone or status.cluster.private):
         found[0] |= {"tone": "plain", "icon": "info", "to": None}
-    if found and status.problem_codes[:1] == ["cluster.recover_hint"]:
+    if found and status.problem_codes and cause_of(status.problem_codes[0]) is Cause.MAJORITY_GONE:
         gone = next((nodes[node.id] for node in status.cluster.missing if node.id in nodes), None)
         if gone:
             found[0] |= _removal(status.problem_values[0], gone)
     # A missing path goes first, because it is the reason why a node works alone, and only it says what to do.
-    return sorted(found, key=lambda problem: not problem["text"].startswith(MISSING_PATH))
+    return sorted(found, key=lambda problem: cause_of(problem["text"]) is not Cause.NO_PATH)
 
 
 def _removal(values: Values, node: NodeResource) -> dict[str, Any]:
@@ -128,15 +113,16 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
     }
     if commands := _COMMAND.findall(text):
         problem["commands"] = commands
-    if code.startswith(MISSING_PATH):
+    cause = cause_of(code)
+    if cause is Cause.NO_PATH:
         return problem | {"icon": "unplug", "to": "/nodes"}
-    if setting := MISSING_TARGETS.get(code):
-        return problem | {"setting": setting}
-    if code.startswith(JOIN_PROBLEMS):
+    if cause in MISSING_TARGETS:
+        return problem | {"setting": MISSING_TARGETS[cause]}
+    if cause in JOIN_PROBLEMS:
         problem["join"] = True
-    if code.startswith("cluster.offline"):
+    if cause in (Cause.NODE_OFFLINE, Cause.NODE_GONE):
         problem |= {"tone": "error", "icon": "cloud-off", "to": "/nodes"}
-    if code == "cluster.offline_for_good":
+    if cause is Cause.NODE_GONE:
         namesakes = [node for node in nodes.values() if node.name == values["node"] and node.status == "offline"]
         if len(namesakes) == 1:
             problem |= _removal(values, namesakes[0])
@@ -144,6 +130,6 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
     if matches:
         node = max(matches, key=lambda node: len(node.name))
         problem |= {"name": node.name, "to": f"/nodes/{node.id}"}
-        if code == "cluster.min_free" or (node.problem_code in DISK_PROBLEMS and node.problem in text):
+        if Cause.DISK_FULL in (cause, quoted_cause(values.get("problem"))):
             problem["full_disk"] = node.id
     return problem

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
-from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.causes import Cause, cause_of, quoted_cause
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import ATTENTION, INTACT, Trouble
@@ -42,12 +42,6 @@ STATUS_ICONS: dict[str, tuple[str, str]] = {
     "canceled": ("ban", "plain"),
 }
 """The icon and the tone (a color) of each status of a download."""
-
-FILE_REASON_PREFIXES = ("copy.", "file_error.", "seeding.", "sync.")
-"""Reason codes with these prefixes describe the files, not the choice of the node."""
-
-TRANSFER_PROGRESS = ("copy.to", "copy.delivering")
-"""The reason codes that are not shown, because they only repeat the progress of the task's transfers."""
 
 LIST_TABS: dict[str, tuple[str, ...]] = {
     "all": (),
@@ -382,26 +376,23 @@ def _reason(task: TaskResource) -> str:
 
     The reason why the scheduler chose its node is left out, because it is of no use to most people.
     """
-    is_stored = task.status == "completed" and not task.reason_code.startswith(FILE_REASON_PREFIXES)
-    if task.reason_code.startswith("placement.") or task.reason_code in TRANSFER_PROGRESS:
+    cause = cause_of(task.reason_code)
+    if cause in (Cause.NODE_CHOSEN, Cause.COPYING):
         return ""
-    if (
-        task.reason_code == "copy.waiting" and task.transfers
-    ):  # The page already names the node, so show only why it waits.
+    if cause is Cause.COPY_BLOCKED and task.transfers:
+        # The page already names the node, so show only why it waits.
         blocked = max(task.transfers, key=lambda transfer: transfer.reachable)
-        is_obvious = blocked.reason_code == "unavailable.offline"
+        is_obvious = cause_of(blocked.reason_code) is Cause.NODE_OFFLINE
         return "" if is_obvious else message_or_text(blocked.reason_code, blocked.reason_values, blocked.reason)
     if task.has_lost_files and task.damaged:
         # The task's own reason would also advise a retry, for which the page has a button.
         copy = task.damaged[0]
         return message_or_text(copy.reason_code, copy.reason_values, copy.reason)
     # The node's texts for the next two cases name CLI commands. The page has buttons instead, and lists the skipped entries.
-    if task.reason_code.startswith("group.skipped"):
+    if cause is Cause.ENTRIES_SKIPPED:
         return "task.reason.skipped"
-    if task.reason_code == "sync.changed":
+    if cause is Cause.SOURCE_CHANGED:
         return "task.reason.changed"
-    if is_stored and not task.attention:
-        return ""
     return message_or_text(task.reason_code, task.reason_values, task.error_message or task.reason)
 
 
@@ -428,16 +419,12 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
 
 def _group_advice(task: TaskResource) -> dict[str, Any] | None:
     """Return what may repair a failed or outdated group, in the form of `_advice`, or None if it needs no repair."""
-    quoted = task.reason_values.get("error")
-    has_other_commit = isinstance(quoted, dict) and cause_of(quoted.get("code", "")) is Cause.OTHER_COMMIT
-    if (
-        has_other_commit
-        or cause_of(task.reason_code) is Cause.OTHER_COMMIT
-        or task.reason_code == "sync.canceled_update"
-    ):
+    cause = cause_of(task.reason_code)
+    has_other_commit = Cause.OTHER_COMMIT in (cause, quoted_cause(task.reason_values.get("error")))
+    if has_other_commit or cause is Cause.UPDATE_CANCELED:
         return {"text": "task.advice.update_model", "actions": ["replace_changed"]}
     if task.attention == Trouble.OUTDATED and task.group and task.group.sync and task.group.sync.problem:
-        action = "replace_changed" if task.reason_code == "sync.changed" else "sync"
+        action = "replace_changed" if cause is Cause.SOURCE_CHANGED else "sync"
         return {"text": "task.advice.outdated", "actions": [action, "edit_schedule"]}
     if task.status != "failed":
         return None

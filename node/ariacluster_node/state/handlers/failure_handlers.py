@@ -9,9 +9,10 @@ from typing import Any
 
 import msgspec
 
+from ariacluster.domain.causes import http_status_in, names_server
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Task, TaskState
-from ariacluster.messages import message, parse
+from ariacluster.messages import message
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState, message_about
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release
@@ -49,8 +50,6 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         discard = command.permanent or (meaning.restart and not needs_link)
         retryable = _is_retryable(task, command, meaning)
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
-    parsed = parse(command.message)
-    message_values = parsed[1] if parsed else {}
     return Verdict(
         give_up=next_step.reason if isinstance(next_step, retry.GiveUp) else None,
         delay_ms=next_step.not_before - at if isinstance(next_step, retry.RetryAt) else 0,
@@ -60,7 +59,7 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         # A task that has run this long without crashing its node did not cause the earlier crashes either.
         clears_crashes=task.state is not TaskState.QUEUED and at - task.updated_at >= retry.CRASH_WINDOW_MS,
         since=failure.since,
-        names_host="host" in message_values or "proxy" in message_values,
+        names_host=names_server(command.message),
         is_throttled=isinstance(command, Fail) and _asks_for_fewer_requests(command),
     )
 
@@ -77,7 +76,7 @@ def _is_retryable(task: Task, command: Fail, meaning: retry.ErrorMeaning) -> boo
 
 def _asks_for_fewer_requests(command: Fail) -> bool:
     """Return whether the server has answered with Retry-After or with status 429 (Too Many Requests)."""
-    return command.retry_after > 0 or retry.details_of(command.message).get("status") == "429"
+    return command.retry_after > 0 or http_status_in(command.message) == 429
 
 
 def _back_off(state: ClusterState, task: Task, command: Fail, at: int) -> tuple[int, list[int]]:

@@ -32,17 +32,13 @@ export function translate(message) {
 const nested = (message) => (message?.code ? t(message.code, message.values) : translate(String(message)));
 // Translate a nested message without its final period, so that it can be part of a sentence.
 const clause = (message) => nested(message).replace(/[. ]+$/, "");
-// Translate one item of a list of clauses. An item that is only a setting's label means that the setting has changed
-// to a value that isn't shown.
-const listedClause = (part) =>
-  String(part?.code ?? part).startsWith("set.") ? t("event.setting_new", { label: part }) : clause(part);
 
 // Format the value of a placeholder. `kind` is the part after the colon in `{name:kind}`.
 function formatValue(value, kind) {
   if (kind === "size") return String(value).replace(".", texts["language.decimal"]);
   if (kind === "text") return nested(value);
   if (kind === "clause") return clause(value);
-  if (kind === "clauses") return [value].flat().map(listedClause).join("; ");
+  if (kind === "clauses") return [value].flat().map(clause).join("; ");
   if (kind === "phrases") return [value].flat().map(clause).join(", ");
   if (kind === "state") return choiceFormat.format([value].flat().map((state) => t(`task_state.${state}`)));
   if (typeof value === "number") return formatNumber(value);
