@@ -116,7 +116,7 @@ def read_torrent(data: bytes) -> Torrent:
         raise _invalid("torrent.no_info")
     if b"pieces" not in info and (b"meta version" in info or b"piece layers" in top):
         raise _invalid("torrent.version")
-    name, renamed = _path([info.get(b"name.utf-8", info.get(b"name"))], "torrent.field_name")
+    name, renamed = _path([info.get(b"name.utf-8", info.get(b"name"))], "torrent.field_name", is_name=True)
     files, single = _files(info, name, renamed=renamed)
     web_seeds = _urls(top.get(b"url-list"))
     if _expanded_chars(name, files, web_seeds) > MAX_EXPANDED_CHARS:
@@ -285,7 +285,7 @@ def _length(value: Value) -> int:
     return value
 
 
-def _path(values: list[Value], field: str) -> tuple[str, bool]:
+def _path(values: list[Value], field: str, *, is_name: bool = False) -> tuple[str, bool]:
     """Join the parts of a torrent's path into one that stays in its folder, and tell whether that differs from aria2's.
 
     As in aria2, a slash in a part separates folders, and empty parts are ignored. As in libtorrent, a control character becomes
@@ -298,7 +298,7 @@ def _path(values: list[Value], field: str) -> tuple[str, bool]:
     in_aria2 = "/".join(quote(part, safe="") if _BINARY.search(part) else part for part in parts)
     names = in_aria2.split("/")
     # Only the torrent's name can be absolute, because the paths of its files are appended to that name.
-    is_absolute = field == "torrent.field_name" and not names[0]
+    is_absolute = is_name and not names[0]
     if len(parts) < len(values) or is_absolute or not names[-1] or "." in names or ".." in names:
         raise _invalid(message("torrent.outside", field=field, path=repr(path[:200])))
     if _CONTROL.search(in_aria2):

@@ -1,7 +1,14 @@
 """Tests of the table that maps the codes of messages to their causes."""
 
+import re
+from pathlib import Path
+
 from ariacluster.domain.causes import CODES, OLDER_FILES_CODES, Cause, cause_of, causes_in
 from ariacluster.messages import message, texts
+
+ROOT = Path(__file__).parents[3]
+COMPARED_TEXT = re.compile(r'(?:[=!]= | in \(|starts[wW]ith\(+)"([a-z_]+\.[a-z_.]*)')
+"""Matches a comparison with a text that looks like a code, or like the start of one."""
 
 ALL_CODES = [code for codes in CODES.values() for code in codes]
 
@@ -27,3 +34,11 @@ def test_quoted_errors_count_only_in_causes_in() -> None:
 
     assert cause_of(error) is None
     assert causes_in(error) == {Cause.SENDER_FAILED, Cause.FILE_IN_USE}
+
+
+def test_no_other_module_compares_a_code() -> None:
+    folders = [ROOT / "ariacluster", ROOT / "node/ariacluster_node", ROOT / "ui/ariacluster_ui"]
+    files = [file for folder in folders for file in folder.rglob("*") if file.suffix in (".py", ".js")]
+    compared = {(file.name, text) for file in files for text in COMPARED_TEXT.findall(file.read_text("utf-8"))}
+
+    assert {(name, text) for name, text in compared if any(code.startswith(text) for code in texts())} == set()

@@ -158,12 +158,7 @@ export default {
       }));
     },
     pill: ({ task }) => statusPill(task, task.icon, task.tone),
-    // The reason without a leading node name, because the page shows the node above it.
-    reason() {
-      const text = translate(this.task.reason);
-      const start = `${nodeName(this.task.node)}: `;
-      return text.startsWith(start) ? text.slice(start.length) : text;
-    },
+    reason: ({ task }) => translate(task.reason),
     sizeText() {
       const { done, total, status } = this.task;
       if (status === "completed" || this.task.delivery?.waits) return format.size(total);
