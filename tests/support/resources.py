@@ -75,7 +75,7 @@ def completed(total: int, *, node: str = "alpha", path: str = "file.bin") -> dic
     return (
         running(total, total, node=node, speed=0)
         | stored
-        | {"status": "completed", "progress": 100.0, "connections": 0}
+        | {"status": "completed", "progress": 100.0, "connections": 0, "reason_code": "placement.chosen"}
     )
 
 

@@ -14,6 +14,7 @@ from aiohttp.typedefs import Handler
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import FailureKind, FileEntry, Result
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.messages import message
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.api.responses import error_response
 from ariacluster_node.api.server import client_limits
@@ -219,7 +220,9 @@ class ServedSite(FakeSite):
         row = self.leader().task(task)
         if row.assigned_to:
             return row.attempt, []
-        return row.attempt + 1, [Assign(task, row.attempt + 1, self.nodes[node].me.id, "the fewest downloads")]
+        member = self.nodes[node].me
+        reason = message("placement.chosen", node=member.name, reasons=["placement.next"])
+        return row.attempt + 1, [Assign(task, row.attempt + 1, member.id, reason)]
 
 
 @contextlib.asynccontextmanager

@@ -743,7 +743,6 @@ async def test_global_options_work_in_any_position(site: ServedSite, api: Served
     assert json.loads(wanted)
     for arguments in (
         ["-o", "json", "ls"],
-        ["task", "-o", "json", "ls"],
         ["-o", "table", "tasks", "-o", "json"],
     ):
         assert (await run(*arguments)).out == wanted

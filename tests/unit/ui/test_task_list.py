@@ -34,11 +34,13 @@ UNFINISHED = {"pending", "queued", "downloading"}
 class TestRows:
     def test_row_has_the_reason_or_the_error(self) -> None:
         assert list_row(task(1, status="queued", reason="The disk is full."))["reason"] == "The disk is full."
-        chosen = task(1, status="downloading", reason="next in queue", reason_code="placement.next")
+        chosen = task(1, status="downloading", reason="next in queue", reason_code="placement.chosen")
         assert list_row(chosen)["reason"] == ""
         assert list_row(task(1, status="pending", reason="no free slot"))["reason"] == "no free slot"
         assert list_row(task(1, **failed("The server says 404.")))["reason"] == "The server says 404."
-        assert list_row(task(1, status="completed", reason="least loaded"))["reason"] == ""
+        assert (
+            list_row(task(1, status="completed", reason="least loaded", reason_code="placement.chosen"))["reason"] == ""
+        )
 
     def test_only_changed_fields_are_sent(self) -> None:
         before, now = list_row(task(1)), list_row(task(1, completed_bytes=5))
