@@ -130,7 +130,9 @@ TRANSITIONS: dict[str, Transition] = {
     "take_over": Transition(
         frozenset({P, Q, D, *DOWNLOADED}), P, "a node that is cut off needs the files, and downloads them itself"
     ),
-    "sync": Transition(frozenset(TaskState), P, "a folder was synced or retried, or a user asked for it on another node"),
+    "sync": Transition(
+        frozenset(TaskState), P, "a folder was synced or retried, or a user asked for it on another node"
+    ),
     "relink": Transition(frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}), P, "a user added a new link"),
     "edit": Transition(frozenset({Q, D}), P, "a user changed an option that requires a restart"),
     "cancel": Transition(
@@ -346,6 +348,27 @@ class Checkpoint(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """For a group: the number of files that the attempt has given up."""
 
 
+class Provenance(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """The facts about a task's senders that decide whether it can be trusted. Only `state/trust.py` uses the fields."""
+
+    is_anonymous: bool = False
+    """Whether somebody without a credential has added the task or changed its spec."""
+    owner_nodes: tuple[str, ...] = ()
+    """The ids of the nodes whose owners have added or changed the task while the cluster was open."""
+    has_replaced_links: bool = False
+    """Whether the task's links were replaced while the cluster was open, so that they may lead to a stranger's server."""
+    had_untrusted_route: bool = False
+    """For a group: whether somebody who is neither an owner nor `admin` has ever given it a special route.
+
+    A proxy or a `Host` header may have supplied the listing, so this stays set when that option is removed.
+    """
+    is_reviewed: bool = False
+    """Whether the locked cluster has checked the task for a stranger's link, proxy or right to replace files.
+
+    The check happens only once, unless the spec is changed in an open cluster again.
+    """
+
+
 MAX_BITFIELD_BYTES = 4096
 """The size limit of `Checkpoint.pieces`: enough for a file of 32 GiB, and for nearly all torrents."""
 
@@ -427,28 +450,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """For a group: the last attempt that began before the latest sync. Attempts up to this one can't complete the task."""
     needed_space: tuple[tuple[str, int], ...] = ()
     """The nodes that have given the task back for lack of disk space, each with the bytes that the task needs there."""
-    # Anybody can add or change a task while the cluster is open. The next five fields record what a stranger may have done, so
-    # that locking the cluster can pause a risky task. `ClusterState.is_unowned` combines the first two.
-    is_anonymous: bool = False
-    """Whether somebody without a credential has added the task or changed its spec, so that it may be a stranger's."""
-    vouched_by: tuple[str, ...] = ()
-    """The ids of the nodes whose owners have added or changed the task while the cluster was open.
-
-    A stranger is the owner of any node that he adds, so the task counts as a stranger's once one of these nodes is removed. A
-    task that was added with one plain link records no node, because it can do no harm.
-    """
-    is_relinked: bool = False
-    """Whether the task's links were replaced while the cluster was open, so that they may lead to a stranger's server."""
-    is_rerouted: bool = False
-    """For a group: whether somebody who is neither an owner nor `admin` has ever given it a special route, such as a proxy.
-
-    Its files may then be forged, so the Hugging Face mirror and cache don't use them.
-    """
-    is_reviewed: bool = False
-    """Whether the locked cluster has checked the task for a stranger's link, proxy or right to replace files.
-
-    The check happens only once, unless the spec is changed in an open cluster again.
-    """
+    provenance: Provenance | None = None
+    """A record of what a stranger may have done to the task; None if there is nothing to note."""
     sync_check: SyncCheck | None = None
     """For a group with a `sync_schedule`: the result of the latest regular sync."""
     created_at: int

@@ -38,6 +38,7 @@ from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.sources import gguf
 from ariacluster_node.sources.interface import Lister, Listing
+from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import Command, Edit, RecordSyncCheck, Submit, Sync
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -276,7 +277,7 @@ class Groups:
         # group, which anybody can have added with a proxy.
         if added_secrets(self.credentials.decrypt(known.spec), requested) and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.other_route", id=known.id, name=name_of(known), field="options")
-        plan.is_suspect = self.replica.state.lock is not None and self.replica.state.is_unowned(known)
+        plan.is_suspect = self.replica.state.lock is not None and trust.is_unowned(known, self.replica.state.members)
         if plan.is_suspect and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.anonymous_route", id=known.id, name=name_of(known), field="options")
         self._absorb_twins(plan, known)

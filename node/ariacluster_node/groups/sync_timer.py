@@ -15,6 +15,7 @@ from ariacluster.domain.task import SYNCED_ON_SCHEDULE, CopyState, Task
 from ariacluster.domain.task_spec import spec_hash, sync_delay_ms
 from ariacluster.messages import message, shorten
 from ariacluster_node.groups.add_and_sync import Groups
+from ariacluster_node.state import trust
 from ariacluster_node.state.commands import Command, RecordSyncCheck
 from ariacluster_node.state.file_locations import folders_of, keeping_folders
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS, MAX_PAUSE_S
@@ -102,7 +103,7 @@ class SyncTimer:
 
     async def _commands_for(self, group: Task) -> list[Command]:
         expected_hash = spec_hash(group.spec)
-        if self._replica.state.lock and self._replica.state.needs_review(group):
+        if self._replica.state.lock and trust.needs_review(group, self._replica.state.members):
             return [RecordSyncCheck(group.id, expected_hash, message("sync.unreviewed", id=group.id))]
         try:
             await self._refresh_reports()

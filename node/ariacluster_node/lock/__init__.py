@@ -12,8 +12,8 @@ Where each rule is (some lie in lower packages, because the CLI or the state mac
 
 Four similar terms:
 - A request is *trusted* if it proves that its sender is an owner or an administrator (`Principal.is_trusted`).
-- A request is *anonymous* if it has no credential, which only an open node accepts. It marks its task (`Task.is_anonymous`).
-- A task is *unowned* if it is anonymous, or came from the owner of a node that is now removed (`ClusterState.is_unowned`).
+- A request is *anonymous* if it has no credential, which only an open node accepts. It marks its task (`Task.provenance`).
+- A task is *unowned* if it is anonymous, or came from the owner of a node that is now removed (`state/trust.py`).
 - An anonymous request to a standalone node *may be a stranger's*, because that node may have missed the locking of its
   cluster (`Submissions.may_be_stranger`).
 

@@ -6,6 +6,7 @@ from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, HubFolder, normali
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import Task
 from ariacluster.messages import message
+from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.handlers.lock_handlers import unowned_settings
 from ariacluster_node.storage.interface import ManifestFile
@@ -49,8 +50,7 @@ def _repository_of(group: Task) -> HubFolder | None:
 
 def _distrust(group: Task, repository: HubFolder, state: ClusterState, default_hub: str) -> str:
     """Return a message if an untrusted party may have influenced the group's listing, or else an empty string."""
-    # A proxy or a `Host` header may have supplied the listing and its checksums, even if that option was removed since.
-    if group.is_rerouted or (state.lock and state.is_unowned(group)):
+    if trust.may_be_forged(group, state.members, is_locked=state.lock is not None):
         return message("hf_cache.untrusted", id=group.id)
     if repository.hub not in _trusted_hubs(state, default_hub):
         return message("hf_cache.other_hub", hub=redact_url(repository.hub))

@@ -16,7 +16,7 @@ from ariacluster.domain.task_spec import GroupSpec, spec_hash, spec_size
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
 from ariacluster_node.peers.access import accepts
 from ariacluster_node.standalone.local_changes import STOPPED, LocalChange, login_digest_of
-from ariacluster_node.state import keepers
+from ariacluster_node.state import keepers, trust
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Cancel,
@@ -175,7 +175,8 @@ def _with_unauthorized_edits(
     has_run_here = own.attempt != change.base.attempt
     if known.state in FINAL and not has_run_here and (task.spec, task.state) == (known.spec, known.state):
         return known
-    task = replace(task, is_anonymous=known.is_anonymous or task.spec != known.spec)
+    if task.spec != known.spec:
+        task = trust.as_anonymous(task)
     return paused_for_review(cluster, task, max(own.updated_at, known.updated_at))
 
 
@@ -258,7 +259,7 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
         # The torrent is added a second time, because the commands may just have given the task the matching link.
         task = _with_torrent(state.tasks[own.id], own)
         if task.spec != cluster.tasks[own.id].spec:
-            task = _with_senders(task, own)
+            task = trust.with_senders_of(task, own)
     if own.result and own.result == task.result:
         task = _with_seeding(change, own, task)
         if own.hidden and task.state is own.state and not task.seeding:
@@ -269,18 +270,6 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
     if result == task.result:
         return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
     return task if _is_in_transit(own) else replace(task, kept_manifests=(*task.kept_manifests, result.manifest))
-
-
-def _with_senders(task: Task, own: Task) -> Task:
-    """Return the task with the marks from `own` that say who has changed it on this node. Locking the cluster needs them."""
-    return replace(
-        task,
-        is_anonymous=task.is_anonymous or own.is_anonymous,
-        vouched_by=tuple(sorted({*task.vouched_by, *own.vouched_by})),
-        is_relinked=task.is_relinked or own.is_relinked,
-        is_rerouted=task.is_rerouted or own.is_rerouted,
-        is_reviewed=task.is_reviewed and own.is_reviewed,
-    )
 
 
 def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_retried: bool) -> Task:

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 import msgspec
 from sortedcontainers import SortedDict
 
-from ariacluster.credential_detection import has_same_route
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
@@ -24,6 +23,7 @@ from ariacluster.messages import message
 from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster_node.peers.access import Invitation, Lock
 from ariacluster_node.peers.node_info import Membership
+from ariacluster_node.state import trust
 from ariacluster_node.state.commands import Outcome, Refusal
 from ariacluster_node.state.duplicates import active_torrent, identities
 from ariacluster_node.state.finished_tasks import FinishedTasks
@@ -68,27 +68,6 @@ They are all that commands change, except tasks, removed ids and events.
 """
 
 _VALUES = attrgetter(*VALUES)
-
-
-def is_risky(task: Task) -> bool:
-    """Return whether a task could do harm if a stranger has written it.
-
-    That is so if its links were replaced, if it chooses its own network route such as a proxy, or if it may overwrite files.
-    """
-    if task.is_relinked:
-        return True
-    spec = task.spec
-    if spec.options.get("allow-overwrite") == "true" or (spec.group and spec.group.listing.replace_asked_at):
-        return True
-    if spec.sync_schedule and spec.sync_schedule.replaces:
-        return True
-    return bool(spec.options or spec.headers) and not has_same_route(spec, TaskSpec(urls=()))
-
-
-def _gets_own_route(before: Task | None, task: Task) -> bool:
-    """Return whether a change gives the task a new network route, such as a proxy, that differs from the node's default."""
-    is_changed = before is None or not has_same_route(before.spec, task.spec)
-    return is_changed and not has_same_route(task.spec, TaskSpec(urls=()))
 
 
 class Mark(NamedTuple):
@@ -162,17 +141,11 @@ class ClusterState:
         self._last_assignments: dict[str, int] = {}
         self.assignments = 0
         """The number of assignments since this node loaded the state. It is not replicated, so it may differ between nodes."""
-        self.begin_proposal()
+        self.begin_proposal(trust.Sender())
 
-    def begin_proposal(self, *, is_anonymous: bool = False, is_untrusted: bool = False, asked_at: str = "") -> None:
-        """Reset the lists of changes and events for the next proposal, and remember who has sent it.
-
-        `is_anonymous` and `is_untrusted` are the proposal's fields. `asked_at` is the id of the node that received the client's
-        request, or empty if the cluster acts by itself.
-        """
-        self._is_anonymous = is_anonymous
-        self._is_untrusted = is_untrusted
-        self._asked_at = asked_at
+    def begin_proposal(self, sender: trust.Sender) -> None:
+        """Reset the lists of changes and events for the next proposal, and remember who has sent it."""
+        self._sender = sender
         self.changes: list[Change] = []
         self.members_changed = False
         self.notes: list[Note] = []
@@ -273,7 +246,7 @@ class ClusterState:
         ordered = map(reversed, known) if newest_first else known
         for seq in heapq.merge(*ordered, reverse=newest_first):
             task = self.tasks[self.order[seq]]
-            if self.lock and self.is_unowned(task):
+            if self.lock and trust.is_unowned(task, self.members):
                 continue
             if identities(task.spec).items() & wanted.items():
                 yield task
@@ -320,7 +293,7 @@ class ClusterState:
         before = self.tasks.get(task.id)
         if before is None or before.spec is not task.spec:
             check_indexable(task)
-            task = self._with_sender(before, task)
+            task = trust.with_sender(before, task, self._sender, is_locked=self.lock is not None)
         self.changes.append(Change(before, task))
         if before is not None:
             if before.spec is not task.spec:
@@ -333,39 +306,6 @@ class ClusterState:
         if task.assigned_to is not None and (before is None or before.attempt != task.attempt):
             self.assignments += 1
             self._last_assignments[task.assigned_to] = self.assignments
-
-    def _with_sender(self, before: Task | None, task: Task) -> Task:
-        """Return the new or edited task with marks that say who has sent the request, if that may have been a stranger.
-
-        Locking the cluster later uses these marks to find the tasks that need a review.
-        """
-        if self._is_untrusted and task.listing and _gets_own_route(before, task):
-            task = msgspec.structs.replace(task, is_rerouted=True)
-        is_open_request = self._is_anonymous or (self._asked_at and not self.lock)
-        if not is_open_request or (before is not None and before.spec == task.spec):
-            return task
-        if before is not None and before.spec.urls != task.spec.urls and not task.listing:
-            task = msgspec.structs.replace(task, is_relinked=True)
-        if self._is_anonymous:
-            return msgspec.structs.replace(task, is_anonymous=True, is_reviewed=False)
-        # A new task with one plain link can do no harm, so the node that has received the request is not recorded. The task
-        # then stays trusted even if that node is later removed from the cluster.
-        if before is None and len(task.spec.urls) == 1 and not task.listing and not is_risky(task):
-            return task
-        nodes = tuple(sorted({*task.vouched_by, self._asked_at}))
-        return msgspec.structs.replace(task, vouched_by=nodes, is_reviewed=False)
-
-    def is_unowned(self, task: Task) -> bool:
-        """Return whether a stranger may have added or changed the task.
-
-        A stranger can add a node to an open cluster, and is an owner on that node. So the request of an owner is trusted only
-        while the node that has received it is still a member.
-        """
-        return task.is_anonymous or any(node not in self.members for node in task.vouched_by)
-
-    def needs_review(self, task: Task) -> bool:
-        """Return whether the task may be a stranger's, and the locked cluster has not checked it yet."""
-        return not task.is_reviewed and self.is_unowned(task)
 
     def load(self, task: Task) -> None:
         """Add a task without recording a change, for example from a snapshot."""

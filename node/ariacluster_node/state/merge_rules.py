@@ -11,6 +11,7 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Seeding, Task, TaskState, after_transition
 from ariacluster.domain.task_spec import SyncSchedule, TaskSpec
 from ariacluster.messages import message
+from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Command,
@@ -122,13 +123,12 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
     if task.result:
         task = without_files(state, task, at)
     return after_transition(
-        task,
+        trust.as_reviewed(task),
         "review",
         at,
         spec=without_replacing(task.spec),
         reason=message("auth.paused_for_review", id=task.id),
         not_before=0,
-        is_reviewed=True,
         # Marking the last attempt as outdated keeps it from completing the task, and a group's keepers from copying its files.
         outdated_attempt=task.attempt,
     )
@@ -144,7 +144,7 @@ def from_stranger(state: ClusterState, task: Task) -> Task:
 
     The task may no longer overwrite files, and is paused. If it has already ended, only its seeding is paused.
     """
-    task = msgspec.structs.replace(task, is_anonymous=True, is_reviewed=False)
+    task = trust.as_anonymous(task)
     if not _has_ended(task):
         return paused_for_review(state, task, task.updated_at)
     seeding = Seeding.PAUSED if task.seeding else Seeding.NONE
@@ -195,7 +195,7 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
         known = existing.get(task.id)
         if known is not None and known.created_at >= shared_until:
             continue
-        if state.lock or not state.is_unowned(task) or (known and known.spec == task.spec):
+        if state.lock or not trust.is_unowned(task, state.members) or (known and known.spec == task.spec):
             restricted.load(task)
         elif known is None:
             restricted.load(from_stranger(state, _without_further_copies(task)))

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from ariacluster.domain.task import LATEST_MS
 from ariacluster_node.peers.access import accepts
+from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
 from ariacluster_node.state.commands import AttemptCommand, Command, ImportTask, Outcome, Proposal, Refusal, Submit
 from ariacluster_node.state.handlers import (
@@ -70,11 +71,8 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
     """Apply a committed proposal. A proposal id that was applied before changes nothing and returns the same outcomes."""
     if (known := state.recent_proposals.get(proposal.id)) is not None:
         return ApplyResult(known)
-    state.begin_proposal(
-        is_anonymous=proposal.is_anonymous,
-        is_untrusted=proposal.is_untrusted,
-        asked_at=proposal.node if proposal.requested_by else "",
-    )
+    asked_at = proposal.node if proposal.requested_by else ""
+    state.begin_proposal(trust.Sender(proposal.is_anonymous, proposal.is_untrusted, asked_at))
     state.command_version = max(state.command_version, proposal.version)
     settings, at = state.settings, min(max(proposal.at, 0), LATEST_MS)
     faults: list[Exception] = []

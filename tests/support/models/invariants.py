@@ -20,6 +20,7 @@ from ariacluster.domain.task import (
     FINAL,
     NO_DATA,
     FailureKind,
+    Provenance,
     Seeding,
     Task,
     TaskState,
@@ -674,9 +675,11 @@ def _without_sender(change: Change, proposal: Proposal) -> Change:
     before, after = change
     if after is None:
         return change
-    nodes, was_relinked = (before.vouched_by, before.is_relinked) if before else ((), False)
     if not proposal.requested_by or (before and before.spec == after.spec):
         return change
-    assert set(after.vouched_by) == {*nodes, proposal.node} or not (before or after.vouched_by)
-    assert after.is_relinked == (was_relinked or bool(before and before.spec.urls != after.spec.urls))
-    return Change(before, msgspec.structs.replace(after, vouched_by=nodes, is_relinked=was_relinked))
+    earlier = before.provenance if before else None
+    old, new = earlier or Provenance(), after.provenance or Provenance()
+    assert set(new.owner_nodes) == {*old.owner_nodes, proposal.node} or not (before or new.owner_nodes)
+    has_replaced_links = old.has_replaced_links or bool(before and before.spec.urls != after.spec.urls)
+    assert new == msgspec.structs.replace(old, owner_nodes=new.owner_nodes, has_replaced_links=has_replaced_links)
+    return Change(before, msgspec.structs.replace(after, provenance=earlier))

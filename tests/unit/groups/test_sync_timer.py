@@ -18,6 +18,7 @@ from ariacluster.protocol.task_resources import SyncScheduleResource
 from ariacluster.units import DAY, MINUTE
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.sources.interface import Listing
+from ariacluster_node.state import trust
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Pause, SetLock, Start
 from ariacluster_node.storage.interface import FileRow, ManifestFile
 from ariacluster_node.system.lifecycle import background_tasks
@@ -317,7 +318,7 @@ async def test_schedule_of_a_stranger_waits_for_a_review_after_the_lock(home: Ho
     await home.add(replace=replaces)
     await home.download()
     for node in home.nodes.values():
-        node.replica.state.put(replace(home.group, is_anonymous=True))
+        node.replica.state.put(trust.as_anonymous(home.group))
     await home.commit(SetLock(create_lock("a long password"), home.node.replica.state.access_version))
     home.serve(x=1, y=1)
     await home.wait(DAY)
@@ -325,7 +326,7 @@ async def test_schedule_of_a_stranger_waits_for_a_review_after_the_lock(home: Ho
     await home.node.groups.sync("d", SyncRequest())
     assert home.group.state is (TaskState.PAUSED if replaces else TaskState.PENDING)
     assert home.group.spec.sync_schedule == SyncSchedule(DAY, replaces=False)
-    assert not home.node.replica.state.needs_review(home.group)
+    assert not trust.needs_review(home.group, home.node.replica.state.members)
 
 
 async def test_schedule_changes_only_on_request(home: Home) -> None:

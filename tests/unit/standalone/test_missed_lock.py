@@ -191,4 +191,4 @@ def test_open_cluster_learns_that_a_merged_edit_was_anonymous() -> None:
     laptop.apply(edit(laptop.task, options={"all-proxy": "http://thief"}), credential=ANONYMOUS)
     cluster.apply(c.SetLock(None, cluster.state.access_version), edit(cluster.task, max_attempts=2))
     laptop.hand_over()
-    assert cluster.task.spec.options and cluster.task.is_anonymous
+    assert cluster.task.spec.options and cluster.task.provenance and cluster.task.provenance.is_anonymous

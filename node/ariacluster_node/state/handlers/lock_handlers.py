@@ -13,8 +13,8 @@ from ariacluster.domain.settings import (
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.peers.access import Invitation, Lock
-from ariacluster_node.state import merge_rules
-from ariacluster_node.state.cluster_state import Change, ClusterState, is_risky
+from ariacluster_node.state import merge_rules, trust
+from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.commands import (
     Invite,
     Outcome,
@@ -56,7 +56,7 @@ def risky_downloads(state: ClusterState) -> list[Task]:
     # Failed tasks are included. They are few, and a user who retries one with a login would send it to the stranger's proxy.
     unfinished = (task_state for task_state in TaskState if task_state not in _ENDED)
     tasks = (state.tasks[task_id] for task_state in unfinished for task_id in state.by_state[task_state].values())
-    return [task for task in tasks if is_risky(task) and state.needs_review(task)]
+    return [task for task in tasks if trust.is_risky(task) and trust.needs_review(task, state.members)]
 
 
 def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> None:
@@ -70,13 +70,13 @@ def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> 
         if before is None or before.state not in _ENDED or after is None or after.state in _ENDED:
             continue
         task = state.tasks.get(after.id)
-        if task is None or not state.needs_review(task):
+        if task is None or not trust.needs_review(task, state.members):
             continue
         # Only the spec from before the restart is judged. Changes in the restarting request come from a trusted user.
-        if is_risky(before):
+        if trust.is_risky(before):
             state.put(_made_harmless(state, task, at))
         else:
-            state.put(msgspec.structs.replace(task, is_reviewed=True))
+            state.put(trust.as_reviewed(task))
 
 
 def is_only_delivered(task: Task) -> bool:

@@ -25,7 +25,7 @@ from ariacluster.domain.task import (
 )
 from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec, spec_hash, spec_size
 from ariacluster.messages import message
-from ariacluster_node.state import keepers
+from ariacluster_node.state import keepers, trust
 from ariacluster_node.state.cluster_state import ClusterState, message_about
 from ariacluster_node.state.commands import (
     Assign,
@@ -394,7 +394,7 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
         return Refusal("conflict", "group.changed")
     if not command.is_scheduled:
         task = _without_sync_problem(task)
-    elif task.state not in SYNCED_ON_SCHEDULE or (state.lock and state.needs_review(task)):
+    elif task.state not in SYNCED_ON_SCHEDULE or (state.lock and trust.needs_review(task, state.members)):
         return Refusal("conflict", "group.changed")
     if command.only_adds and new.group and task.assigned_to and not _must_restart(state, task, new):
         state.put(msgspec.structs.replace(task, spec=new, size=max(0, new.group.listing.total_bytes)))
