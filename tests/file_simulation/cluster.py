@@ -46,6 +46,8 @@ T = TypeVar("T")
 
 NODE_TIMEOUT_S = 12.0
 
+SERVER = "server"
+
 VALIDATOR, MODIFIED_NS = '"v1"', (EPOCH_S - 1000) * 10**9 + 1
 """The same for all files, so that only their content tells them apart."""
 
@@ -64,10 +66,16 @@ class Cluster(FakeCluster):
         self.machines: dict[str, Machine] = {}
         self.probes: dict[str, Probe | None] = {}
         self.damage = 0.0
+        self.stalled: set[str] = set()
+        """The machines that get no bytes from others, by name. With `SERVER`, aria2 gets none."""
         self.changes = 0
         self.active_at = 0.0
         """The time of the last log entry, piece or proof."""
         self._on_commit = on_commit
+
+    async def wait_while_stalled(self, name: str) -> None:
+        while name in self.stalled:  # noqa: ASYNC110
+            await asyncio.sleep(0.5)
 
     def _settle(self) -> None:
         self.changes += 1
@@ -132,6 +140,7 @@ class Node(Wiring):
         self.storage = LocalDownloadStorage(root, machine.id, machine.data, machine.name)
         self.storage._folder.problem()  # which finds the marker
         self.peers = _Peers(machine)
+        self.hardware = FakeMachine()
         adapters = Adapters(
             clock=ClusterClock(_Clock()),
             downloader=_Downloader(machine.cluster, self.process),
@@ -147,7 +156,7 @@ class Node(Wiring):
             origin_probe=FakeOriginProbe(dict(machine.cluster.probes)),
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),
-            create_machine=lambda _: FakeMachine(),
+            create_machine=lambda _: self.hardware,
             current_addresses=None,
         )
         me = Member(
@@ -260,6 +269,7 @@ class _Peers(FakePeerClient):
         return await self._request(member.api_address, answer)
 
     async def read_data(self, member: Member, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+        await self._cluster.wait_while_stalled(self._machine.name)
         data = await self._request(
             member.api_address, lambda node: node.transfer_server.read(ref, number, offset, length)
         )
@@ -279,6 +289,7 @@ class _Peers(FakePeerClient):
         return await self._request(member.api_address, answer)
 
     async def fetch_batch(self, member: Member, request: BatchRequest) -> dict[int, bytes]:
+        await self._cluster.wait_while_stalled(self._machine.name)
         files = await self._request(member.api_address, lambda node: node.task_files.small_files(request))
         is_damaged = self._cluster.rng.random() < self._cluster.damage
         return {number: data[::-1] if is_damaged else data for number, data in files.items()}
@@ -324,7 +335,7 @@ class _Downloader(FakeDownloader):
     def __init__(self, cluster: Cluster, process: Process) -> None:
         super().__init__()
         self._rng, self._wishes = cluster.rng, cluster.disks.wishes
-        self._origin = cluster.origin
+        self._cluster, self._origin = cluster, cluster.origin
         self._files: dict[str, dict[str, bytes]] = {}
         self.on_add: Callable[[Job], Any] = lambda job: process.spawn(self._download(job))
 
@@ -356,6 +367,7 @@ class _Downloader(FakeDownloader):
             for name, content in files.items():
                 _write(job.folder / name, content[: len(content) // divisor].ljust(len(content), b"\0"))
             self.progress(job.gid, total // divisor, total)
+            await self._cluster.wait_while_stalled(SERVER)
         self._set(job.gid, files=tuple(StagedFile(name, name) for name in files), validator=VALIDATOR)
         if len(files) > 1 and self._rng.random() < 0.5:
             self._set(job.gid, seeding=True)

@@ -47,6 +47,8 @@ _SMALL = {
 class Round(Timeline):
     """`script`: the names of steps to repeat; by default, the seed chooses them."""
 
+    folder_counts: Sequence[int] = (2, 3, 3, 4)
+
     def __init__(self, seed: int, steps: int = 60, script: Sequence[str] = ()) -> None:
         self._steps, self._script = steps, script
         self._rng = random.Random(seed)
@@ -63,7 +65,7 @@ class Round(Timeline):
             self._logs(),
             asyncio.Runner(loop_factory=lambda: self._loop) as runner,
         ):
-            folders = [Folder(Path(top).resolve() / name) for name in "ABCD"[: self._rng.choice((2, 3, 3, 4))]]
+            folders = [Folder(Path(top).resolve() / name) for name in "ABCD"[: self._rng.choice(self.folder_counts)]]
             self._disks = self._new_disks(folders)
             self._cluster = Cluster(random.Random(self._rng.random()), self._disks, self._origin, self._on_commit)
             self._simulate(patch)

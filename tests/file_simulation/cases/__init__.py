@@ -1,0 +1,1 @@
+"""One table of cases that says where the files end up, for a file and for a folder alike."""
