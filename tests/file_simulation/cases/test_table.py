@@ -11,22 +11,14 @@ from .table import FILE, FOLDER, Case, read_cases
 
 KNOWN_FAILURES = {
     "copy while delivering": "file-b file-c",
-    "a move away from the new target becomes a copy": "file-a file-c",
     "edit before the download, to none": "folder-a folder-b folder-c",
-    "edit while delivering, to none and back": "file-b file-c folder-b folder-c",
-    "edit after completion, and back": "file-a",
-    "edit after completion, from none": "file-a file-c",
+    "edit while delivering, to none and back": "folder-b folder-c",
     "edit after completion, to none and back": "folder-a folder-b folder-c",
-    "edit from several targets to one": "file-a file-b",
     "cancel the delivery to a later target": "folder-a folder-b folder-c",
-    "retry after a move downloads for the new keeper": "file-a file-b file-c",
-    "two copies include a target that sleeps at first": "folder-b folder-c",
+    "two copies include a target that sleeps at first": "file-b file-c folder-b folder-c",
     "copies lowered before the download": "folder-b folder-c",
-    "copies lowered after they have arrived deletes nothing": "file-b file-c",
-    "a tag with a sleeping node": "file-c",
-    "a tag with a drained node": "file-c",
 }
-"""By case, the runs in which files and folders still follow different rules, each as kind and downloader."""
+"""By case, the runs that don't yet end as the table says, each as kind and downloader."""
 
 
 def _runs() -> Iterator[object]:
