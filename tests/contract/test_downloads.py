@@ -13,7 +13,7 @@ from ariacluster.domain.task import MAX_FILES, FileEntry, Task
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.storage.interface import (
     DownloadStorage,
-    Listing,
+    Inventory,
     OpenRequest,
     PublishRequest,
     Receipt,
@@ -317,12 +317,12 @@ HALF = b"h" * MIB + bytes(MIB) + b"i" * MIB
 CONTROL = control_file(5 * MIB, have=(0, 2))
 
 
-async def describe(bench: Bench, task: str) -> Listing | None:
+async def describe(bench: Bench, task: str) -> Inventory | None:
     source = await bench.folders.partial_source(task)
-    return await source.listing() if source else None
+    return await source.inventory() if source else None
 
 
-async def carry(bench: Bench, sender: str, receiver: str) -> Listing:
+async def carry(bench: Bench, sender: str, receiver: str) -> Inventory:
     """Fetch a partial download as the receiving node does."""
     source = await bench.folders.partial_source(sender)
     assert source
@@ -407,20 +407,20 @@ async def test_receiving_empties_the_folder_first(bench: Bench) -> None:
 
 async def test_unfinished_transfer_leaves_nothing_to_resume(bench: Bench) -> None:
     await put_half(bench, A)
-    listing = await carry(bench, A, B)
+    inventory = await carry(bench, A, B)
     assert await describe(bench, B) is None
     await bench.folders.open(B, discard_existing=False)
     with pytest.raises(Unavailable):
-        await bench.folders.finish_receiving(B, listing)
+        await bench.folders.finish_receiving(B, inventory)
     assert bench.staged_files(B) == set()
 
 
 async def test_discard_ends_a_transfer(bench: Bench) -> None:
     await put_half(bench, A)
-    listing = await carry(bench, A, B)
+    inventory = await carry(bench, A, B)
     await discard(bench.folders, B)
     with pytest.raises(Unavailable):
-        await bench.folders.finish_receiving(B, listing)
+        await bench.folders.finish_receiving(B, inventory)
     assert set(await bench.folders.list_staging()) == {A}
 
 

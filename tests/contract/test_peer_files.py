@@ -14,7 +14,7 @@ from ariacluster.protocol import routes
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.peer_transfers import PeerSource, TransferServer
 from ariacluster_node.state.commands import Assign, Move, Start, Submit
-from ariacluster_node.storage.interface import Listing
+from ariacluster_node.storage.interface import Inventory
 from ariacluster_node.storage.transfer import PIECE_BYTES, Transfer
 from ariacluster_node.worker.handoff import HandoffSource
 from tests.support.control_file import control_file
@@ -48,15 +48,15 @@ class Peer:
     async def _cut_off(self) -> None:
         self.site.peers.unreachable.add(self.address)
 
-    async def listing(self, ref: FilesRef = PARTIAL) -> Listing:
-        return await self.client.fetch_listing(member_at(self.node.me.id, self.address), ref)
+    async def inventory(self, ref: FilesRef = PARTIAL) -> Inventory:
+        return await self.client.fetch_inventory(member_at(self.node.me.id, self.address), ref)
 
     async def read(self, number: int, offset: int, length: int, ref: FilesRef = PARTIAL) -> bytes:
         return await self.client.read_data(member_at(self.node.me.id, self.address), ref, number, offset, length)
 
     async def all_raise(self, error: type[Exception], ref: FilesRef = PARTIAL) -> None:
         for request in (
-            self.listing(ref),
+            self.inventory(ref),
             self.read(1, 0, 1, ref),
             self.client.fetch_digests(member_at(self.node.me.id, self.address), ref, 1, 0),
         ):
@@ -98,13 +98,13 @@ async def test_partial_download_arrives_with_every_byte(peer: Peer) -> None:
     host, _, port = peer.address.rpartition(":")
     member = replace(peer.node.me, address=host, port=int(port))
     incoming = MemoryIncoming()
-    listing = await Transfer(PeerSource(peer.client, lambda: (PARTIAL, [member])), incoming).run()
-    assert {file.path: incoming.files[number] for number, file in enumerate(listing.files, 1)} == FILES
+    inventory = await Transfer(PeerSource(peer.client, lambda: (PARTIAL, [member])), incoming).run()
+    assert {file.path: incoming.files[number] for number, file in enumerate(inventory.files, 1)} == FILES
     assert await peer.read(1, 1000, 65_536) == DATA[1000 : 1000 + 65_536]
 
 
 async def test_source_is_not_ready_while_aria2c_writes(peer: Peer) -> None:
-    await peer.listing()
+    await peer.inventory()
     peer.busy.add(A)
     await peer.all_raise(NotReady)
 
@@ -115,20 +115,20 @@ async def test_source_is_not_ready_before_it_applies_the_attempt(peer: Peer) -> 
 
 
 async def test_superseded_attempt_finds_nothing(peer: Peer) -> None:
-    await peer.listing()
+    await peer.inventory()
     await peer.site.commit(Move(A, 3, peer.node.me.id, "", transfer=True))
     await peer.all_raise(NotFound)
 
 
 async def test_stopped_source_is_unavailable(peer: Peer) -> None:
-    await peer.listing()
+    await peer.inventory()
     await peer.stop()
     await peer.all_raise(Unavailable)
 
 
 async def test_stored_files_are_listed_read_and_hashed(peer: Peer) -> None:
     ref = await peer.stored()
-    assert [(file.path, file.size) for file in (await peer.listing(ref)).files] == [("edited", 5), ("film", 10)]
+    assert [(file.path, file.size) for file in (await peer.inventory(ref)).files] == [("edited", 5), ("film", 10)]
     assert await peer.read(2, 3, 4, ref) == b"3456"
     assert (
         await peer.client.fetch_digests(member_at(peer.node.me.id, peer.address), ref, 2, 0)

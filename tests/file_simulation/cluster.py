@@ -25,7 +25,7 @@ from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import COMMAND_VERSION, Proposal
 from ariacluster_node.state.state_machine import ApplyResult, apply
-from ariacluster_node.storage.interface import BatchRequest, Listing, Rows, RowsRequest, StagedFile
+from ariacluster_node.storage.interface import BatchRequest, Inventory, Rows, RowsRequest, StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.lifecycle import keep_running
 from ariacluster_node.wiring import Adapters, Wiring
@@ -258,13 +258,13 @@ class _Peers(FakePeerClient):
 
         return await self._request(member.api_address, answer)
 
-    async def fetch_listing(self, member: Member, ref: FilesRef) -> Listing:
-        async def answer(node: Node) -> Listing:
-            listing = await node.transfer_server.listing(ref)
+    async def fetch_inventory(self, member: Member, ref: FilesRef) -> Inventory:
+        async def answer(node: Node) -> Inventory:
+            inventory = await node.transfer_server.inventory(ref)
             if ref.kind is FilesKind.PROVEN:
                 self._cluster.disks.prove(node.machine.folder, ref.task_id, CHECK_S)
                 self._cluster.active_at = time.time()
-            return listing
+            return inventory
 
         return await self._request(member.api_address, answer)
 

@@ -16,7 +16,7 @@ from ariacluster_node.raft.transport.messages import Message
 from ariacluster_node.standalone.local_changes import LocalChange
 from ariacluster_node.state.commands import Proposal
 from ariacluster_node.state.snapshot import Part
-from ariacluster_node.storage.interface import Listing
+from ariacluster_node.storage.interface import Inventory
 from ariacluster_node.storage.manifests import Manifest
 
 Schema = dict[str, Any]
@@ -33,7 +33,7 @@ INTERNAL_FORMATS: dict[str, Any] = {
     "raft message": Message,
     "heartbeat": ReportFrame,
     "overview": Overview,
-    "file listing": Listing,
+    "file inventory": Inventory,
 }
 
 

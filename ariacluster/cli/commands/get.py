@@ -105,8 +105,8 @@ async def _get_files(output: Output, client: NodeClient, task_id: str, path: str
     async for page in client.file_pages(task.id):
         _check_available(page)
         listed_count += len(page.files)
-        is_listing_cut_off = page.next_after is None and listed_count < page.file_count
-        if is_listing_cut_off and not task.group:
+        is_list_cut_off = page.next_after is None and listed_count < page.file_count
+        if is_list_cut_off and not task.group:
             raise Conflict(
                 f"The download has too many files to list. Get them as an archive: ariacluster share {page.id}"
             )

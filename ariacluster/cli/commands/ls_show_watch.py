@@ -169,7 +169,7 @@ async def _print_details(output: Output, client: NodeClient, task_id: str, expla
     task = await client.task(task_id)
     if task.locations:
         with suppress(AriaClusterError):
-            await client.files(task.id)  # Listing the files makes the node check whether they still exist.
+            await client.files(task.id)  # Asking for the files makes the node check whether they still exist.
         task = await client.task(task.id)
     if output.for_people:
         shown = task

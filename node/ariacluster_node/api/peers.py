@@ -182,11 +182,11 @@ async def send_document(request: web.Request) -> web.Response:
     return web.Response(body=data, content_type="application/octet-stream")
 
 
-@routes.get(paths.PEER_LISTING)
-async def send_listing(request: web.Request) -> web.Response:
+@routes.get(paths.PEER_INVENTORY)
+async def send_inventory(request: web.Request) -> web.Response:
     """Send a member the list of the files that this node has of a task."""
-    listing = await request.app[TRANSFERS].listing(_parse_ref(request))
-    return web.Response(body=peer_messages.encode(listing), content_type="application/msgpack")
+    inventory = await request.app[TRANSFERS].inventory(_parse_ref(request))
+    return web.Response(body=peer_messages.encode(inventory), content_type="application/msgpack")
 
 
 @routes.get(paths.PEER_DATA)

@@ -35,13 +35,13 @@ from ariacluster.protocol.error_documents import error_of
 from ariacluster.protocol.requests import TransferRequest
 from ariacluster.protocol.task_resources import LiveResource, TaskFilesResource
 from ariacluster_node.cluster.peer_messages import (
-    MAX_LISTING,
+    MAX_INVENTORY,
     MAX_OVERVIEW,
     MAX_REPORT,
     STREAM_REFUSED,
     Overview,
     ReportFrame,
-    decode_listing,
+    decode_inventory,
     decode_overview,
     encode,
 )
@@ -53,7 +53,7 @@ from ariacluster_node.links.websocket import LinkWebSocket
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
-from ariacluster_node.storage.interface import DIGEST_BYTES, MAX_BATCH_BYTES, BatchRequest, Listing, Rows, RowsRequest
+from ariacluster_node.storage.interface import DIGEST_BYTES, MAX_BATCH_BYTES, BatchRequest, Inventory, Rows, RowsRequest
 from ariacluster_node.system.tcp import host_of
 
 T = TypeVar("T")
@@ -244,7 +244,7 @@ class PeerClient(Protocol):
         The response has at least one byte, and the caller must close it.
         """
 
-    async def fetch_listing(self, member: Member, ref: FilesRef) -> Listing:
+    async def fetch_inventory(self, member: Member, ref: FilesRef) -> Inventory:
         """List the files of a task on that node, in order to transfer them.
 
         Raises `NotFound` if the node has no such files. Raises `NotReady` if the caller should ask again: the node has not
@@ -252,9 +252,9 @@ class PeerClient(Protocol):
         """
 
     async def read_data(self, member: Member, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
-        """Read up to `length` bytes at `offset` of the file with this number in the listing; see `Source.read`.
+        """Read up to `length` bytes at `offset` of the file with this number in the inventory; see `Source.read`.
 
-        Raises the errors of `fetch_listing`, and `Conflict` if the file has changed since its download.
+        Raises the errors of `fetch_inventory`, and `Conflict` if the file has changed since its download.
         """
 
     async def fetch_digests(self, member: Member, ref: FilesRef, number: int, first: int) -> bytes:
@@ -484,11 +484,11 @@ class HttpPeerClient(PeerClient):
         except _NETWORK_ERRORS as error:
             raise _no_answer(member.name, error) from None
 
-    async def fetch_listing(self, member: Member, ref: FilesRef) -> Listing:
+    async def fetch_inventory(self, member: Member, ref: FilesRef) -> Inventory:
         timeout = DESCRIBE_TIMEOUT if ref.kind in (FilesKind.PARTIAL, FilesKind.PROVEN) else BLOCK_TIMEOUT
-        body = await self._get_files(member, routes.PEER_LISTING, ref, MAX_LISTING, timeout)
+        body = await self._get_files(member, routes.PEER_INVENTORY, ref, MAX_INVENTORY, timeout)
         try:
-            return await asyncio.to_thread(decode_listing, body)
+            return await asyncio.to_thread(decode_inventory, body)
         except AriaClusterError as error:
             raise Unavailable("peer.invalid_response", address=member.name, error=error.message) from None
 
@@ -496,7 +496,7 @@ class HttpPeerClient(PeerClient):
         return await self._get_files(member, routes.PEER_DATA, ref, length, index=number, offset=offset, length=length)
 
     async def fetch_digests(self, member: Member, ref: FilesRef, number: int, first: int) -> bytes:
-        digests = await self._get_files(member, routes.PEER_DIGESTS, ref, MAX_LISTING, index=number, first=first)
+        digests = await self._get_files(member, routes.PEER_DIGESTS, ref, MAX_INVENTORY, index=number, first=first)
         if len(digests) % DIGEST_BYTES:
             raise Unavailable("peer.wrong_length", address=member.name)
         return digests
@@ -525,7 +525,7 @@ class HttpPeerClient(PeerClient):
 
     async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
         timeout = DESCRIBE_TIMEOUT if request.proof_in else BLOCK_TIMEOUT
-        return await self._query(member, routes.PEER_ROWS, request, Rows, timeout, MAX_LISTING)
+        return await self._query(member, routes.PEER_ROWS, request, Rows, timeout, MAX_INVENTORY)
 
     async def _query(
         self,

@@ -1,6 +1,6 @@
 """The format of what nodes send each other outside the log.
 
-Status reports, the leader's overview and the listing of a transfer are MessagePack.
+Status reports, the leader's overview and the inventory of a transfer are MessagePack.
 """
 
 from typing import TypeVar
@@ -9,7 +9,7 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.peers.status_report import StatusReport
-from ariacluster_node.storage.interface import Listing
+from ariacluster_node.storage.interface import Inventory
 
 Message = TypeVar("Message", bound=msgspec.Struct)
 
@@ -19,8 +19,8 @@ MAX_REPORT = 4 * 1024 * 1024
 MAX_OVERVIEW = 16 * 1024 * 1024
 """Largest size of an encoded `Overview`, in bytes. It is far more than 64 busy nodes need."""
 
-MAX_LISTING = 64 * 1024 * 1024
-"""Largest size of an encoded `Listing`, in bytes. It is enough for 300,000 files, or for the digests of 8 TB."""
+MAX_INVENTORY = 64 * 1024 * 1024
+"""Largest size of an encoded `Inventory`, in bytes. It is enough for 300,000 files, or for the digests of 8 TB."""
 
 STREAM_REFUSED = 4000
 """WebSocket close code (RFC 6455, section 7.4.2) when the leader closes a stream; the close reason is an error code."""
@@ -59,10 +59,10 @@ class Overview(msgspec.Struct, frozen=True, array_like=True):
 _encoder = msgspec.msgpack.Encoder()
 _report_decoder = msgspec.msgpack.Decoder(ReportFrame)
 _overview_decoder = msgspec.msgpack.Decoder(Overview)
-_listing_decoder = msgspec.msgpack.Decoder(Listing)
+_inventory_decoder = msgspec.msgpack.Decoder(Inventory)
 
 
-def encode(message: ReportFrame | Overview | Listing) -> bytes:
+def encode(message: ReportFrame | Overview | Inventory) -> bytes:
     """Return the message as MessagePack."""
     return _encoder.encode(message)
 
@@ -77,9 +77,9 @@ def decode_overview(data: bytes) -> Overview:
     return _decode(_overview_decoder, data)
 
 
-def decode_listing(data: bytes) -> Listing:
+def decode_inventory(data: bytes) -> Inventory:
     """Decode the list of files for a transfer. Raises `InvalidInput` if the data is malformed."""
-    return _decode(_listing_decoder, data)
+    return _decode(_inventory_decoder, data)
 
 
 def _decode(decoder: "msgspec.msgpack.Decoder[Message]", data: bytes) -> Message:

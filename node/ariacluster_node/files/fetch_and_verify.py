@@ -41,7 +41,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.check_results import Depth, Findings, kept_files
 from ariacluster_node.storage.disk_account import Reservation
-from ariacluster_node.storage.interface import Listing
+from ariacluster_node.storage.interface import Inventory
 from ariacluster_node.storage.manifests import Manifest, Manifests
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
@@ -62,11 +62,11 @@ class _Fetched(NamedTuple):
     """Files that have arrived from another node, and are not published yet."""
 
     manifest_id: str
-    listing: Listing
+    inventory: Inventory
     incoming: Path
     """The hidden folder that holds the files."""
     numbers: set[int] | None
-    """For a repair: the numbers of the files that were fetched. None if all files of `listing` were."""
+    """For a repair: the numbers of the files that were fetched. None if all files of `inventory` were."""
 
 
 class CopyFetcher:
@@ -259,7 +259,7 @@ class CopyFetcher:
         new = Manifest(
             id=task.result.manifest, task=task.id, attempt=task.result.attempt, dir=task.spec.dir, naming=naming
         )
-        manifest = await self._files.add(manifest or new, fetched.listing, numbers, incoming)
+        manifest = await self._files.add(manifest or new, fetched.inventory, numbers, incoming)
         del self._unpublished[task.id]
         log.info("copy arrived", task=task.id)
         if numbers:  # Check the other files again, because the repair may have taken hours.
@@ -357,12 +357,12 @@ class CopyFetcher:
             # Try again later if the worker may still use the manifest, or no other copy can be reached for the comparison.
             if await self._files.is_staged(task.id) or not (stored := reachable_copies(task, self._folders())):
                 raise NotReady("file_error.outdated")
-            listing = await self.deletion.proven_listing(task, stored[0])
+            inventory = await self.deletion.proven_inventory(task, stored[0])
             # Read the bytes: another copy may be deleted in favor of this one, and a disk can corrupt files silently.
             await self._files.check(head.id, Depth.FULL)
             await self._files.hash(head.id)
             files, faults, _ = await self._files.check(head.id)
-            if not faults and [file.digests for file in files.values()] == [file.digests for file in listing.files]:
+            if not faults and [file.digests for file in files.values()] == [file.digests for file in inventory.files]:
                 await self._files.from_manifests(partial(Manifests.adopt, manifest_id=head.id, winner=result))
                 return
             if away := next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None):
@@ -376,7 +376,7 @@ class CopyFetcher:
         into = IncomingFiles(incoming, reservation)
         known = self._unpublished.pop(task_id, None)
         if known and (known.incoming, known.numbers) == (incoming, numbers):
-            files = {n: file for n, file in enumerate(known.listing.files, 1) if numbers is None or n in numbers}
+            files = {n: file for n, file in enumerate(known.inventory.files, 1) if numbers is None or n in numbers}
             if await into.prepare(files) == {number: file.size for number, file in files.items()}:
                 await into.finish(files)
                 return known
@@ -386,7 +386,7 @@ class CopyFetcher:
         )
         try:
             with self._bandwidth.used_by(transfer):
-                listing = await transfer.run(numbers)
+                inventory = await transfer.run(numbers)
         except AriaClusterError as error:
             if error is not source.error:
                 raise
@@ -395,7 +395,7 @@ class CopyFetcher:
             raise kind("copy.source_error", error=error.message) from None
         finally:
             del self.transfers[task_id]
-        return _Fetched(source.version, listing, incoming, numbers)
+        return _Fetched(source.version, inventory, incoming, numbers)
 
     async def discard(self, task_id: str) -> None:
         """Delete the unpublished files that have arrived for a copy that is no longer wanted."""
@@ -407,14 +407,14 @@ class CopyFetcher:
 
         `before` is the task when the fetch began, and `is_new` says that this folder had no manifest of its result then.
         """
-        task, files = self._current(before.id), fetched.listing.files
+        task, files = self._current(before.id), fetched.inventory.files
         copy, result = task.copy_in(self._files.folder), task.result
         if not (copy and copy.job and result and self.is_responsible_for(task) and task.spec.dir == before.spec.dir):
             raise NotReady("file_error.outdated")
         is_known = await self._files.from_manifests(lambda manifests: manifests.get(result.manifest) is not None)
         if fetched.manifest_id != result.manifest or is_new == is_known:
             raise NotReady("file_error.outdated")
-        totals = {fetched.listing.length, sum(file.size for file in files)}
+        totals = {fetched.inventory.length, sum(file.size for file in files)}
         if len(files) != result.file_count or totals != {result.total_bytes}:
             raise NotFound("failure.copy")
         return task

@@ -30,8 +30,8 @@ from ariacluster_node.storage.interface import (
     MAX_BATCH_BYTES,
     MAX_BATCH_FILES,
     BatchRequest,
-    ListedFile,
-    Listing,
+    Inventory,
+    InventoryFile,
     ManifestFile,
     NewFile,
     Rows,
@@ -89,15 +89,15 @@ class TransferContext:
 class _FileSource(PeerSource):
     """The source for one file of a group on other nodes.
 
-    The receiver already knows the file from the manifest's rows, so it sets `known` and no listing is requested.
+    The receiver already knows the file from the manifest's rows, so it sets `known` and no inventory is requested.
     """
 
     def __init__(self, peers: PeerClient, senders: Senders) -> None:
         super().__init__(peers, self._locate_file, senders.upstream)
-        self.known = Listing(files=())
+        self.known = Inventory(files=())
         self._senders = senders
 
-    async def listing(self) -> Listing:
+    async def inventory(self) -> Inventory:
         return self.known
 
     def _locate_file(self) -> tuple[FilesRef, Sequence[Member]]:
@@ -283,7 +283,7 @@ class GroupTransfer:
                 return Conflict("file_error.damaged", name=row.name)
         return NewFile(replace(row, digests=arrived.digests), incoming / str(offer.number))
 
-    async def prefetch(self, senders: Senders, running: Mapping[int, ListedFile]) -> None:
+    async def prefetch(self, senders: Senders, running: Mapping[int, InventoryFile]) -> None:
         """Fetch what the sender has of files that it is still downloading. `fetch` compares these bytes with the digests."""
         if self.space.is_tight:
             return
@@ -295,16 +295,18 @@ class GroupTransfer:
                 with self._context.bandwidth.used_by(transfer):
                     await transfer.prefetch(source.known)
 
-    def _begin(self, senders: Senders, number: int, file: ListedFile, incoming: Path, *, is_complete: bool) -> _Begun:
+    def _begin(
+        self, senders: Senders, number: int, file: InventoryFile, incoming: Path, *, is_complete: bool
+    ) -> _Begun:
         """Return the transfer for a file. An earlier one is reused, because it has already hashed the first blocks."""
-        context, listing = self._context, Listing(files=(file,), is_complete=is_complete)
-        check_lengths(listing)
+        context, inventory = self._context, Inventory(files=(file,), is_complete=is_complete)
+        check_lengths(inventory)
         if number not in self.begun or self.begun[number].incoming != incoming:
             source = _FileSource(context.peers, senders)
             into = IncomingFiles(incoming, self.space.reservation)
             transfer = Transfer(source, into, throttles=[context.bandwidth.throttle], slots=context.slots)
             self.begun[number] = _Begun(transfer, source, incoming)
-        self.begun[number].source.known = replace(listing, first=number)
+        self.begun[number].source.known = replace(inventory, first=number)
         return self.begun[number]
 
     async def _publish(

@@ -15,7 +15,7 @@ from ariacluster.domain.member import Member
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import DIGEST_BYTES, Listing, Source
+from ariacluster_node.storage.interface import DIGEST_BYTES, Inventory, Source
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import PIECE_BYTES, Transfer, check_lengths, whole_file
 from ariacluster_node.system.concurrency import Throttle
@@ -70,7 +70,7 @@ class PeerSource(Source):
         patience: Mapping[type[AriaClusterError], float] | None = None,
     ) -> None:
         self.version = ""
-        """The version of the files in the last listing."""
+        """The version of the files in the last inventory."""
         self.error: AriaClusterError | None = None
         """The last error that this source has raised."""
         self._peers = peers
@@ -85,12 +85,12 @@ class PeerSource(Source):
         self._direct_s = 0.0
         """Duration in seconds of the last read that bypassed the chain."""
 
-    async def listing(self) -> Listing:
-        async def ask(member: Member, ref: FilesRef) -> Listing:
-            listing = await self._peers.fetch_listing(member, ref)
-            await asyncio.to_thread(check_lengths, listing)
+    async def inventory(self) -> Inventory:
+        async def ask(member: Member, ref: FilesRef) -> Inventory:
+            inventory = await self._peers.fetch_inventory(member, ref)
+            await asyncio.to_thread(check_lengths, inventory)
             self.version = ref.version
-            return listing
+            return inventory
 
         return await self._first_answer(ask)
 
@@ -172,7 +172,7 @@ class StoredSource(Source):
         self._on_fault = on_fault
         self._is_suspect = is_suspect
 
-    async def listing(self) -> Listing:
+    async def inventory(self) -> Inventory:
         manifest = await self._files.from_manifests(lambda manifests: manifests.get(self._manifest_id))
         if manifest is None or manifest.moves:
             self._on_fault()
@@ -181,7 +181,7 @@ class StoredSource(Source):
             replace(whole_file(f.name, f.size, f.modified, f.digests), fingerprint=f.fingerprint)
             for f in manifest.files
         )
-        return Listing(files=tuple(files))
+        return Inventory(files=tuple(files))
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
         with self._reporting():
@@ -268,9 +268,9 @@ class TransferServer:
         self._sources = sources
         self._throttle = Throttle(self._upload_limit)
 
-    async def listing(self, ref: FilesRef) -> Listing:
+    async def inventory(self, ref: FilesRef) -> Inventory:
         """Return the files that `ref` names, with their sizes and known digests."""
-        return await (await self._open(ref)).listing()
+        return await (await self._open(ref)).inventory()
 
     async def read(self, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         """Return bytes of a file from `offset` on: at least one, and up to `length`."""

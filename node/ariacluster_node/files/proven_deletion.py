@@ -32,7 +32,7 @@ from ariacluster_node.state.file_locations import (
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.check_results import Depth, Proof
-from ariacluster_node.storage.interface import FileRow, Listing, ManifestFile, RowsRequest
+from ariacluster_node.storage.interface import FileRow, Inventory, ManifestFile, RowsRequest
 from ariacluster_node.storage.manifests import ALL_NUMBERS
 from ariacluster_node.storage.stored_files import StoredFiles
 
@@ -144,7 +144,7 @@ class ProvenDeletion:
         for numbers in pages:
             own = await self._contents(task.result.manifest, numbers)
             if doubted := next((file for file in own.values() if file.is_doubted), None):
-                # A file that may have been edited is never deleted. Stop here, so that the cluster goes on listing this copy.
+                # A file that may have been edited is never deleted. Stop here, so that the cluster still counts this copy.
                 raise Conflict("copy.doubted", name=doubted.path)
             kept, proof = await self._proof(task, others, own, arrivals)
             try:
@@ -264,13 +264,13 @@ class ProvenDeletion:
             raise Unavailable("copy.unproven", error=error.message)
         return tuple(proven), Proof(contents, min(proven.values()) + PROOF_S, fingerprints)
 
-    async def proven_listing(self, task: Task, folder: str) -> Listing:
+    async def proven_inventory(self, task: Task, folder: str) -> Inventory:
         """Have the copy in another `folder` hashed and checked by its node, and return its files with all their digests."""
         assert task.result is not None
         if (nodes := self._folders().get(folder)) is None:
             raise NotReady("file_error.outdated")
         ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
-        return await self._peers.fetch_listing(nodes.node_for(task), ref)
+        return await self._peers.fetch_inventory(nodes.node_for(task), ref)
 
     async def _proven_files(self, task: Task, folder: str, own: Mapping[int, ManifestFile]) -> dict[bytes, set[str]]:
         """Have the copy in `folder` checked, and return the contents that it allows this node to delete.
@@ -279,7 +279,7 @@ class ProvenDeletion:
         """
         proven: dict[bytes, set[str]] = defaultdict(set)
         if task.listing is None:
-            for file in (await self.proven_listing(task, folder)).files:
+            for file in (await self.proven_inventory(task, folder)).files:
                 proven[file.digests].add(file.fingerprint)
             return proven
         copy = task.copy_in(self._files.folder)

@@ -32,8 +32,8 @@ from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     BatchRequest,
     FileRow,
-    ListedFile,
-    Listing,
+    Inventory,
+    InventoryFile,
     Rows,
     RowsRequest,
     Source,
@@ -119,7 +119,7 @@ class TaskFiles:
                     if node != self._replica.node_id:
                         return await self._peers.fetch_files(self._member(node), task.id)
                     files = await self._local_files(task)
-                    return self._listing(task, node, files, len(files), sum(file.length for file in files))
+                    return self._resource(task, node, files, len(files), sum(file.length for file in files))
         if readers := readers_of(task, folders_of(self._replica.state.members)):
             return self._known_files(task, readers[0].id)
         return TaskFilesResource(id=task.id, complete=task.result is not None, online=False)
@@ -387,7 +387,9 @@ class TaskFiles:
             self._reconciler.enqueue([request.task])
         if request.after is not None and (detail := await self._downloader.detail(request.task)):
             large = (file for file in detail.files if file.available and file.length > BLOCK_BYTES)
-            running = {file.number: ListedFile(file.path, file.length, ((0, file.available or 0),)) for file in large}
+            running = {
+                file.number: InventoryFile(file.path, file.length, ((0, file.available or 0),)) for file in large
+            }
             return msgspec.structs.replace(rows, running=running)
         return rows
 
@@ -455,15 +457,15 @@ class TaskFiles:
         """List the files that the cluster's state knows of a task, for a node that can't be asked."""
         result = task.result or Result(total_bytes=0, file_count=0)
         files = [_file(task, index, file.path, file.length, 0) for index, file in enumerate(task.files_in(), 1)]
-        return self._offline(self._listing(task, node, files, result.file_count, result.total_bytes), node)
+        return self._offline(self._resource(task, node, files, result.file_count, result.total_bytes), node)
 
-    def _offline(self, listing: TaskFilesResource, node: str) -> TaskFilesResource:
+    def _offline(self, resource: TaskFilesResource, node: str) -> TaskFilesResource:
         seen = self._cluster_status.node(node)
         return msgspec.structs.replace(
-            listing, online=False, last_seen=seen.last_seen, offline_reason=seen.offline_reason
+            resource, online=False, last_seen=seen.last_seen, offline_reason=seen.offline_reason
         )
 
-    def _listing(
+    def _resource(
         self, task: Task, node: str, files: list[TaskFileResource], file_count: int, total_bytes: int
     ) -> TaskFilesResource:
         member = self._replica.state.members.get(node)
@@ -499,13 +501,13 @@ class _RunningSource(Source):
         self._files = files
         self._task = task
 
-    async def listing(self) -> Listing:
+    async def inventory(self) -> Inventory:
         files = [] if self._task.result else (await self._files.list_files(self._task, forwarded=True)).files
         if len(files) != 1 or not files[0].length:
-            return Listing(files=(), is_complete=False)
+            return Inventory(files=(), is_complete=False)
         [file] = files
         segments = ((0, file.available),) if file.available else ()
-        return Listing(files=(ListedFile(file.name, file.length, segments),), is_complete=False)
+        return Inventory(files=(InventoryFile(file.name, file.length, segments),), is_complete=False)
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
         try:

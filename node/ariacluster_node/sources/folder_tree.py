@@ -29,7 +29,7 @@ must be below 32, because servers stop following symbolic links after 32 or 40, 
 
 
 class Child(NamedTuple):
-    """A file or subfolder that a folder's listing names."""
+    """A file or subfolder that a folder's index names."""
 
     name: str
     """The name as the server has it. It contains slashes if a page links to something in a subfolder."""
@@ -47,10 +47,10 @@ class Child(NamedTuple):
     variant: str = ""
     """The query fields of the link whose meaning is unknown, such as `year=2023`. Links with the same name and other fields may
     be other files."""
-    may_be_listing: bool = False
+    may_be_index: bool = False
     """Whether the link has the path of an index page, as `?s=2` has, and so may only show its folder in another way."""
     is_aside: bool = False
-    """Whether a page only mentions the file, as a README does, instead of listing it. Such a file need not exist."""
+    """Whether a page only mentions the file, as a README does, instead of having it as an entry. Such a file need not exist."""
 
 
 class _Level(NamedTuple):

@@ -44,7 +44,7 @@ _KINDS: dict[bytes, Kind] = {b"file": "file", b"-": "file", b"dir": "folder", b"
 
 
 class Line(NamedTuple):
-    """One parsed line of an FTP server's listing."""
+    """One parsed line of an FTP server's index of a folder."""
 
     name: bytes
     kind: Kind
@@ -133,7 +133,7 @@ class _Client:
         self._route = route.to_peer_of(writer)
         self._home = b""
         self._commands = [b"MLSD", b"LIST -a", b"LIST"]
-        """The commands for a listing that are left to try. Most servers need `-a` to show hidden files, but others look for a
+        """The commands for an index that are left to try. Most servers need `-a` to show hidden files, but others look for a
         file of that name."""
         self.is_out_of_step = False
         """Whether a command was interrupted, so that its reply could be taken for that of the next command."""
@@ -227,11 +227,11 @@ class _Client:
                 if line and (has_lines or not _TOTAL.fullmatch(line)):
                     has_lines = True
                     self._add_line(folder, line, parse_mlsd if command == b"MLSD" else parse_list)
-        # Only the last reply tells whether the listing is whole. vsftpd confirms even a folder that it can't read.
+        # Only the last reply tells whether the index is whole. vsftpd confirms even a folder that it can't read.
         if reply.code < 200:
             reply = await self._final_reply()
         self._check(reply._replace(code=550) if b"failed to open directory" in reply.data else reply, command)
-        if b"truncated" in reply.data:  # Pure-FTPd ends a listing after 10,000 files.
+        if b"truncated" in reply.data:  # Pure-FTPd ends an index after 10,000 files.
             folder.skip_rest(_unreadable(reply.data.strip()).message)
         return has_lines
 

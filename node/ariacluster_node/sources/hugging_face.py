@@ -47,7 +47,7 @@ class _LargeFile(msgspec.Struct, gc=False):
 
 
 class _Item(msgspec.Struct, gc=False):
-    """A file or folder in the hub's listing of a repository."""
+    """A file or folder in the hub's index of a repository."""
 
     type: Literal["file", "directory"]
     path: str

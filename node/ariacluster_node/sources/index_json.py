@@ -16,7 +16,7 @@ from ariacluster_node.sources.paths import folder_of
 from ariacluster_node.system.concurrency import in_turns
 
 CADDY_FILE_LIMIT = 10_000
-"""The number of entries after which Caddy ends a listing by default, without saying whether the folder has more."""
+"""The number of entries after which Caddy ends an index by default, without saying whether the folder has more."""
 
 
 _JSON_ENTRY = re.compile(

@@ -17,7 +17,7 @@ from ariacluster_node.sources.folder_tree import Child
 from ariacluster_node.sources.http_folders import decode, link_to, names_below, names_in, resolve_path, without_session
 
 PAGING = re.compile(r"(?<=[?&])(?:(?:page|pg|offset|start|limit)=\d++|(?:cursor|marker)=[^&]*+)(?:&|$)", re.IGNORECASE)
-"""Matches a query field that selects one page of a long listing, such as `page=2`."""
+"""Matches a query field that selects one page of a long index, such as `page=2`."""
 
 MAX_FIELDS = 50
 
@@ -34,7 +34,7 @@ _NEUTRAL = re.compile(
     r"C=[NMSD]|[ONMSD]=[AD]|[FV]=[012]|(?:sort|sort_?by|order|order_?by|layout)=[A-Za-z_-]*+"
     r"|(?i:sid|(?:php|j)?sess(?:ion)?_?id)=(?!\d*+$).{6,}+"
 )
-"""Matches a query field that selects no content: it sorts a listing, or has the id of a session."""
+"""Matches a query field that selects no content: it sorts an index, or has the id of a session."""
 
 _ARCHIVE = re.compile(r"(?:zip|tar)(?:=(?!\d++$).*+)?|\w++=(?:zip|tar|tar_gz|tgz)")
 """Matches a query field that asks for a whole folder as one archive, such as `format=zip`."""
@@ -67,7 +67,7 @@ class Found(NamedTuple):
 
 
 class FurtherPage(NamedTuple):
-    """A link to another page of the same folder's listing, such as `?page=2`."""
+    """A link to another page of the same folder's index, such as `?page=2`."""
 
     url: str
 
@@ -267,7 +267,7 @@ class PageLinks:
         if word := _command_in(link, fields, text):
             return Command(word)
         if may_be_script and not link.query:  # `sub/index.php` may be the page of a folder, or a file with this name.
-            return self._unknown(link, located.names, [], located.from_top, is_listing=True)
+            return self._unknown(link, located.names, [], located.from_top, is_index_link=True)
         return self._inside_target(link, located, place.is_folder, fields, text, size)
 
     def _outside_target(self, place: Place, server: str) -> Navigation | Elsewhere:
@@ -297,7 +297,7 @@ class PageLinks:
         selecting = [field for field in fields if not _DOWNLOAD.fullmatch(field)]
         is_named_by_path = names_in(link.path)[-1:] == names[-1:]
         if is_named_by_path and extension_of(names[-1]) in SCRIPTS and fields:
-            return self._unknown(link, names[:-1], fields, from_top, is_listing=False)
+            return self._unknown(link, names[:-1], fields, from_top, is_index_link=False)
         url = link_to(self._origin, link.path, link.query)
         child = Child("/".join(names), url, size=size, variant="&".join(selecting))
         # Only the server can tell whether the path is a script (`download?id=5`) or the file's name (`LICENSE?key=5`).
@@ -321,7 +321,7 @@ class PageLinks:
         if is_child and is_folder is None:
             selecting = [field for field in selecting if not _DOWNLOAD.fullmatch(field)]
         if selecting:
-            return self._unknown(link, names, fields, from_top, is_listing=True)
+            return self._unknown(link, names, fields, from_top, is_index_link=True)
         if is_child:
             url = link_to(self._origin, link.path, PAGING.sub("", f"?{link.query}")[1:].rstrip("&"))
             child = Child("/".join(names), url, bool(is_folder), is_unsure=is_folder is None)
@@ -332,7 +332,9 @@ class PageLinks:
             return FurtherPage(link_to(self._origin, link.path, link.query))
         return Navigation()
 
-    def _unknown(self, link: Url, folder: list[str], fields: list[str], from_top: bool, *, is_listing: bool) -> Found:
+    def _unknown(
+        self, link: Url, folder: list[str], fields: list[str], from_top: bool, *, is_index_link: bool
+    ) -> Found:
         """Return the entry for a link such as `get.php?id=5`, where only the server can tell whether it is a file or a page."""
         public = "&".join(filter(_is_public, fields))
         name = decode(without_session(link.path).rpartition("/")[2]) + (f"?{public}" if public else "")
@@ -342,7 +344,7 @@ class PageLinks:
             is_unsure=True,
             is_nameless=True,
             variant="&".join(fields),
-            may_be_listing=is_listing,
+            may_be_index=is_index_link,
         )
         return Found(child, 0, from_top)
 

@@ -78,7 +78,7 @@ MAX_WAITING_SIDE_PAGES = 1_000
 """The most pages that may wait in memory to be searched for further links."""
 
 MAX_WAITING_LINKS = 1_000
-"""The number of links in a row that leave the folder, from which they count as a listing and not as a footer."""
+"""The number of links in a row that leave the folder, from which they count as an index and not as a footer."""
 
 MAX_UNREAD_CHARS = 1_000_000
 """The most characters in the links to a folder's unread pages together, which wait in memory."""
@@ -141,7 +141,7 @@ class _Site:
         """Whether the first page has a login form. Some sites have one on every page, so there it doesn't mean a refusal."""
         self._names_entries = False
         """Whether the site's generated pages show a file's name as the text of its link. If so, links with other texts are not
-        part of the listing."""
+        part of the index."""
         self._commands: set[str] = set()
         """The words, such as `delete`, of the command links that have been reported as skipped. Each is reported once."""
 
@@ -226,11 +226,11 @@ class _Site:
             folder.skip_rest("listing.hidden")
             if is_static_page(page):
                 folder.add(Child(DEFAULT_NAME, link_to(origin, split(page.url).path, split(page.url).query)))
-        elif page is not self._first and not await self._is_listing(reading, page):
+        elif page is not self._first and not await self._is_folder_index(reading, page):
             raise ListingFailed("listing.other_page", text=title_of(page))
         await self._add_html(reading, page)
 
-    async def _is_listing(self, reading: _Reading, page: Page) -> bool:
+    async def _is_folder_index(self, reading: _Reading, page: Page) -> bool:
         """Return whether a page shows a folder, even an empty one, and not a login form or an error."""
         if is_index(page):
             return True
@@ -240,7 +240,7 @@ class _Site:
             return False
         is_part_of_site = is_named or title == self._title
         async for _, target in _targets(page, self._links_on(page, reading.place)):
-            if isinstance(target, Found) and not target.child.may_be_listing:
+            if isinstance(target, Found) and not target.child.may_be_index:
                 return True
             is_part_of_site |= isinstance(target, Found | Navigation | FurtherPage)
         return is_part_of_site and not _BUSY.search(error_pages.text_of(start_of(page)))
@@ -338,7 +338,7 @@ class _Site:
 
     async def _examined(self, reading: _Reading, child: Child, side_pages: list[Child]) -> Child | None:
         """Request a child's link, and return the child as the response shows it; None if it is no file or folder to list."""
-        if child.may_be_listing and _shows_listed_file(reading.folder, child):
+        if child.may_be_index and _shows_listed_file(reading.folder, child):
             return None
         try:
             head = await fetch_head(self._walk, child.url)
@@ -362,7 +362,7 @@ class _Site:
             return self._as_file(reading, child, head)
         if child.is_nameless and not gains_slash(child, head):
             parent = child.name.rpartition("/")[0]
-            if child.may_be_listing and child.variant and not reading.folder.has_folder(parent):
+            if child.may_be_index and child.variant and not reading.folder.has_folder(parent):
                 reading.has_entries = True
                 return Child(parent, child.url, is_folder=True)
             self._read_later(reading, child, side_pages)
@@ -406,17 +406,17 @@ class _Site:
         """
         with await fetch_index(self._walk, child.url) as page:
             is_same_server = name_of_server(page.url) == name_of_server(child.url)
-            if not (is_same_server and page.body and await self._is_listing(reading, page)):
+            if not (is_same_server and page.body and await self._is_folder_index(reading, page)):
                 # A link without a value, such as `?login`, selects no files.
                 self._skip_unknown(child, may_hide_files=bool(selectors_of(child.url) - {"login"}))
                 return
             # If the folder's own link has `node=5`, a link with `node=1` may show another folder, such as the one above.
             is_other_folder = not selectors_of(f"?{child.variant}").isdisjoint(selectors_of(reading.url))
             async for found in self._new_links(reading, page):
-                if is_other_folder or not child.may_be_listing:
+                if is_other_folder or not child.may_be_index:
                     self._skip_unknown(child)
                     return
-                if not found.child.may_be_listing:
+                if not found.child.may_be_index:
                     await self._add_html(reading, page)
                     return
                 reading.folder.add(found.child, from_top=found.from_top)
@@ -453,7 +453,7 @@ class _Site:
             if page.is_redirected:
                 return
             async for _, target in _targets(page, self._links_on(page, reading.place)):
-                if isinstance(target, Found) and not target.child.may_be_listing:
+                if isinstance(target, Found) and not target.child.may_be_index:
                     mentioned = target.child._replace(is_aside=True)
                     reading.folder.add(mentioned, rank=sys.maxsize, from_top=target.from_top)
                     reading.has_asides = True
@@ -468,7 +468,7 @@ class _Site:
 
 
 class _FurtherPages:
-    """The links to the further pages of a long folder listing whose first page is `url`. Each is read once."""
+    """The links to the further pages of a long index whose first page is `url`. Each is read once."""
 
     def __init__(self, url: str) -> None:
         self._server = name_of_server(url)
@@ -513,7 +513,7 @@ def _is_surely_folder(reading: _Reading) -> bool:
 class _OutsideLinks:
     """Reports the links of one page that leave the group's folder as skipped.
 
-    A link that looks like an entry of the listing keeps the group from completing. `is_generated` says that the web server
+    A link that looks like an entry of the index keeps the group from completing. `is_generated` says that the web server
     itself has made the page.
     """
 
@@ -524,10 +524,10 @@ class _OutsideLinks:
         self._section = -1
         self._has_entries = False
         self._waiting: list[tuple[Anchor, str]] = []
-        """The links that are reported only if their section of the page turns out to be the listing, and not a README."""
+        """The links that are reported only if their section of the page turns out to be the index, and not a README."""
 
     def note_entry(self, anchor: Anchor) -> None:
-        """Note a link to a file or folder inside, which shows that its section of the page is the listing."""
+        """Note a link to a file or folder inside, which shows that its section of the page is the index."""
         self._enter(anchor)
         self._has_entries = True
         while self._waiting:

@@ -39,11 +39,11 @@ class Lister(Protocol):
         """List the folder of a group, except the subfolders that its `exclude` patterns name.
 
         The secrets in `spec` must be decrypted. If its `source` is empty, the kind of server is found out first. Raises
-        `ListingFailed`. With `detect`, raises `NotAFolder` unless the first response clearly is a listing.
+        `ListingFailed`. With `detect`, raises `NotAFolder` unless the first response clearly is an index.
         """
 
     async def read_page(self, spec: TaskSpec, method: str, *, local_servers: tuple[str, ...] = ()) -> bytes:
-        """Request the link of `spec` with the retries and limits of a listing's page, and return the body.
+        """Request the link of `spec` with the retries and limits of an index page, and return the body.
 
         Raises `ListingFailed`.
         """

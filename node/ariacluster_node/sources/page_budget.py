@@ -1,4 +1,4 @@
-"""Limit the memory of the pages that all listings of a node hold at a time.
+"""Limit the memory of the index pages that all listings of a node hold at a time.
 
 The size of a page is known only at its end, so requests that waited for room could each hold a part and wait for each other.
 Therefore only one request at a time may wait. Any other request that finds no room drops its page, queues for the right to

@@ -1,4 +1,4 @@
-"""Request the pages of one listing: at the pace that the server allows, and within the node's budget of memory."""
+"""Request the index pages for one listing: at the pace that the server allows, and within the node's budget of memory."""
 
 import asyncio
 import re

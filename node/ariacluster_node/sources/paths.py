@@ -1,4 +1,4 @@
-"""Turn the names in a listing into paths that stay in their folder."""
+"""Turn the names in a server's index into paths that stay in their folder."""
 
 import re
 from urllib.parse import unquote

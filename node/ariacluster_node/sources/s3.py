@@ -28,7 +28,7 @@ class Bucket(NamedTuple):
     prefix: str
     """The prefix with a trailing slash; empty for the whole bucket."""
     first: Page
-    """The first page of the prefix's listing."""
+    """The first page of the prefix's index."""
 
 
 async def find_bucket(walk: Walk) -> Bucket:

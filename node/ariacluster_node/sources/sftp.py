@@ -34,7 +34,7 @@ server here as in aria2."""
 _BLOCK_BYTES = 16 * 1024
 
 MAX_PENDING_BYTES = 4 * 1024 * 1024
-"""The most bytes that may arrive without completing an entry of the listing. asyncssh keeps a whole reply in memory, and real
+"""The most bytes that may arrive without completing an entry of the index. asyncssh keeps a whole reply in memory, and real
 replies have up to 256 KiB."""
 
 asyncssh.set_log_level(logging.WARNING)  # asyncssh would log every connection with its user name.

@@ -28,7 +28,7 @@ MAX_DISPLACED_CHARS = 2_000_000
 listing, when they get a number."""
 
 SPARE_PAGES, FILES_PER_PAGE = 1_000, 50
-"""A listing may have `SPARE_PAGES` pages, plus one for every `FILES_PER_PAGE` files. Real pages have about 1,000 files."""
+"""A listing may take `SPARE_PAGES` index pages, plus one per `FILES_PER_PAGE` files. Real pages have about 1,000 files."""
 
 MAX_VERSION_CHARS = 200
 MAX_REASON_CHARS = 600
@@ -69,7 +69,7 @@ class Walk:
         return all(excludes(cleaned) for excludes in self._exclusions)
 
     def turn_page(self, token: str) -> None:
-        """Count a further page of the listing by its token or link. Raises `LimitReached` if pages repeat or are too many."""
+        """Count a further index page by its token or link. Raises `LimitReached` if pages repeat or are too many."""
         if hash(token) in self._page_tokens:
             raise LimitReached("listing.endless")
         self._page_tokens.add(hash(token))
@@ -196,6 +196,6 @@ def check_count(entries: int) -> None:
 
 
 def check_pages(pages: int, entries: int) -> None:
-    """Raise `LimitReached` if a listing has far more pages than its entries need, which suggests that it never ends."""
+    """Raise `LimitReached` if a listing takes far more index pages than its entries need, which suggests that it never ends."""
     if pages > SPARE_PAGES + entries // FILES_PER_PAGE:
         raise LimitReached("listing.endless")

@@ -81,7 +81,7 @@ async def _add_children(folder: Folder, page: Page, origin: str) -> None:
             name = "/".join(names or ["..", path.strip("/")])
             url = link_to(origin, f"{path.removesuffix('/')}/" if is_folder else path, link.query)
             folder.add(Child(name, url, is_folder, size, version.strip().removeprefix("W/")))
-        elif " 200" not in fields.get("status", " 200"):  # A server sends 507 if it has cut the listing off.
+        elif " 200" not in fields.get("status", " 200"):  # A server sends 507 if it has cut the index off.
             folder.skip_rest("listing.malformed")
         elif _COLLECTION not in fields and " 200" not in fields.get("propstat/status", " 200"):
             # The server refuses to give the folder's properties. Report that, or the folder would look empty.

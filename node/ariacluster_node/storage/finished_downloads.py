@@ -20,7 +20,7 @@ from ariacluster_node.storage.disk_account import DiskAccount, Reservation
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
-    Listing,
+    Inventory,
     ManifestFile,
     PublishRequest,
     Receipt,
@@ -88,7 +88,7 @@ class _Copied(NamedTuple):
 
     folder: Path
     """The hidden folder that has the copies, named by their numbers."""
-    listing: Listing
+    inventory: Inventory
     """The files with the digests that were computed while copying."""
 
 
@@ -200,7 +200,7 @@ class FinishedDownloads:
         """
         task_id, data = request.task_id, self._folder.of_task(request.task_id) / DATA
 
-        def prepare() -> tuple[Path, Listing] | None:
+        def prepare() -> tuple[Path, Inventory] | None:
             folder = self._folder.staging_for(request.dir) / task_id
             if folder == data.parent and request.seeding and not _may_publish_links(folder):
                 folder /= _LINKS
@@ -211,13 +211,13 @@ class FinishedDownloads:
             files = [(file.path, (data / file.path).lstat()) for file in self._files_of(request)]
             folder.mkdir(exist_ok=True)
             listed = (whole_file(path, status.st_size, status.st_mtime_ns) for path, status in files)
-            return folder, Listing(files=tuple(listed))
+            return folder, Inventory(files=tuple(listed))
 
         if found := await in_thread("storage.cannot_publish", prepare):
-            folder, listing = found
+            folder, inventory = found
             with closing(Reservation(self._account, [folder])) as reservation:
-                listing = await Transfer(FolderSource(data, listing), IncomingFiles(folder, reservation)).run()
-            self._copied[task_id] = _Copied(folder, listing)
+                inventory = await Transfer(FolderSource(data, inventory), IncomingFiles(folder, reservation)).run()
+            self._copied[task_id] = _Copied(folder, inventory)
 
     def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
         """Publish downloads, and return a receipt or an error for each. Raises `OSError` or `Unavailable` if all fail."""
@@ -261,7 +261,7 @@ class FinishedDownloads:
         sizes = [_size_of(data / file.path) for file in staged]
         digests = [b""] * len(staged)
         if copied := self._copied.get(request.task_id):
-            digests = [file.digests for file in copied.listing.files]
+            digests = [file.digests for file in copied.inventory.files]
         # Hash a small download at once, because that takes less time than its fsync.
         elif sum(sizes) <= BLOCK_BYTES:
             digests = [_digest_of(data / file.path, size) for file, size in zip(staged, sizes, strict=True)]

@@ -70,7 +70,7 @@ class OpenRequest(NamedTuple):
     discard_existing: bool
 
 
-class ListedFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
+class InventoryFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A file that the source of a transfer offers."""
 
     path: str
@@ -91,10 +91,10 @@ class ListedFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return sum(length for _, length in self.segments)
 
 
-class Listing(msgspec.Struct, frozen=True, kw_only=True):
+class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     """The files that the source of a transfer offers."""
 
-    files: tuple[ListedFile, ...]
+    files: tuple[InventoryFile, ...]
     is_complete: bool = True
     """False while the files are still being downloaded."""
     first: int = 1
@@ -237,7 +237,7 @@ class Rows(msgspec.Struct, frozen=True):
     """The highest number in the manifest."""
     cursor: int = 0
     """The value for `RowsRequest.after` that continues after these rows."""
-    running: dict[int, ListedFile] = {}
+    running: dict[int, InventoryFile] = {}
     """For a request with a cursor: the files that aria2 is downloading, with their paths in the staging folder."""
     measured_bytes: int = 0
     """For a request with `measure`: the disk space that the files below that path take."""
@@ -255,7 +255,7 @@ class BatchRequest(msgspec.Struct, frozen=True):
 class Source(Protocol):
     """The place from which a transfer reads its files, by number. The methods raise `AriaClusterError`."""
 
-    async def listing(self) -> Listing:
+    async def inventory(self) -> Inventory:
         """Return the files and byte ranges that the source has now."""
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
@@ -271,7 +271,7 @@ class Source(Protocol):
 class Incoming(Protocol):
     """The place to which a transfer writes its files, by number. The methods raise `Unavailable` if the disk fails."""
 
-    async def prepare(self, files: Mapping[int, ListedFile]) -> dict[int, int]:
+    async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, int]:
         """Create the files that are missing, and return the current length of each. Raises `Unavailable` if they won't fit."""
 
     async def write(self, number: int, offset: int, data: bytes) -> None:
@@ -286,7 +286,7 @@ class Incoming(Protocol):
     async def truncate(self, number: int, length: int) -> None:
         """Cut a file to this length."""
 
-    async def finish(self, files: Mapping[int, ListedFile]) -> None:
+    async def finish(self, files: Mapping[int, InventoryFile]) -> None:
         """Give the files their sizes and times, and sync them."""
 
 
@@ -378,7 +378,7 @@ class DownloadStorage(Protocol):
     async def begin_receiving(self, task_id: str) -> Incoming:
         """Empty the staging folder, and return the place for files from another node."""
 
-    async def finish_receiving(self, task_id: str, listing: Listing, checksum: str | None = None) -> None:
+    async def finish_receiving(self, task_id: str, inventory: Inventory, checksum: str | None = None) -> None:
         """Move the received files to their paths in the data folder, control files last.
 
         `checksum` (`TYPE=DIGEST`) is verified for a single file. Raises `InvalidInput` if a path leads out of the folder.

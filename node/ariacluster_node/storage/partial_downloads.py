@@ -15,7 +15,7 @@ from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import fit, numbered, split_path
 from ariacluster.host.files import data_ranges, replace, sync_path
 from ariacluster.host.paths import local_path, stored_path
-from ariacluster_node.storage.interface import ListedFile, Listing, StagedFile
+from ariacluster_node.storage.interface import Inventory, InventoryFile, StagedFile
 from ariacluster_node.storage.safe_paths import list_tree, open_regular
 from ariacluster_node.storage.transfer import MAX_SEGMENTS
 
@@ -165,7 +165,7 @@ def _last_set_bit(field: bytes, count: int) -> int:
 # -- sending ---------------------------------------------------------------------------------------------------------
 
 
-def describe(data: Path) -> Listing | None:
+def describe(data: Path) -> Inventory | None:
     """Return the files in `data` that have a valid control file, with the control files last; None if there are none."""
     entries = {stored_path(entry, data): entry for entry in list_tree(data)}
     controls = {path for path in entries if path.endswith(SUFFIX) and path.removesuffix(SUFFIX) in entries}
@@ -189,7 +189,7 @@ def describe(data: Path) -> Listing | None:
     # Each file of a group is downloaded in its own folder, which has its own `VERSIONS` file.
     records = {VERSIONS, *(posixpath.join(posixpath.dirname(path), VERSIONS) for path in files)}
     files |= {path for path in records if path in entries and entries[path].is_file()}
-    return Listing(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
+    return Inventory(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
 
 
 def resumable_name(data: Path | None) -> str | None:
@@ -219,10 +219,10 @@ def _resume_problem(data: Path, path: str, files: set[str], *, single: bool) -> 
     return ""
 
 
-def _file(data: Path, path: str) -> ListedFile:
+def _file(data: Path, path: str) -> InventoryFile:
     with open(open_regular(data, path), "rb", buffering=0) as file:
         size = os.fstat(file.fileno()).st_size
-        return ListedFile(path, size, _merged(list(data_ranges(file.fileno(), size))))
+        return InventoryFile(path, size, _merged(list(data_ranges(file.fileno(), size))))
 
 
 def _merged(segments: list[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
@@ -250,28 +250,28 @@ def has_checksum(path: Path, checksum: str) -> bool:
         return hashlib.file_digest(file, lambda: hashed).hexdigest() == expected
 
 
-def arrange(incoming: Path, data: Path, listing: Listing, checksum: str | None) -> None:
+def arrange(incoming: Path, data: Path, inventory: Inventory, checksum: str | None) -> None:
     """Check the numbered files in `incoming`, and move them to their paths in the empty folder `data`.
 
     Control files are moved last. So an interrupted move is never resumed, because opening the folder deletes files without
     a control file.
     """
-    paths = [split_path(file.path) for file in listing.files]
-    targets = {file.path: local_path(data, file.path) for file in listing.files}
+    paths = [split_path(file.path) for file in inventory.files]
+    targets = {file.path: local_path(data, file.path) for file in inventory.files}
     folders = {data.joinpath(*parts[:depth]) for parts in paths for depth in range(len(parts))}
-    controls, sizes = _control_files(listing), {file.path: file.size for file in listing.files}
-    numbers = {file.path: str(number) for number, file in enumerate(listing.files, 1)}
+    controls, sizes = _control_files(inventory), {file.path: file.size for file in inventory.files}
+    numbers = {file.path: str(number) for number, file in enumerate(inventory.files, 1)}
     for path in controls:
         with (incoming / numbers[path]).open("rb") as file:
             _check_control_file(file.read(MAX_CONTROL_BYTES), sizes.get(path.removesuffix(SUFFIX)))
     if checksum and not has_checksum(incoming / "1", checksum):
-        raise Unavailable("file_error.damaged", name=listing.files[0].path)
+        raise Unavailable("file_error.damaged", name=inventory.files[0].path)
     for batch in (numbers.keys() - controls, controls):
         for path in batch:
             targets[path].parent.mkdir(parents=True, exist_ok=True)
             targets[path].touch(exist_ok=False)  # This fails if the disk treats two of the names as equal.
             replace(incoming / numbers[path], targets[path])
-            if not listing.files[int(numbers[path]) - 1].modified:
+            if not inventory.files[int(numbers[path]) - 1].modified:
                 targets[path].touch()
         for folder in folders:
             sync_path(folder)
@@ -279,7 +279,7 @@ def arrange(incoming: Path, data: Path, listing: Listing, checksum: str | None) 
     incoming.rmdir()
 
 
-def _control_files(partial: Listing) -> set[str]:
+def _control_files(partial: Inventory) -> set[str]:
     """Return the files that are control files of other files or folders."""
     tops: set[str] = set()
     for file in partial.files:

@@ -18,7 +18,7 @@ from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.interface import (
     DownloadStorage,
     Incoming,
-    Listing,
+    Inventory,
     OpenRequest,
     PublishRequest,
     Receipt,
@@ -116,8 +116,8 @@ class LocalDownloadStorage(DownloadStorage):
 
     async def partial_source(self, task_id: str) -> Source | None:
         def describe() -> Source | None:
-            listing = partial_downloads.describe(data) if (data := self._folder.data_of(task_id)) else None
-            return FolderSource(data, listing) if data and listing else None
+            inventory = partial_downloads.describe(data) if (data := self._folder.data_of(task_id)) else None
+            return FolderSource(data, inventory) if data and inventory else None
 
         return await in_thread("storage.cannot_read", describe)
 
@@ -162,10 +162,10 @@ class LocalDownloadStorage(DownloadStorage):
         await in_thread("storage.cannot_prepare", incoming.mkdir)
         return IncomingFiles(incoming)
 
-    async def finish_receiving(self, task_id: str, listing: Listing, checksum: str | None = None) -> None:
+    async def finish_receiving(self, task_id: str, inventory: Inventory, checksum: str | None = None) -> None:
         def arrange() -> None:
             data = self._existing_data(task_id)
-            partial_downloads.arrange(data.with_name(_ARRIVING), data, listing, checksum)
+            partial_downloads.arrange(data.with_name(_ARRIVING), data, inventory, checksum)
 
         await in_thread("storage.cannot_write", arrange)
 

@@ -31,7 +31,7 @@ from ariacluster_node.storage.interface import (
     NO_FILE,
     BatchRequest,
     FileRow,
-    Listing,
+    Inventory,
     ManifestFile,
     NewFile,
     Rows,
@@ -124,9 +124,9 @@ class StoredFiles(CheckedFiles):
         return folder
 
     async def add(
-        self, manifest: Manifest, listing: Listing, numbers: Container[int] | None, incoming: Path
+        self, manifest: Manifest, inventory: Inventory, numbers: Container[int] | None, incoming: Path
     ) -> Manifest:
-        """Publish files of `listing` that have arrived in the folder `incoming`, and return their saved manifest.
+        """Publish files of `inventory` that have arrived in the folder `incoming`, and return their saved manifest.
 
         `numbers` is None for a new copy, and has the numbers of the files to replace for a repair.
         """
@@ -136,16 +136,16 @@ class StoredFiles(CheckedFiles):
             if known.files and numbers is None:  # Another node of this folder has published the copy first.
                 raise NotReady("file_error.outdated")
             files = list(known.files) or [
-                ManifestFile(name=file.path, size=file.size, modified=0) for file in listing.files
+                ManifestFile(name=file.path, size=file.size, modified=0) for file in inventory.files
             ]
             staged = {n: incoming / str(n) for n in range(1, len(files) + 1) if numbers is None or n in numbers}
             for number in staged:
-                files[number - 1] = replace(files[number - 1], digests=listing.files[number - 1].digests, mismatch="")
+                files[number - 1] = replace(files[number - 1], digests=inventory.files[number - 1].digests, mismatch="")
             arrived = replace(known, files=tuple(files), downloader="", naming=manifest.naming)
             return self._publisher.finish(self._publisher.plan(arrived, staged, incoming, set()))
 
         if numbers is None and manifest.naming.overwrites:
-            await self.check_in_the_way(manifest.dir, [file.path for file in listing.files])
+            await self.check_in_the_way(manifest.dir, [file.path for file in inventory.files])
         return await in_thread("storage.cannot_publish", publish)
 
     async def incoming_tasks(self) -> list[str]:
@@ -274,11 +274,11 @@ class StoredFiles(CheckedFiles):
         if incoming.is_relative_to(self._folder.staging):
             return NewFile(row, path)
         await read_in_thread(lambda: (incoming / path.name).mkdir(exist_ok=True))
-        source = FolderSource(path.parent, Listing(files=(whole_file(path.name, row.size, row.modified),)))
-        listing = await Transfer(source, IncomingFiles(incoming / path.name)).run()
+        source = FolderSource(path.parent, Inventory(files=(whole_file(path.name, row.size, row.modified),)))
+        inventory = await Transfer(source, IncomingFiles(incoming / path.name)).run()
         # Delete the source at once. Otherwise the whole group would pile up on the first disk.
         await in_thread("storage.cannot_delete", delete, path)
-        return NewFile(replace(row, digests=listing.files[0].digests), incoming / path.name / "1")
+        return NewFile(replace(row, digests=inventory.files[0].digests), incoming / path.name / "1")
 
     def replacing(self, source: int) -> asyncio.Lock:
         """Return the lock that is held between checking and replacing files of the groups with this `Manifest.source`.

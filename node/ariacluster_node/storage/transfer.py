@@ -22,7 +22,7 @@ from ariacluster.host.files import allow_holes, is_in_use, open_no_link, read_at
 from ariacluster.timing import loop_time
 from ariacluster_node.storage.disk_account import Reservation
 from ariacluster_node.storage.download_folder import in_thread
-from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Incoming, ListedFile, Listing, Source
+from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Incoming, Inventory, InventoryFile, Source
 from ariacluster_node.storage.safe_paths import open_regular, remove
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.system.speed_meter import SpeedMeter
@@ -48,7 +48,7 @@ MAX_MISMATCHES = 3
 """How many damaged blocks of one file are fetched again before the transfer fails."""
 
 MAX_FILES, MAX_FILE_BYTES, MAX_SEGMENTS = 1_000_000, 1 << 50, 1024
-"""Limits for a listing from another node: its number of files, and the size and the number of segments of each file."""
+"""Limits for an inventory from another node: its number of files, and the size and the number of segments of each file."""
 
 SLOW_S = 1.0
 """A transfer that waits this many seconds for a piece stops counting against the limit of concurrent transfers."""
@@ -61,9 +61,9 @@ class Mismatch(Conflict):
     """A block that has arrived differs from the source's digest."""
 
 
-def whole_file(path: str, size: int, modified: int = 0, digests: bytes = b"") -> ListedFile:
-    """Return the listing entry for a file that the source has completely, without holes."""
-    return ListedFile(path, size, ((0, size),) if size else (), modified, digests)
+def whole_file(path: str, size: int, modified: int = 0, digests: bytes = b"") -> InventoryFile:
+    """Return the inventory entry for a file that the source has completely, without holes."""
+    return InventoryFile(path, size, ((0, size),) if size else (), modified, digests)
 
 
 def block_digests(descriptor: int, size: int, first: int, count: int) -> bytes:
@@ -89,7 +89,7 @@ class _Damage(NamedTuple):
 class _Arriving:
     """The progress of one file of a transfer."""
 
-    def __init__(self, file: ListedFile, length: int) -> None:
+    def __init__(self, file: InventoryFile, length: int) -> None:
         self.file = file
         self.length = length
         """The offset up to which the file has been written."""
@@ -137,7 +137,7 @@ class Transfer:
         self.completed = 0
         """The bytes that have arrived, including those from an earlier try."""
         self.is_active = False
-        """Whether the transfer has begun to fetch, instead of waiting for a slot or a listing."""
+        """Whether the transfer has begun to fetch, instead of waiting for a slot or an inventory."""
         self._source = source
         self._incoming = incoming
         self._throttles = throttles
@@ -151,23 +151,23 @@ class Transfer:
         """The current speed in bytes per second."""
         return self._received.speed
 
-    async def run(self, numbers: Collection[int] | None = None) -> Listing:
-        """Fetch, verify and sync the files with these `numbers` (None: all). Return the listing with their digests.
+    async def run(self, numbers: Collection[int] | None = None) -> Inventory:
+        """Fetch, verify and sync the files with these `numbers` (None: all). Return the inventory with their digests.
 
         Raises the errors of the source, `Unavailable` if this disk fails, and `Mismatch` if blocks keep arriving damaged.
         """
         mismatches: Counter[str] = Counter()
         while True:
-            listing = await self._source.listing()
-            if listing.files or listing.is_complete:  # A download lists no files while it is being published.
-                await self._prepare(listing, numbers)
+            inventory = await self._source.inventory()
+            if inventory.files or inventory.is_complete:  # A download lists no files while it is being published.
+                await self._prepare(inventory, numbers)
             try:
-                if listing.is_complete or (listing.files and self._missing_bytes):
+                if inventory.is_complete or (inventory.files and self._missing_bytes):
                     async with AsyncExitStack() as slot:
                         if self._slots and self._missing_bytes > BLOCK_BYTES:
                             await slot.enter_async_context(self._slots)
                         self.is_active = True
-                        await self._fetch(listing.is_complete, slot)
+                        await self._fetch(inventory.is_complete, slot)
                 else:
                     await asyncio.sleep(FOLLOW_S)
             except Mismatch as mismatch:
@@ -177,26 +177,26 @@ class Transfer:
                     raise
                 self._source.distrust()
                 continue
-            if listing.is_complete:
+            if inventory.is_complete:
                 await self._incoming.finish({number: arriving.file for number, arriving in self._files.items()})
-                return self._with_digests(listing)
+                return self._with_digests(inventory)
 
     @property
     def _missing_bytes(self) -> int:
         return sum(arriving.missing_bytes for arriving in self._files.values())
 
-    def _with_digests(self, listing: Listing) -> Listing:
-        """Return the listing with the digests of the files that this transfer has hashed."""
+    def _with_digests(self, inventory: Inventory) -> Inventory:
+        """Return the inventory with the digests of the files that this transfer has hashed."""
         digests = {
             number: b"".join(digest for _, digest in arriving.digests) for number, arriving in self._files.items()
         }
-        numbered = enumerate(listing.files, listing.first)
+        numbered = enumerate(inventory.files, inventory.first)
         files = (replace(file, digests=digests.get(number, file.digests)) for number, file in numbered)
-        return replace(listing, files=tuple(files))
+        return replace(inventory, files=tuple(files))
 
-    async def prefetch(self, listing: Listing) -> None:
+    async def prefetch(self, inventory: Inventory) -> None:
         """Fetch what a running download has now, so that a later `run` has less to do. Raises like `run`."""
-        await self._prepare(listing, None)
+        await self._prepare(inventory, None)
         self.is_active = True
         await self._fetch(is_complete=False, slot=AsyncExitStack())
 
@@ -208,20 +208,20 @@ class Transfer:
             )
         return await self._incoming.read(number, offset, length)
 
-    async def _prepare(self, listing: Listing, numbers: Collection[int] | None) -> None:
-        """Create the wanted files of a new listing, keep the progress of those that are known, and update the totals."""
-        wanted = {n: file for n, file in enumerate(listing.files, listing.first) if numbers is None or n in numbers}
+    async def _prepare(self, inventory: Inventory, numbers: Collection[int] | None) -> None:
+        """Create the wanted files of a new inventory, keep the progress of those that are known, and update the totals."""
+        wanted = {n: file for n, file in enumerate(inventory.files, inventory.first) if numbers is None or n in numbers}
         known = {
             n: arriving for n, arriving in self._files.items() if n in wanted and arriving.file.size == wanted[n].size
         }
-        whole = wanted if listing.is_complete else {n: whole_file(file.path, file.size) for n, file in wanted.items()}
+        whole = wanted if inventory.is_complete else {n: whole_file(file.path, file.size) for n, file in wanted.items()}
         if new := {number: file for number, file in whole.items() if number not in known}:
             known |= {n: _Arriving(new[n], length) for n, length in (await self._incoming.prepare(new)).items()}
         for number, file in wanted.items():
             known[number].file, known[number].theirs = file, (0, file.digests)
         self._files = known
         self.total = sum(file.length for file in whole.values())
-        if listing.is_complete:
+        if inventory.is_complete:
             missing = self._missing_bytes
         else:
             missing = sum(arriving.file.size - arriving.length for arriving in known.values())
@@ -310,13 +310,13 @@ class Transfer:
             raise Mismatch("file_error.damaged", name=file.file.path)
 
 
-def check_lengths(listing: Listing) -> None:
-    """Raise `InvalidInput` if the sizes and segments in another node's listing are too large or don't fit each other."""
-    if len(listing.files) > MAX_FILES or listing.first != 1 or not all(map(_is_plausible, listing.files)):
+def check_lengths(inventory: Inventory) -> None:
+    """Raise `InvalidInput` if the sizes and segments in another node's inventory are too large or don't fit each other."""
+    if len(inventory.files) > MAX_FILES or inventory.first != 1 or not all(map(_is_plausible, inventory.files)):
         raise InvalidInput("partial.invalid", field="files")
 
 
-def _is_plausible(file: ListedFile) -> bool:
+def _is_plausible(file: InventoryFile) -> bool:
     end = 0
     for start, length in file.segments:
         if start < end or length <= 0:
@@ -336,7 +336,7 @@ class IncomingFiles(Incoming):
         self._folder = folder
         self._reservation = reservation
 
-    async def prepare(self, files: Mapping[int, ListedFile]) -> dict[int, int]:
+    async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, int]:
         def work() -> dict[int, int]:
             lengths = {}
             for number, file in files.items():
@@ -376,7 +376,7 @@ class IncomingFiles(Incoming):
     async def truncate(self, number: int, length: int) -> None:
         await in_thread("storage.cannot_write", truncate, self._folder / str(number), length)
 
-    async def finish(self, files: Mapping[int, ListedFile]) -> None:
+    async def finish(self, files: Mapping[int, InventoryFile]) -> None:
         def work() -> None:
             for number, file in files.items():
                 path = self._folder / str(number)
@@ -395,14 +395,14 @@ class IncomingFiles(Incoming):
 
 
 class FolderSource(Source):
-    """A `Source` for the files of `listing` in a local `folder`. Nothing may write to them meanwhile."""
+    """A `Source` for the files of `inventory` in a local `folder`. Nothing may write to them meanwhile."""
 
-    def __init__(self, folder: Path, listing: Listing) -> None:
+    def __init__(self, folder: Path, inventory: Inventory) -> None:
         self._folder = folder
-        self._listing = listing
+        self._inventory = inventory
 
-    async def listing(self) -> Listing:
-        return self._listing
+    async def inventory(self) -> Inventory:
+        return self._inventory
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
         if offset >= (file := self._file(number)).size:
@@ -416,10 +416,10 @@ class FolderSource(Source):
     def distrust(self) -> None:
         """Do nothing, because a local folder has no other sender to switch to."""
 
-    def _file(self, number: int) -> ListedFile:
-        if not 0 < number <= len(self._listing.files):
+    def _file(self, number: int) -> InventoryFile:
+        if not 0 < number <= len(self._inventory.files):
             raise NotFound("peer.no_file")
-        return self._listing.files[number - 1]
+        return self._inventory.files[number - 1]
 
 
 def _read_file(folder: Path, path: str, offset: int, length: int) -> bytes:

@@ -12,7 +12,7 @@ from ariacluster.domain.task import Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.peer_transfers import PeerSource
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import DownloadStorage, Listing, Source
+from ariacluster_node.storage.interface import DownloadStorage, Inventory, Source
 from ariacluster_node.system.concurrency import race
 
 log = structlog.get_logger()
@@ -38,7 +38,7 @@ class HandoffTarget:
         self._storage = storage
         self._peers = peers
 
-    async def fetch(self, task: Task, receive: Callable[[Source], Awaitable[Listing]]) -> int:
+    async def fetch(self, task: Task, receive: Callable[[Source], Awaitable[Inventory]]) -> int:
         """Fetch the partial download from `task.holder`, and return its length in bytes.
 
         `receive` copies the files of a source into the task's staging folder.
@@ -60,12 +60,12 @@ class HandoffTarget:
 
         async def fetch() -> None:
             patience: dict[type[AriaClusterError], float] = {NotReady: RELEASE_TIMEOUT_S, Unavailable: STALL_TIMEOUT_S}
-            listings.append(await receive(PeerSource(self._peers, locate, patience=patience)))
+            inventories.append(await receive(PeerSource(self._peers, locate, patience=patience)))
 
-        listings: list[Listing] = []
+        inventories: list[Inventory] = []
         await race(fetch(), watch_holder())
-        await self._storage.finish_receiving(task.id, listings[0])
-        return listings[0].length
+        await self._storage.finish_receiving(task.id, inventories[0])
+        return inventories[0].length
 
 
 class HandoffSource:

@@ -18,7 +18,7 @@ from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage import transfer
-from ariacluster_node.storage.interface import DownloadStorage, Listing, Source
+from ariacluster_node.storage.interface import DownloadStorage, Inventory, Source
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.worker.handoff import HandoffTarget
 from ariacluster_node.worker.reconcile import StartTransfer, Transfer
@@ -127,7 +127,7 @@ class IncomingTransfers:
             return await self._reuse.fetch(task, name, receive)
         return await self._handoff.fetch(task, receive)
 
-    async def _receive(self, task: Task, source: Source, throttles: tuple[Throttle, ...] = ()) -> Listing:
+    async def _receive(self, task: Task, source: Source, throttles: tuple[Throttle, ...] = ()) -> Inventory:
         """Copy the files of `source` into the task's staging folder, and return their list."""
         incoming = await self._storage.begin_receiving(task.id)
         running = self._running[task.id] = transfer.Transfer(source, incoming, throttles=throttles, slots=self._slots)

@@ -11,7 +11,7 @@ from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage import transfer
-from ariacluster_node.storage.interface import DownloadStorage, Listing, PublishRequest, Source, StagedFile
+from ariacluster_node.storage.interface import DownloadStorage, Inventory, PublishRequest, Source, StagedFile
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.worker.reconcile import content_hash
 
@@ -29,7 +29,7 @@ class FileReuse:
         self._bandwidth = bandwidth
 
     async def fetch(
-        self, task: Task, name: str, receive: Callable[[Source, tuple[Throttle, ...]], Awaitable[Listing]]
+        self, task: Task, name: str, receive: Callable[[Source, tuple[Throttle, ...]], Awaitable[Inventory]]
     ) -> int:
         """Stage the file of `task.source` as the complete download of `task`, and return its size in bytes.
 
@@ -51,13 +51,13 @@ class FileReuse:
             options = self._replica.state.tasks.get(task.id, task).spec.options
             return int(aria2_options.size().normalize(options.get("max-download-limit", "0")))
 
-        listing = await receive(PeerSource(self._peers, locate), (Throttle(limit), self._bandwidth.throttle))
-        received = [(file.size, file.length) for file in listing.files]
+        inventory = await receive(PeerSource(self._peers, locate), (Throttle(limit), self._bandwidth.throttle))
+        received = [(file.size, file.length) for file in inventory.files]
         if result is None or received != [(result.total_bytes, result.total_bytes)]:
             raise NotFound("failure.copy")
-        modified = listing.files[0].modified if task.spec.options.get("remote-time") == "true" else 0
-        listing = Listing(files=(transfer.whole_file(_STAGED_PATH, result.total_bytes, modified),))
-        await self._storage.finish_receiving(task.id, listing, task.spec.checksum)
+        modified = inventory.files[0].modified if task.spec.options.get("remote-time") == "true" else 0
+        inventory = Inventory(files=(transfer.whole_file(_STAGED_PATH, result.total_bytes, modified),))
+        await self._storage.finish_receiving(task.id, inventory, task.spec.checksum)
         files = (StagedFile(_STAGED_PATH, name),)
         await self._storage.sync(PublishRequest(task.id, task.attempt, "", content_hash(task.spec), files=files))
-        return listing.length
+        return inventory.length

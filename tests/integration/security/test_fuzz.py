@@ -137,7 +137,7 @@ async def test_malformed_peer_requests_cause_no_internal_error(node: Node) -> No
         ("POST", routes.PEER_NODES, lambda: msgspec.json.encode(with_odd_field(info, chance))),
         ("POST", routes.PEER_NODES, lambda: mutated(msgspec.json.encode(info), chance)),
         ("PUT", routes.PEER_DOCUMENT.format(digest="a" * 64), lambda: chance.randbytes(100)),
-        ("GET", f"{routes.PEER_LISTING.format(id='a' * 16)}?kind=partial&version=%ff", lambda: b""),
+        ("GET", f"{routes.PEER_INVENTORY.format(id='a' * 16)}?kind=partial&version=%ff", lambda: b""),
     ]
     await admitted(node)
     async with session_as(MALLORY, node.address) as session:

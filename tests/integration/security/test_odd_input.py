@@ -193,7 +193,7 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
     [journal] = site.holder.downloads.glob(".ariacluster/manifests/*.jsonl")
     manifest = json.loads(journal.read_text().splitlines()[-1])["id"]
     for kind in FilesKind:
-        for path in (routes.PEER_LISTING, routes.PEER_DATA, routes.PEER_DIGESTS):
+        for path in (routes.PEER_INVENTORY, routes.PEER_DATA, routes.PEER_DIGESTS):
             fields = {
                 "kind": kind,
                 "version": "1" if kind in (FilesKind.RUNNING, FilesKind.PARTIAL) else manifest,

@@ -12,8 +12,8 @@ from ariacluster.domain.file_names import numbered
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result, Task
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
-    ListedFile,
-    Listing,
+    Inventory,
+    InventoryFile,
     OpenRequest,
     PublishRequest,
     Receipt,
@@ -111,19 +111,21 @@ class FakeDownloadStorage:
         ]
 
     async def partial_source(self, task_id: str) -> "MemorySource | None":
-        listing = self._describe(task_id)
+        inventory = self._describe(task_id)
         return (
-            MemorySource({file.path: self.staging[task_id][file.path] for file in listing.files}) if listing else None
+            MemorySource({file.path: self.staging[task_id][file.path] for file in inventory.files})
+            if inventory
+            else None
         )
 
-    def _describe(self, task_id: str) -> Listing | None:
+    def _describe(self, task_id: str) -> Inventory | None:
         files = self.staging.get(task_id, {})
         tops = {path.removesuffix(".aria2") for path in files if path.endswith(".aria2") and files[path]}
         data = [path for path in sorted(files) if path not in _controls(files) and not tops.isdisjoint(_above(path))]
         used = {top for top in tops if any(top in _above(path) and files[path] for path in data)}
         data = [path for path in data if not used.isdisjoint(_above(path))]
         whole = [*data, *(f"{top}.aria2" for top in sorted(used))]
-        return Listing(files=tuple(whole_file(path, len(files[path])) for path in whole)) if whole else None
+        return Inventory(files=tuple(whole_file(path, len(files[path])) for path in whole)) if whole else None
 
     async def completed_bytes(self, task_id: str) -> int:
         partial = self._describe(task_id)
@@ -141,11 +143,11 @@ class FakeDownloadStorage:
         self._arriving[task_id] = MemoryIncoming(self._refuse)
         return self._arriving[task_id]
 
-    async def finish_receiving(self, task_id: str, listing: Listing, checksum: str | None = None) -> None:
+    async def finish_receiving(self, task_id: str, inventory: Inventory, checksum: str | None = None) -> None:
         self._refuse()
         if (incoming := self._arriving.pop(task_id, None)) is None:
             raise Unavailable(f"Nothing is being received for task {task_id}.")
-        self.staging[task_id] = {file.path: bytes(incoming.files[n]) for n, file in enumerate(listing.files, 1)}
+        self.staging[task_id] = {file.path: bytes(incoming.files[n]) for n, file in enumerate(inventory.files, 1)}
 
     async def sync(self, request: PublishRequest) -> None:
         if request.task_id in self.staging and request.task_id not in self.receipts:
@@ -236,8 +238,8 @@ class MemorySource:
     def __init__(self, files: Mapping[str, bytes]) -> None:
         self._files = list(files.items())
 
-    async def listing(self) -> Listing:
-        return Listing(files=tuple(whole_file(path, len(data)) for path, data in self._files))
+    async def inventory(self) -> Inventory:
+        return Inventory(files=tuple(whole_file(path, len(data)) for path, data in self._files))
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
         if not (0 < number <= len(self._files) and (data := self._files[number - 1][1][offset : offset + length])):
@@ -258,7 +260,7 @@ class MemoryIncoming:
         self.files: dict[int, bytearray] = {}
         self._refuse = refuse
 
-    async def prepare(self, files: Mapping[int, ListedFile]) -> dict[int, int]:
+    async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, int]:
         self._refuse()
         for number, file in files.items():
             del self.files.setdefault(number, bytearray())[file.size :]
@@ -277,7 +279,7 @@ class MemoryIncoming:
     async def truncate(self, number: int, length: int) -> None:
         del self.files[number][length:]
 
-    async def finish(self, files: Mapping[int, ListedFile]) -> None:
+    async def finish(self, files: Mapping[int, InventoryFile]) -> None:
         self._refuse()
         for number, file in files.items():
             self.files[number] = self.files[number].ljust(file.size, b"\0")

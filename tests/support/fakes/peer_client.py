@@ -20,7 +20,7 @@ from ariacluster_node.cluster.peer_messages import (
 )
 from ariacluster_node.links.table import LinkSocket
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
-from ariacluster_node.storage.interface import BatchRequest, Listing, Rows, RowsRequest
+from ariacluster_node.storage.interface import BatchRequest, Inventory, Rows, RowsRequest
 from ariacluster_node.tasks.file_pages import FileQuery
 from ariacluster_node.worker.status_reporting import LeaderStream
 
@@ -96,8 +96,8 @@ class FakePeerClient:
     async def fetch_document(self, member: Member, digest: str) -> bytes:
         return await (await self._call("fetch_document", member.api_address)).documents.read(digest)
 
-    async def fetch_listing(self, member: Member, ref: FilesRef) -> Listing:
-        return await (await self._call("fetch_listing", member.api_address)).transfer_server.listing(ref)
+    async def fetch_inventory(self, member: Member, ref: FilesRef) -> Inventory:
+        return await (await self._call("fetch_inventory", member.api_address)).transfer_server.inventory(ref)
 
     async def read_data(self, member: Member, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         self._concurrent_blocks += 1

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ariacluster_node.storage.check_results import Depth
-from ariacluster_node.storage.interface import Listing
+from ariacluster_node.storage.interface import Inventory
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
@@ -94,8 +94,8 @@ async def receive(
 ) -> Manifest:
     """Add the files as a copy of the task `A`, or repair those with these numbers. `fields`: of its manifest."""
     incoming = await folders.files.incoming_folder(A, dir)
-    listing: Listing = await Transfer(MemorySource(files), IncomingFiles(incoming)).run(numbers)
-    manifest = await folders.files.add(Manifest(id=COPY, task=A, dir=dir, **fields), listing, numbers, incoming)
+    inventory: Inventory = await Transfer(MemorySource(files), IncomingFiles(incoming)).run(numbers)
+    manifest = await folders.files.add(Manifest(id=COPY, task=A, dir=dir, **fields), inventory, numbers, incoming)
     await folders.files.discard_incoming(A)
     return manifest
 

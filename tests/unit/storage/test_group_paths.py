@@ -14,7 +14,7 @@ from ariacluster.domain.file_names import folded
 from ariacluster.host import paths
 from ariacluster_node.storage import group_paths, partial_downloads
 from ariacluster_node.storage.group_parts import as_removed, digest_of_small
-from ariacluster_node.storage.interface import ORIGINALS, Listing, ManifestFile
+from ariacluster_node.storage.interface import ORIGINALS, Inventory, ManifestFile
 from ariacluster_node.storage.manifests import Fate
 from ariacluster_node.storage.safe_paths import open_regular, read_all
 from ariacluster_node.storage.staging import LocalDownloadStorage
@@ -176,7 +176,9 @@ def test_windows_neither_reads_nor_receives_a_special_name(tmp_path: Path, name:
         open_regular(tmp_path, name)
     assert dict(read_all(tmp_path, ["a", name], 100)) == {"a": b"a"}
     with pytest.raises(FileNotFoundError):
-        partial_downloads.arrange(tmp_path / "incoming", tmp_path / "data", Listing(files=(whole_file(name, 1),)), None)
+        partial_downloads.arrange(
+            tmp_path / "incoming", tmp_path / "data", Inventory(files=(whole_file(name, 1),)), None
+        )
 
 
 async def test_staging_folder_is_reserved_in_every_case(folders: LocalDownloadStorage) -> None:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster_node.storage import partial_downloads
-from ariacluster_node.storage.interface import Listing, Source
+from ariacluster_node.storage.interface import Inventory, Source
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.transfer import MAX_SEGMENTS, Transfer, whole_file
 from tests.support.control_file import control_file
@@ -32,9 +32,9 @@ CONTROL = control_file(4 * MIB, have=(0,), under_way={1: 3})
 PAIR = {"x": b"d" * 2 * MIB, "x.aria2": CONTROL}
 
 
-async def describe(folders: LocalDownloadStorage) -> Listing | None:
+async def describe(folders: LocalDownloadStorage) -> Inventory | None:
     source = await folders.partial_source(A)
-    return await source.listing() if source else None
+    return await source.inventory() if source else None
 
 
 async def take_over(folders: LocalDownloadStorage, source: Source, checksum: str | None = None) -> None:
@@ -115,7 +115,7 @@ async def test_whole_file_is_sent_without_sparse_file_support(
         raise OSError(errno.EINVAL, "no such whence")
 
     monkeypatch.setattr(os, "lseek", refuse)
-    assert await describe(folders) == await MemorySource(PAIR).listing()
+    assert await describe(folders) == await MemorySource(PAIR).inventory()
 
 
 def test_many_small_holes_are_sent_as_data() -> None:
@@ -256,7 +256,7 @@ async def test_files_that_cannot_be_resumed_never_reach_aria2(folders: LocalDown
     arrived = await Transfer(source, await folders.begin_receiving(A)).run()
     files = tuple(whole_file(path, file.size) for path, file in zip(paths, arrived.files, strict=True))
     with suppress(Unavailable):
-        await folders.finish_receiving(A, Listing(files=files))
+        await folders.finish_receiving(A, Inventory(files=files))
     assert os.listdir(await folders.open(A, discard_existing=False)) == []
 
 

@@ -12,7 +12,7 @@ import pytest
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster_node.storage import transfer
 from ariacluster_node.storage.disk_account import DiskAccount, NoRoom, Reservation
-from ariacluster_node.storage.interface import BLOCK_BYTES, ListedFile, Listing
+from ariacluster_node.storage.interface import BLOCK_BYTES, Inventory, InventoryFile
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
 from tests.support.fakes.download_storage import MemorySource
 from tests.support.folders import files_in
@@ -26,16 +26,16 @@ DATA = random.Random(1).randbytes(2 * BLOCK_BYTES + 5)
 
 class Sender:
     """Counts the bytes that it has `sent`, and fails beyond `limit`. Reads at the offsets in `damaged` are wrong, once for each
-    entry. `listed` replaces its listing."""
+    entry. `listed` replaces its inventory."""
 
-    def __init__(self, *files: bytes, listed: Listing | None = None) -> None:
+    def __init__(self, *files: bytes, listed: Inventory | None = None) -> None:
         self._intact = MemorySource({f"f{number}": data for number, data in enumerate(files)})
         self.listed = listed
         self.sent, self.limit, self.is_distrusted = 0, 1 << 60, False
         self.damaged: list[int] = []
 
-    async def listing(self) -> Listing:
-        return self.listed or await self._intact.listing()
+    async def inventory(self) -> Inventory:
+        return self.listed or await self._intact.inventory()
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
         if offset >= self.limit:
@@ -53,17 +53,17 @@ class Sender:
         self.is_distrusted = True
 
 
-def growing(size: int, length: int) -> Listing:
-    return Listing(files=(ListedFile("f0", size, ((0, length),)),), is_complete=False)
+def growing(size: int, length: int) -> Inventory:
+    return Inventory(files=(InventoryFile("f0", size, ((0, length),)),), is_complete=False)
 
 
 async def test_files_arrive_with_their_digests_and_times(tmp_path: Path) -> None:
-    listed = Listing(files=(whole_file("a", len(DATA), 10**18), whole_file("b", 0), whole_file("c", 1)))
+    listed = Inventory(files=(whole_file("a", len(DATA), 10**18), whole_file("b", 0), whole_file("c", 1)))
     running = Transfer(Sender(DATA, b"", b"1", listed=listed), IncomingFiles(tmp_path))
-    listing = await running.run({1, 2})
+    inventory = await running.run({1, 2})
     assert files_in(tmp_path) == {"1": DATA, "2": b""}
     assert (tmp_path / "1").stat().st_mtime_ns == 10**18
-    assert listing.files[0].digests[64:] == hashlib.sha256(DATA[-5:]).digest()
+    assert inventory.files[0].digests[64:] == hashlib.sha256(DATA[-5:]).digest()
     assert running.completed == running.total == len(DATA)
 
 
@@ -84,7 +84,7 @@ async def test_leftovers_of_other_files_are_replaced_however_many(tmp_path: Path
 
 async def test_holes_are_neither_sent_nor_written(tmp_path: Path) -> None:
     data = b"1" * 10 + bytes(5 * BLOCK_BYTES - 15) + b"2" * 10 + bytes(2 * BLOCK_BYTES)
-    listed = Listing(files=(ListedFile("f0", len(data), ((0, 10), (5 * BLOCK_BYTES - 5, 10))),))
+    listed = Inventory(files=(InventoryFile("f0", len(data), ((0, 10), (5 * BLOCK_BYTES - 5, 10))),))
     await Transfer(sender := Sender(data, listed=listed), IncomingFiles(tmp_path)).run()
     assert files_in(tmp_path) == {"1": data} and sender.sent == 20
     assert (tmp_path / "1").stat().st_blocks * 512 < BLOCK_BYTES
@@ -128,9 +128,11 @@ async def test_running_download_is_followed_without_a_slot_and_compared_at_its_e
 
 @pytest.mark.parametrize(
     ("listed", "min_free"),
-    [(Listing(files=(whole_file("f0", 1 << 50),)), 0), (growing(1 << 50, 1), 0), (None, 1 << 50)],
+    [(Inventory(files=(whole_file("f0", 1 << 50),)), 0), (growing(1 << 50, 1), 0), (None, 1 << 50)],
 )
-async def test_transfer_without_room_is_refused_at_once(tmp_path: Path, listed: Listing | None, min_free: int) -> None:
+async def test_transfer_without_room_is_refused_at_once(
+    tmp_path: Path, listed: Inventory | None, min_free: int
+) -> None:
     sender = Sender(b"1", listed=listed)
     sender.limit = 0
     account = DiskAccount(tmp_path)
@@ -157,22 +159,22 @@ async def test_symlink_is_not_written_through(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "file",
     [
-        ListedFile("x", -1, ()),
-        ListedFile("x", 1 << 60, ()),
-        ListedFile("x", 10, (), modified=1 << 63),
-        ListedFile("x", 10, ((0, 11),)),
-        ListedFile("x", 10, ((-1, 5),)),
-        ListedFile("x", 10, ((5, 5), (0, 5))),
-        ListedFile("x", 10, ((0, 6), (5, 5))),
-        ListedFile("x", 10, ((0, 0),)),
-        ListedFile("x", 10_000, tuple((n * 4, 1) for n in range(2000))),
+        InventoryFile("x", -1, ()),
+        InventoryFile("x", 1 << 60, ()),
+        InventoryFile("x", 10, (), modified=1 << 63),
+        InventoryFile("x", 10, ((0, 11),)),
+        InventoryFile("x", 10, ((-1, 5),)),
+        InventoryFile("x", 10, ((5, 5), (0, 5))),
+        InventoryFile("x", 10, ((0, 6), (5, 5))),
+        InventoryFile("x", 10, ((0, 0),)),
+        InventoryFile("x", 10_000, tuple((n * 4, 1) for n in range(2000))),
     ],
 )
-def test_implausible_lengths_are_refused(file: ListedFile) -> None:
+def test_implausible_lengths_are_refused(file: InventoryFile) -> None:
     with pytest.raises(InvalidInput):
-        check_lengths(Listing(files=(file,)))
+        check_lengths(Inventory(files=(file,)))
 
 
 def test_too_many_files_are_refused() -> None:
     with pytest.raises(InvalidInput):
-        check_lengths(Listing(files=(whole_file("x", 0),) * (transfer.MAX_FILES + 1)))
+        check_lengths(Inventory(files=(whole_file("x", 0),) * (transfer.MAX_FILES + 1)))

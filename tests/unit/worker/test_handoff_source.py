@@ -3,7 +3,7 @@ import pytest
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, NotReady
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
 from ariacluster_node.state.commands import Assign, Move, Pause, Remove, Start, Submit
-from ariacluster_node.storage.interface import Listing, Source
+from ariacluster_node.storage.interface import Inventory, Source
 from ariacluster_node.storage.transfer import PIECE_BYTES, whole_file
 from ariacluster_node.worker.handoff import HandoffSource
 from tests.support.control_file import control_file
@@ -11,7 +11,7 @@ from tests.support.fakes.download_storage import MemorySource
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 
 A = "a" * 16
-PARTIAL = Listing(files=(whole_file("f", 5), whole_file("f.aria2", 3)))
+PARTIAL = Inventory(files=(whole_file("f", 5), whole_file("f.aria2", 3)))
 
 
 class Stage:
@@ -53,7 +53,7 @@ def site() -> FakeSite:
 
 async def test_partial_download_is_listed_and_read(site: FakeSite) -> None:
     stage = await moved(site)
-    assert await (await stage.offered()).listing() == PARTIAL
+    assert await (await stage.offered()).inventory() == PARTIAL
     assert await (await stage.offered()).read(1, 1, 3) == b"234"
     assert await (await stage.offered()).read(2, 0, 3) == b"abc"
 
@@ -64,7 +64,7 @@ async def test_files_are_not_read_while_aria2_may_write(site: FakeSite) -> None:
     stage.busy.add(A)
     await stage.refuses(NotReady)
     stage.busy.clear()
-    assert await (await stage.offered()).listing() == PARTIAL
+    assert await (await stage.offered()).inventory() == PARTIAL
 
 
 async def test_unknown_attempt_is_asked_to_retry(site: FakeSite) -> None:

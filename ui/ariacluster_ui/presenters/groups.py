@@ -128,7 +128,7 @@ def _folders_above(path: str) -> Iterator[str]:
 
 def preview_row(preview: GroupPreview) -> dict[str, Any]:
     """Return what the dialog for new downloads shows about a folder, apart from its files."""
-    # For a folder that was not added before, every file is new, so only the renamed and skipped ones are worth listing.
+    # For a folder that was not added before, every file is new, so only the renamed and skipped ones are worth showing.
     odd_entries = Changes(renamed=preview.changes.renamed, skipped=preview.changes.skipped)
     return {
         "name": preview.name,

@@ -61,7 +61,7 @@ class Interface(NamedTuple):
 
 
 class InterfaceCache:
-    """Keep the result of `list_interfaces` until Linux reports a change. Listing is much of an idle node's work."""
+    """Keep the result of `list_interfaces` until Linux reports a change. That call is much of an idle node's work."""
 
     def __init__(self) -> None:
         self._events: socket.socket | None = None
@@ -71,7 +71,7 @@ class InterfaceCache:
         """Return the current interfaces. Without netlink, every call lists them."""
         if self._interfaces is None or self._may_have_changed():
             self._interfaces = None
-            # Subscribe before listing, so that no change in between is missed. A new socket has none of the old events.
+            # Subscribe first, so that no change in between is missed. A new socket has none of the old events.
             self.close()
             self._events = watch_adapters()
             self._interfaces = await asyncio.to_thread(list_interfaces)
