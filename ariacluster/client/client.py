@@ -257,7 +257,7 @@ class NodeClient:
     async def hub(self, requested: str = "") -> str:
         """Return the address of the Hugging Face server from which the node would download a model.
 
-        `requested` is the server that the user has asked for, if any. The node ignores it if it is the cluster's own mirror.
+        `requested` is the server that the user has named, if any. The node ignores it if it is the cluster's own hub mirror.
         """
         response = await self._transport.call("GET", routes.GROUPS_HUB, query=_query(hub=requested))
         return self._transport.decode(response, HubResource).address

@@ -70,7 +70,7 @@ class Cause(Enum):
     NO_REPOSITORY = auto()
     NO_REVISION = auto()
     NOT_IN_REPOSITORY = auto()
-    TOKEN_NOT_FOR_MIRROR = auto()
+    TOKEN_NOT_FOR_HUB_MIRROR = auto()
     """The node doesn't pass a user's token to the Hugging Face mirror in the cluster's settings."""
 
     # The reasons of tasks
@@ -165,7 +165,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NO_REPOSITORY: ("failure.hub_repository",),
     Cause.NO_REVISION: ("failure.hub_revision",),
     Cause.NOT_IN_REPOSITORY: ("failure.hub_path",),
-    Cause.TOKEN_NOT_FOR_MIRROR: ("group.token_for_mirror",),
+    Cause.TOKEN_NOT_FOR_HUB_MIRROR: ("group.token_for_hub_mirror",),
     Cause.NODE_CHOSEN: ("placement.chosen", "placement.moved", "placement.by_user", "released.completed"),
     Cause.SERVER_UNREACHABLE: ("waiting.unknown_host", "waiting.no_connection"),
     Cause.BACKING_OFF: ("waiting.retry", "waiting.throttled", "waiting.cause", "cluster.more_throttled"),

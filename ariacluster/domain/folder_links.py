@@ -20,7 +20,7 @@ SHARE = re.compile(r"\A(.{0,500}?)(?:/index\.php)?/s/([\w-]+)/?")
 def resolve(link: str, hub: str) -> tuple[str, str]:
     """Return a folder's address on its server, and the kind of server, such as `s3`; empty if the link doesn't tell it.
 
-    `hub` is the address of Hugging Face or a mirror. Raises `InvalidInput`.
+    `hub` is the address of Hugging Face or a hub mirror. Raises `InvalidInput`.
     """
     if split(link).scheme == "s3":
         return _s3_address(link), "s3"

@@ -58,7 +58,7 @@ _PART = re.compile(
 
 
 class HubFolder(NamedTuple):
-    """A folder or file in a repository on Hugging Face or a mirror."""
+    """A folder or file in a repository on Hugging Face or a hub mirror."""
 
     hub: str
     """The address of the server, such as `https://huggingface.co`."""

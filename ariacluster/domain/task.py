@@ -488,7 +488,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     @property
     def is_model(self) -> bool:
         """Whether the task is a group whose source has commits, and that a user has added: a model or a data set."""
-        return self.spec.group is not None and bool(self.spec.group.revision) and not self.is_mirrored
+        return self.spec.group is not None and bool(self.spec.group.revision) and not self.is_for_hub_mirror
 
     @property
     def has_canceled_update(self) -> bool:
@@ -498,9 +498,9 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return any(copy.is_keeper and 0 < copy.arrived_at < self.listing.replaced_at for copy in self.copies)
 
     @property
-    def is_mirrored(self) -> bool:
+    def is_for_hub_mirror(self) -> bool:
         """Whether the task is a group that the Hugging Face mirror has added."""
-        return self.spec.group is not None and self.spec.group.is_mirrored
+        return self.spec.group is not None and self.spec.group.is_for_hub_mirror
 
     @property
     def assigned_to(self) -> str | None:

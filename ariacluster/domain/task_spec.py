@@ -114,13 +114,13 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     tree: str = ""
     """For a model: the digest of a stored page that lists all files of `revision`, selected or not.
 
-    The mirror answers from that page without the internet. Empty if the link names only a part of the repository, or if its
+    The hub mirror answers from that page without the internet. Empty if the link names only a part of the repository, or if its
     files need several pages.
     """
-    is_mirrored: bool = False
+    is_for_hub_mirror: bool = False
     """Whether the Hugging Face mirror has added the group. It then has the files of one commit that programs asked for."""
     refs: tuple[str, ...] = ()
-    """For a mirrored group: the branches and tags under which programs have asked for its commit."""
+    """For a group of the hub mirror: the branches and tags under which programs have asked for its commit."""
 
 
 MIN_SYNC_INTERVAL_S = MINUTE

@@ -59,7 +59,7 @@ class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class HubResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The server from which new models are downloaded: Hugging Face or a mirror."""
+    """The server from which new models are downloaded: Hugging Face or a mirror of it."""
 
     address: str
 

@@ -125,15 +125,15 @@ class SettingsService:
         return self.show()
 
     def _check_hub(self, changed: ClusterSettings, patch: SettingsPatch) -> None:
-        """Raise `InvalidInput` if the patch could leak `hf_token`, or points `hf_endpoint` at this cluster's own mirror."""
+        """Raise `InvalidInput` if the patch could leak `hf_token`, or points `hf_endpoint` at this cluster's own hub mirror."""
         state = self._replica.state
         has_new_token = bool(patch.hf_token) and patch.hf_token != HIDDEN
         if has_new_token and not state.lock:
             raise InvalidInput("input.hub_token_needs_lock", field="hf_token")
         if changed.hf_endpoint == state.settings.hf_endpoint:
             return
-        if self._hub_choice.is_own_mirror(changed.hf_endpoint):
-            raise InvalidInput("input.own_mirror", address=changed.hf_endpoint, field="hf_endpoint")
+        if self._hub_choice.is_own_hub_mirror(changed.hf_endpoint):
+            raise InvalidInput("input.own_hub_mirror", address=changed.hf_endpoint, field="hf_endpoint")
         # Only somebody who knows the token may send it to another server.
         if changed.hf_token and not has_new_token:
             raise InvalidInput("input.hub_token_for_old_server", field="hf_token")

@@ -77,9 +77,9 @@ from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.models.hf_cache_reconciler import HfCacheReconciler
 from ariacluster_node.models.hub_catalog import HubCatalog
+from ariacluster_node.models.hub_mirror import HubMirror
+from ariacluster_node.models.hub_mirror_downloads import HubMirrorDownloads
 from ariacluster_node.models.known_models import KnownModels
-from ariacluster_node.models.mirror import Mirror
-from ariacluster_node.models.mirror_downloads import MirrorDownloads
 from ariacluster_node.models.provenance import why_unlinked
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
@@ -252,7 +252,7 @@ class Wiring:
         events_api.add_routes(app, self.event_hub)
         metrics_api.add_routes(app, self.counters, self.event_hub)
         files_api.add_routes(app, self.task_files, self.share_links)
-        hub_mirror.add_routes(app, self.mirror, self.hub_catalog)
+        hub_mirror.add_routes(app, self.hub_mirror, self.hub_catalog)
         peers.add_routes(app, self.documents, self.transfer_server, self.task_files, self.relay_server)
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
         status_reader = StatusReader(self.services, lists, self.contents)
@@ -515,7 +515,7 @@ class Wiring:
             hub_choice=self.hub_choice,
         )
         self.sync_timer = SyncTimer(self.groups, self.status_reporter.refresh)
-        self._create_mirror(localhost_permits)
+        self._create_hub_mirror(localhost_permits)
         self.services = Services(
             groups=self.groups,
             peer_addresses=adapters.peer_addresses,
@@ -583,11 +583,11 @@ class Wiring:
         }
         self.transfer_server = TransferServer(replica, self.bandwidth, sources, self.folder_reconciler.pass_on)
 
-    def _create_mirror(self, localhost_permits: LocalhostPermits | None) -> None:
+    def _create_hub_mirror(self, localhost_permits: LocalhostPermits | None) -> None:
         """Create the services that answer the clients of Hugging Face."""
         known = KnownModels(self.replica, self.listings, self.hub_choice.default_hub)
         self.hub_catalog = HubCatalog(self.hub_choice, self.adapters.lister, known, localhost_permits)
-        downloads = MirrorDownloads(
+        downloads = HubMirrorDownloads(
             replica=self.replica,
             local_node=self.local_node,
             node_status=self.node_status,
@@ -599,7 +599,7 @@ class Wiring:
             localhost_permits=localhost_permits,
             clock=self.adapters.clock,
         )
-        self.mirror = Mirror(
+        self.hub_mirror = HubMirror(
             replica=self.replica,
             node_status=self.node_status,
             task_files=self.task_files,

@@ -13,7 +13,7 @@ import aiohttp
 from rich.console import Console
 
 from tests.bench.dispatch.lines import Line, Report, show
-from tests.integration.models.mirror_steps import MB, WEIGHTS, add_model, endpoint, resolve, upstream
+from tests.integration.models.hub_mirror_steps import MB, WEIGHTS, add_model, endpoint, resolve, upstream
 from tests.support import nodes
 from tests.support.hub_client import HubClient
 from tests.support.nodes import Cluster

@@ -348,7 +348,7 @@ async def add(
         common=GroupCreate(
             include=include or [], exclude=exclude or [], replace=replace, hub=hub, sync_every=sync_every
         ),
-        hub=HubLinks(mirror=hub, token=hf_token),
+        hub=HubLinks(hub_mirror=hub, token=hf_token),
         recursive=recursive,
         dry_run=dry_run,
         verbose=not watch,

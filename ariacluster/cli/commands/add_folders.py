@@ -145,12 +145,12 @@ class GroupAdder:
     async def _with_token(self, send: Callable[[GroupCreate], Awaitable[T]], request: GroupCreate, link: str) -> T:
         """Call `send` with the user's Hugging Face token in the request.
 
-        If the node refuses to pass the saved token to the cluster's mirror, call it again without the token.
+        If the node refuses to pass the saved token to the cluster's hub mirror, call it again without the token.
         """
         try:
             return await send(replace(request, defaults=self.hub.with_token(link, request.defaults)))
         except InvalidInput as error:
-            if not (self.hub.saved_token and cause_of(error.message) is Cause.TOKEN_NOT_FOR_MIRROR):
+            if not (self.hub.saved_token and cause_of(error.message) is Cause.TOKEN_NOT_FOR_HUB_MIRROR):
                 raise
             # An earlier `hf auth login` must not keep the user from getting a public model.
             self.output.note("The cluster's mirror gets your saved token only if you name it with `--hf-endpoint`.")

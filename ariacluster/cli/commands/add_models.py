@@ -19,9 +19,9 @@ _CLUSTER_TOKEN = re.compile(r"[0-9a-f]{64}")
 
 @dataclass(kw_only=True)
 class HubLinks:
-    """Recognizes the links of one `add` command that lead to Hugging Face or a mirror, and chooses the token for each."""
+    """Recognizes the links of one `add` command that lead to Hugging Face or a hub mirror, and chooses the token for each."""
 
-    mirror: str
+    hub_mirror: str
     """The mirror of Hugging Face that the user has named with `--hf-endpoint` or `$HF_ENDPOINT`; empty if none."""
     token: str
     """The token that the user has given with `--hf-token`."""
@@ -32,16 +32,16 @@ class HubLinks:
 
     async def read(self, client: NodeClient, links: list[str]) -> None:
         """Ask the node which Hugging Face server it uses, if any of the links may lead there. Call this first."""
-        self._hub = self.mirror
+        self._hub = self.hub_mirror
         if any(map(_may_be_on_hub, links)):
-            self._hub = await client.hub(self.mirror)
-            if self._hub != self.mirror.strip().rstrip("/"):
-                # The node has ignored the user's mirror, because that address is this cluster itself. The user has set
+            self._hub = await client.hub(self.hub_mirror)
+            if self._hub != self.hub_mirror.strip().rstrip("/"):
+                # The node has ignored the user's hub mirror, because that address is this cluster itself. The user has set
                 # `$HF_ENDPOINT` for other programs.
-                self.mirror = ""
+                self.hub_mirror = ""
 
     def is_on_hub(self, link: str) -> bool:
-        """Return whether the link leads to Hugging Face, or to the mirror that the node uses."""
+        """Return whether the link leads to Hugging Face, or to the hub mirror that the node uses."""
         return is_hub_link(link, self._hub)
 
     def may_be_file(self, link: str) -> bool:
@@ -51,12 +51,12 @@ class HubLinks:
     def token_for(self, link: str, task: TaskCreate) -> str:
         """Return the Hugging Face token to send with this link, or an empty string.
 
-        A task with its own `Authorization` header gets none. A mirror that only the cluster has chosen gets just the token of
+        A task with its own `Authorization` header gets none. A hub mirror that only the cluster has chosen gets the token of
         `--hf-token`, never one from the environment or from `hf auth login`.
         """
         if any(line.lower().startswith("authorization:") for line in task.headers):
             return ""
-        if is_hub_link(link, self.mirror):
+        if is_hub_link(link, self.hub_mirror):
             return self.given_token or self._unless_for_cluster(self.saved_token)
         return self.token if is_hub_link(link, self._hub) else ""
 
@@ -73,19 +73,19 @@ class HubLinks:
 
     @property
     def _names_a_cluster(self) -> bool:
-        """Whether the mirror that the user has named is the Hugging Face mirror of an Aria Cluster."""
-        return split(self.mirror.strip().rstrip("/")).path == HUB_MIRROR
+        """Whether the hub mirror that the user has named is the Hugging Face mirror of an Aria Cluster."""
+        return split(self.hub_mirror.strip().rstrip("/")).path == HUB_MIRROR
 
     def _unless_for_cluster(self, token: str) -> str:
         """Return the token, or an empty string if it is a cluster's token that would go to another server.
 
-        Users of a locked cluster's mirror keep the cluster's token where `hf` looks for its own. Only such a mirror may get it.
+        Users of a locked cluster's hub mirror keep its token where `hf` looks for its own. No other server may get it.
         """
         return "" if _CLUSTER_TOKEN.fullmatch(token) and not self._names_a_cluster else token
 
 
 def _may_be_on_hub(link: str) -> bool:
-    """Return whether the link leads to Hugging Face, or could lead to a mirror because its path is as long as `/ORG/NAME`."""
+    """Return whether the link leads to Hugging Face, or may lead to a hub mirror because its path is as long as `/ORG/NAME`."""
     url = split(link)
     return is_hub_link(link) or (url.scheme in ("http", "https", "") and url.path.count("/") >= 2)
 

@@ -23,7 +23,7 @@ from ariacluster_node.api import (
     settings,
     tasks,
 )
-from ariacluster_node.api.hub_mirror import hub_error_response, is_for_mirror
+from ariacluster_node.api.hub_mirror import hub_error_response, is_for_hub_mirror
 from ariacluster_node.api.peers import refuse_strangers
 from ariacluster_node.api.request_guard import GUARD, RequestGuard
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
@@ -115,7 +115,7 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
     try:
         return await handler(request)
     except AriaClusterError as error:
-        if is_for_mirror(request):
+        if is_for_hub_mirror(request):
             return hub_error_response(error)
         return share_error_page(request, error) if _is_share_link_in_browser(request) else error_response(error)
     except web.HTTPRequestEntityTooLarge:

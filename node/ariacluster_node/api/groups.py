@@ -99,7 +99,7 @@ async def sync_group(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def show_hub(request: web.Request) -> web.Response:
-    """Return the address of Hugging Face, or of the mirror that a new model would come from."""
+    """Return the address of Hugging Face, or of the hub mirror that a new model would come from."""
     check_query(request, "hub", "fresh")
     services = await read_services(request)
     return read_response(
@@ -117,7 +117,7 @@ def _without_cluster_credentials(request: web.Request, body: GroupCreate) -> Gro
     """Return the body without the headers that have a credential of this cluster, if its link leads to a hub."""
     if not is_hub_link((body.url or "").strip(), body.hub):
         return body
-    # Users of a locked cluster's mirror have its token in `HF_TOKEN`. No hub may get that.
+    # Users of a locked cluster's hub mirror have its token in `HF_TOKEN`. No hub may get that.
     is_credential = request.app[SERVICES].authenticator.is_credential
     headers = [line for line in body.defaults.headers if not is_credential(line.strip().rpartition(" ")[2])]
     return replace(body, defaults=replace(body.defaults, headers=headers))

@@ -27,8 +27,8 @@ from ariacluster_node.api.route_declarations import needs
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.services import read_services
 from ariacluster_node.models.hub_catalog import HubCatalog
+from ariacluster_node.models.hub_mirror import HubMirror, Request, WrongContent
 from ariacluster_node.models.known_models import Commit, oid_of
-from ariacluster_node.models.mirror import Mirror, Request, WrongContent
 from ariacluster_node.system.concurrency import in_turns
 
 log = structlog.get_logger()
@@ -48,16 +48,16 @@ _DOWNLOAD_RANGE = re.compile(r"(?:bytes=\d+-)?")
 """Matches the header `Range` of a client that saves the whole file: it is missing, or resumes at an offset."""
 
 _HUB_ERRORS = {
-    Cause.REPOSITORY_GATED: ("GatedRepo", "mirror.gated"),
-    Cause.NO_REPOSITORY: ("RepoNotFound", "mirror.no_repository"),
-    # Without a login, the real hub answers an unknown repository name with no `X-Error-Code`. The mirror adds one, because its
+    Cause.REPOSITORY_GATED: ("GatedRepo", "hub_mirror.gated"),
+    Cause.NO_REPOSITORY: ("RepoNotFound", "hub_mirror.no_repository"),
+    # Without a login, the real hub answers an unknown repository name with no `X-Error-Code`. The node adds one, because
     # clients need that header when they use plain HTTP.
-    Cause.LOGIN_NEEDED: ("RepoNotFound", "mirror.no_repository"),
-    Cause.NOT_FOUND: ("RepoNotFound", "mirror.no_repository"),
-    Cause.NO_REVISION: ("RevisionNotFound", "mirror.no_revision"),
+    Cause.LOGIN_NEEDED: ("RepoNotFound", "hub_mirror.no_repository"),
+    Cause.NOT_FOUND: ("RepoNotFound", "hub_mirror.no_repository"),
+    Cause.NO_REVISION: ("RevisionNotFound", "hub_mirror.no_revision"),
     Cause.NOT_IN_REPOSITORY: ("EntryNotFound", "failure.hub_path"),
 }
-"""For each message about a refusal of the real hub: the `X-Error-Code` and the message that the mirror's client gets."""
+"""For each message about a refusal of the real hub: the `X-Error-Code` and the message that the hub mirror's client gets."""
 
 _POINTER_BYTES = len("version https://git-lfs.github.com/spec/v1\noid sha256:\nsize \n") + 64
 """The size of a Git LFS pointer, without the digits of the file's size."""
@@ -84,7 +84,9 @@ class _Visits:
         """The visits by the client's address and the path of its request."""
 
     def remember(self, request: web.Request, commit: Commit, *, got_wrong_bytes: bool = False) -> None:
-        self._visits[request.remote, request.path] = _Visit(request.app[MIRROR].clock.now(), commit, got_wrong_bytes)
+        self._visits[request.remote, request.path] = _Visit(
+            request.app[HUB_MIRROR].clock.now(), commit, got_wrong_bytes
+        )
         if len(self._visits) > MAX_REMEMBERED:
             del self._visits[next(iter(self._visits))]
 
@@ -93,24 +95,24 @@ class _Visits:
         visit = self._visits.pop((request.remote, request.path), None)
         if visit is None or request.method != "GET":
             return None
-        is_recent = request.app[MIRROR].clock.now() < visit.at + REMEMBER_MS
+        is_recent = request.app[HUB_MIRROR].clock.now() < visit.at + REMEMBER_MS
         return visit if is_recent else None
 
 
-MIRROR: web.AppKey[Mirror] = web.AppKey("mirror", Mirror)
+HUB_MIRROR: web.AppKey[HubMirror] = web.AppKey("hub_mirror", HubMirror)
 CATALOG: web.AppKey[HubCatalog] = web.AppKey("hub_catalog", HubCatalog)
-_VISITS: web.AppKey[_Visits] = web.AppKey("mirror_visits", _Visits)
+_VISITS: web.AppKey[_Visits] = web.AppKey("hub_mirror_visits", _Visits)
 
 
-def add_routes(app: web.Application, mirror: Mirror, catalog: HubCatalog) -> None:
+def add_routes(app: web.Application, hub_mirror: HubMirror, catalog: HubCatalog) -> None:
     """Add the routes to `app`, backed by these services."""
-    app[MIRROR], app[CATALOG], app[_VISITS] = mirror, catalog, _Visits()
+    app[HUB_MIRROR], app[CATALOG], app[_VISITS] = hub_mirror, catalog, _Visits()
     app.router.add_get(paths.HUB_MIRROR + "/api/{path:.+}", describe)
     app.router.add_post(paths.HUB_MIRROR + "/api/{repository:.+}/paths-info/{revision}", describe)
     app.router.add_get(paths.HUB_MIRROR + "/{repository:.+?}/resolve/{path:.+}", resolve)
 
 
-def is_for_mirror(request: web.Request) -> bool:
+def is_for_hub_mirror(request: web.Request) -> bool:
     """Return whether the request's path is below `/hf`, where the node answers like the Hugging Face hub."""
     return request.path.startswith(f"{paths.HUB_MIRROR}/")
 
@@ -122,7 +124,7 @@ def hub_error_response(error: AriaClusterError) -> web.Response:
         if cause in causes:
             return _error(http_status_in(error.message) or 404, *hub_error)
     if isinstance(error, Unauthorized):
-        return _error(401, "", "mirror.token_needed")
+        return _error(401, "", "hub_mirror.token_needed")
     if isinstance(error, NotEnoughSpace):
         return _error(507, "", error.message)
     is_clients_fault = error.status in (400, 403, 404, 405, 413)
@@ -160,7 +162,7 @@ def _parse(request: web.Request, path: str) -> HubFolder:
 async def describe(request: web.Request) -> web.Response:
     """Answer a request to the hub's API: describe a repository, its main branch, a folder in it, or some of its paths."""
     if (found := _API.fullmatch(_path_in_hub(request))) is None:
-        raise NotFound("mirror.unsupported")
+        raise NotFound("hub_mirror.unsupported")
     name = _parse(request, f"/{found['repository']}/tree/{found['rest'] or 'main'}")
     await read_services(request)
     commit = await request.app[CATALOG].commit_of(name)
@@ -230,14 +232,14 @@ def _lfs(entry: Entry) -> dict[str, Any] | None:
 @needs("downloads")
 async def resolve(request: web.Request) -> web.StreamResponse:
     """Send a file of a repository, which the cluster downloads if no node has it. A HEAD request only gets its headers."""
-    mirror, catalog, visits = request.app[MIRROR], request.app[CATALOG], request.app[_VISITS]
+    hub_mirror, catalog, visits = request.app[HUB_MIRROR], request.app[CATALOG], request.app[_VISITS]
     name = _parse(request, _path_in_hub(request))
     await read_services(request)
     visit = visits.recall(request)
     commit = visit.commit if visit else await catalog.commit_of(name, needs_file=True)
     if (file := commit.files.get(name.path)) is None:
         return _no_entry(commit)
-    if places := await mirror.known.places_of(commit.repository, file):
+    if places := await hub_mirror.known.places_of(commit.repository, file):
         # A gated repository shows its digests only to those who may read it, so use those of the stored file.
         file = file if file.checksum else places[0].entry
     else:
@@ -270,7 +272,7 @@ async def _send(request: web.Request, response: web.StreamResponse, reading: Req
 
     try:
         with client_limits.forwarding(request):
-            await request.app[MIRROR].send(reading, write)
+            await request.app[HUB_MIRROR].send(reading, write)
     except AriaClusterError as error:
         if not response.prepared:
             raise

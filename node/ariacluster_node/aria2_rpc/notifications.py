@@ -54,7 +54,7 @@ def events_of(before: Known, after: Task | None) -> Iterator[tuple[str, str]]:
         if before.status == "active":
             yield FINAL_EVENTS["removed"], before.gid
         return
-    if after.is_mirrored:
+    if after.is_for_hub_mirror:
         return
     gid, status = gid_of(after), aria2_status(after)
     # Nodes don't report the start of a download that ends within milliseconds.

@@ -52,7 +52,7 @@ def has_arrived(task: Task | None, folder: str, members: Mapping[str, Member]) -
 
     Downloads of the Hugging Face mirror never count.
     """
-    if task is None or task.state is not TaskState.COMPLETED or task.is_mirrored:
+    if task is None or task.state is not TaskState.COMPLETED or task.is_for_hub_mirror:
         return False
     # A move to a node that has left the cluster will never take the files away.
     is_moving = any(copy.replaces == folder and copy.folder in folders_of(members) for copy in task.copies)

@@ -171,7 +171,7 @@ class Groups:
         if plan.known or plan.group.source != SOURCE or any(member.hf_cache for member in state.members.values()):
             return False
         others = (_group_of(state.tasks[task_id].spec) for task_id in state.groups if task_id != plan.id)
-        return not any(other.source == SOURCE and not other.is_mirrored for other in others)
+        return not any(other.source == SOURCE and not other.is_for_hub_mirror for other in others)
 
     async def sync(self, task_id: str, request: SyncRequest) -> GroupResult:
         """List a group's source again, and fetch what is new. Raises `TaskNotFound` and `NotEnoughSpace`.
@@ -409,10 +409,10 @@ class Groups:
         group = GroupSpec(source=source, include=tuple(request.include), exclude=tuple(request.exclude))
         path_patterns.check(group)
         spec = self.credentials.decrypt(self.submissions.validate(replace(defaults, url=link, out=request.name)))
-        named_hub = "" if self.hub_choice.is_own_mirror(request.hub) else request.hub.strip()
+        named_hub = "" if self.hub_choice.is_own_hub_mirror(request.hub) else request.hub.strip()
         named_servers = [request.url.strip(), named_hub or DEFAULT_HUB]
         if source == SOURCE and has_server_secrets(spec) and not is_trusted(link, named_servers):
-            raise InvalidInput("group.token_for_mirror", mirror=hub, hub=DEFAULT_HUB, field="hub")
+            raise InvalidInput("group.token_for_hub_mirror", mirror=hub, hub=DEFAULT_HUB, field="hub")
         return replace(spec, group=group)
 
     def _implied_target(self, spec: TaskSpec, groups: list[Task]) -> str:
@@ -455,7 +455,7 @@ class Groups:
             is_same_source = _source_of(other) == source and (not user or _user_of(other) in ("", user))
             return is_same_source and spec.out in (None, other.out) and spec.dir in ("", other.dir)
 
-        groups = (state.tasks[task_id] for task_id in state.groups if not state.tasks[task_id].is_mirrored)
+        groups = (state.tasks[task_id] for task_id in state.groups if not state.tasks[task_id].is_for_hub_mirror)
         return sorted((group for group in groups if matches(group.spec)), key=lambda group: group.seq)
 
     def _default_target(self) -> str:

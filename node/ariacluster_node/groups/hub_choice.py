@@ -1,4 +1,4 @@
-"""Choose the server that is asked for a model: Hugging Face, or a mirror other than this cluster's own."""
+"""Choose the server that is asked for a model: Hugging Face, or a hub mirror other than this cluster's own."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -16,7 +16,7 @@ from ariacluster_node.state.replica import Replica
 
 @dataclass(frozen=True)
 class HubChoice:
-    """Chooses the Hugging Face server that this node asks for models, and never chooses the cluster's own mirror.
+    """Chooses the Hugging Face server that this node asks for models, and never chooses the cluster's own hub mirror.
 
     Users set `HF_ENDPOINT` to this cluster for all their programs. A node that followed that variable would ask itself.
     """
@@ -35,12 +35,12 @@ class HubChoice:
         """
         for candidate in (requested, self.replica.state.settings.hf_endpoint, self.default_hub):
             address = normalize_hub(candidate)
-            if address and not self.is_own_mirror(address):
+            if address and not self.is_own_hub_mirror(address):
                 return address
         return DEFAULT_HUB
 
-    def mirror_headers(self) -> tuple[str, ...]:
-        """Return the headers that the cluster's mirror sends to the hub: the setting `hf_token`, if it is safe to send."""
+    def hub_mirror_headers(self) -> tuple[str, ...]:
+        """Return the headers that the cluster's hub mirror sends to the hub: the setting `hf_token`, if it is safe to send."""
         state = self.replica.state
         # The token is not sent to an endpoint that no owner has set. A stranger may have entered their own server while the
         # cluster was open, on a node that has been removed since.
@@ -48,7 +48,7 @@ class HubChoice:
             return ()
         return (f"Authorization: Bearer {self.credentials.decrypt_secret(state.settings.hf_token)}",)
 
-    def is_own_mirror(self, address: str) -> bool:
+    def is_own_hub_mirror(self, address: str) -> bool:
         """Return whether the address leads to the Hugging Face mirror of a node of this cluster.
 
         No name is looked up and no request is sent, so this also works for a node that is offline.

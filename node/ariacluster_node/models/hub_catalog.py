@@ -102,7 +102,7 @@ class HubCatalog:
         """
         for commit in commits:
             file = commit.files.get(path)
-            # Clients never ask for the bytes of an empty file, so no download of the mirror has one.
+            # Clients never ask for the bytes of an empty file, so no download of the hub mirror has one.
             if file and (file.size == 0 or await self._known.places_of(commit.repository, file)):
                 return commit
             if commit is latest and file is None:
@@ -165,11 +165,11 @@ class HubCatalog:
         return commit
 
     async def _list(self, pinned: HubFolder) -> Commit:
-        spec = self._spec(pinned.link("tree"), GroupSpec(source=SOURCE, is_mirrored=True))
+        spec = self._spec(pinned.link("tree"), GroupSpec(source=SOURCE, is_for_hub_mirror=True))
         listing = await self._lister.list_files(spec, local_servers=await self._local_servers(spec))
         with closing(listing.entries):
             if listing.file_count > MAX_FILES:
-                raise ListingFailed("mirror.too_many_files", most=MAX_FILES)
+                raise ListingFailed("hub_mirror.too_many_files", most=MAX_FILES)
             files = await by_path((entry for _, entry in listing.entries), pinned.hub)
         if listing.revision != pinned.revision or any(entry.size is None for entry in files.values()):
             raise ListingFailed("listing.malformed")
@@ -180,4 +180,4 @@ class HubCatalog:
         return await self._lister.read_page(spec, method, local_servers=await self._local_servers(spec))
 
     def _spec(self, url: str, group: GroupSpec | None = None) -> TaskSpec:
-        return TaskSpec(urls=(url,), headers=self._hub_choice.mirror_headers(), options=_OPTIONS, group=group)
+        return TaskSpec(urls=(url,), headers=self._hub_choice.hub_mirror_headers(), options=_OPTIONS, group=group)

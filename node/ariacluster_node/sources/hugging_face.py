@@ -1,4 +1,4 @@
-"""List a model or data set on Hugging Face or a mirror. All files are those of one commit."""
+"""List a model or data set on Hugging Face or a hub mirror. All files are those of one commit."""
 
 import re
 from collections.abc import AsyncIterator
@@ -24,8 +24,8 @@ from ariacluster_node.system.concurrency import in_turns
 T = TypeVar("T")
 
 JSON_WEIGHT = 3
-"""The bytes of memory that decoding a page of JSON takes for each of its bytes. A page is decoded in one step, and a mirror may
-send 100,000 files at once."""
+"""The bytes of memory that decoding a page of JSON takes for each of its bytes. A page is decoded in one step, and a hub
+mirror may send 100,000 files at once."""
 
 _EXTENSION = re.compile(r"(?<=[^.])(?:-\d{5}-of-\d{5,6}\.(?:gguf|safetensors|bin)|\.gguf\.part\d+of\d+|\.[^.]+)\Z")
 """Matches the extension and shard number of a file name. They are dropped to name the folder for a link to a single file."""
@@ -77,7 +77,7 @@ async def list_hugging_face(walk: Walk) -> Listing:
         await _add_file(walk, folder)
         name = name.with_name(_EXTENSION.sub("", name.name))
     # For the cluster's own hub mirror, a gated repository is listed even without access, because a node may have its files.
-    if revision.gated and not (walk.spec.group and walk.spec.group.is_mirrored):
+    if revision.gated and not (walk.spec.group and walk.spec.group.is_for_hub_mirror):
         await _check_access(walk)
     # A subfolder is named after its repository too, because `onnx` or `data` alone would be the same for many.
     listing = await walk.listing(SOURCE, "-".join(name.parts), revision.sha)
@@ -109,7 +109,7 @@ async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[
                     yield item
         if not page.next_link:
             return
-        # Only the query of the next page's link is used, because mirrors pass on links that lead to Hugging Face
+        # Only the query of the next page's link is used, because hub mirrors pass on links that lead to Hugging Face
         # itself.
         query = split(page.next_link).query
         walk.turn_page(query)

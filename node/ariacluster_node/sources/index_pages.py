@@ -194,7 +194,7 @@ class _Site:
     def _check_redirect(self, folder: Folder, page: Page, place: list[str]) -> None:
         """Raise `ListingFailed` if the request for a folder's page was redirected to a page that doesn't stand for it.
 
-        A redirect may lead to the same folder, to another folder of the group (`latest` to `v2`), or to a mirror.
+        A redirect may lead to the same folder, to another folder of the group (`latest` to `v2`), or to another server.
         """
         wanted = place_of_page(folder.url).names
         is_same_server = name_of_server(page.url) == name_of_server(folder.url)

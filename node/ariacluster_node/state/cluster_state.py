@@ -235,7 +235,7 @@ class ClusterState:
     def duplicates_of(self, spec: TaskSpec, *, newest_first: bool = False) -> Iterator[Task]:
         """Yield the unfinished and completed tasks that download the same file as `spec`, in order of submission.
 
-        A locked cluster skips tasks that may be a stranger's, because the stranger's proxy or mirror may have sent another
+        A locked cluster skips tasks that may be a stranger's, because the stranger's proxy or server may have sent another
         file.
         """
         wanted = identities(spec)

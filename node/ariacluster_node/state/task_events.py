@@ -132,7 +132,7 @@ def note_of(command: Command, before: Task | None, after: Task | None, members: 
         return None
     # The Hugging Face mirror reruns its group for each requested file, which would flood the history. The program that has
     # asked for the file learns the outcome anyway.
-    if task.is_mirrored and kind not in (Kind.TASK_SUBMITTED, Kind.TASK_REMOVED):
+    if task.is_for_hub_mirror and kind not in (Kind.TASK_SUBMITTED, Kind.TASK_REMOVED):
         return None
     if kind is Kind.TASK_EDITED and before and after:
         old, new = before.spec, after.spec

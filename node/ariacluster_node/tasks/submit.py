@@ -540,8 +540,8 @@ def patched_schedule(spec: TaskSpec, patch: TaskPatch) -> SyncSchedule | None:
         return None
     if not (spec.group and spec.urls):
         raise InvalidInput("sync.no_folder", field="sync_every")
-    if spec.group.is_mirrored:
-        raise InvalidInput("sync.mirrored", field="sync_every")
+    if spec.group.is_for_hub_mirror:
+        raise InvalidInput("sync.hub_mirror", field="sync_every")
     if not MIN_SYNC_INTERVAL_S <= interval_s <= MAX_SYNC_INTERVAL_S:
         raise InvalidInput("sync.bad_interval", field="sync_every")
     if patch.sync_replaces is UNSET:

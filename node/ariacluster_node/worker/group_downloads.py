@@ -121,7 +121,7 @@ class GroupDownloads(Downloader):
         active = sum(download.status == "active" for download in downloads.values())
         for gid, run in self._runs.items():
             # Groups of the Hugging Face mirror start without a free slot, because a program is waiting for their files.
-            if gid not in self._started and (run.origin.is_mirrored or self._has_free_slot(active)):
+            if gid not in self._started and (run.origin.is_for_hub_mirror or self._has_free_slot(active)):
                 self._started[gid] = asyncio.create_task(run.run())
                 self._started[gid].add_done_callback(lambda _: self._notify())
             run.wake()
@@ -133,7 +133,7 @@ class GroupDownloads(Downloader):
 
     def _has_free_slot(self, other_downloads: int) -> bool:
         running = [gid for gid, work in self._started.items() if not work.done()]
-        in_slots = sum(not self._runs[gid].origin.is_mirrored for gid in running)
+        in_slots = sum(not self._runs[gid].origin.is_for_hub_mirror for gid in running)
         return in_slots + other_downloads < max(1, self._limits.slots)
 
     async def set_limits(self, limits: Aria2Limits) -> None:
@@ -153,7 +153,7 @@ class GroupDownloads(Downloader):
         share = max(1, limit // max(1, self._single_download_count + large_files + small_users)) if limit else 0
         for origin in origins:
             origin.node_limit = share
-        taken_slots = sum(not origin.is_mirrored for origin in origins)
+        taken_slots = sum(not origin.is_for_hub_mirror for origin in origins)
         limits = replace(
             self._limits,
             slots=max(1, max(0, self._limits.slots - taken_slots) + large_files),

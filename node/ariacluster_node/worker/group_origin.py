@@ -45,7 +45,7 @@ from ariacluster_node.worker.attempt_results import download_failed, page_messag
 MAX_LARGE_FILES = 4
 """Maximum number of a group's files that aria2 downloads at a time. Each may have several connections."""
 
-MAX_MIRRORED_FILES = 64
+MAX_HUB_MIRROR_FILES = 64
 """Replaces `MAX_LARGE_FILES` for a group that the Hugging Face mirror has added.
 
 A program is waiting for each file of such a group, and asks for eight at a time.
@@ -158,8 +158,8 @@ class GroupOrigin:
         self._reserve = reserve
         self._group = job.group
         self._throttle = Throttle(lambda: min(filter(None, (self.node_limit, self._limit_for_each())), default=0))
-        self.is_mirrored = job.group.is_mirrored
-        self._max_large_files = MAX_MIRRORED_FILES if self.is_mirrored else MAX_LARGE_FILES
+        self.is_for_hub_mirror = job.group.is_for_hub_mirror
+        self._max_large_files = MAX_HUB_MIRROR_FILES if self.is_for_hub_mirror else MAX_LARGE_FILES
         self._large_slots = asyncio.Semaphore(self._max_large_files)
         self._large_files_done = 0
         self._request_slots = asyncio.Semaphore(MAX_REQUESTS)

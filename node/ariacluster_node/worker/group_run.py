@@ -269,7 +269,7 @@ class GroupRun:
                             self._give_up(number, entry, GatewayError(retry.IO_ERROR, "failure.taken_away"))
                         continue
                     await self._start_files(downloads, index, lacking, failed_before)
-                if may_fetch and self._group.is_mirrored:
+                if may_fetch and self._group.is_for_hub_mirror:
                     await self._follow_listing(downloads)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
@@ -390,7 +390,7 @@ class GroupRun:
         finally:
             self._open_files.release()
             self._download_count -= 1
-            if self._group.is_mirrored:  # A client of the Hugging Face mirror is waiting for this file.
+            if self._group.is_for_hub_mirror:  # A client of the Hugging Face mirror is waiting for this file.
                 self._wake_publisher()
                 self.wake()
             if self._space.staging:

@@ -27,6 +27,6 @@ def test_token_is_found_as_hf_finds_it(first: str, tmp_path: Path, monkeypatch: 
             file = tmp_path / name / FILES[name]
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(f"{name}\n")
-    links = HubLinks(mirror="", token="", saved_token=read_saved_token())
+    links = HubLinks(hub_mirror="", token="", saved_token=read_saved_token())
     assert links.token_for("https://huggingface.co/o/m/resolve/main/a", TaskCreate()) == first
     assert not links.token_for("https://huggingface.co.example/o/m/resolve/main/a", TaskCreate())

@@ -104,7 +104,7 @@ async def test_open_cluster_stores_no_token(api: ServedApi, owner: NodeClient) -
 async def test_token_is_hidden_and_kept_until_the_cluster_is_unlocked(api: ServedApi, owner: NodeClient) -> None:
     await set_lock(api)
     replica, choice = api.node.replica, api.node.services.groups.hub_choice
-    assert (await change(owner, hf_token=TOKEN)).hf_token == "***" and choice.mirror_headers() == HEADERS
+    assert (await change(owner, hf_token=TOKEN)).hf_token == "***" and choice.hub_mirror_headers() == HEADERS
     shown = msgspec.json.encode([await owner.settings(), await owner.lock_plan(), await owner.history()]).decode()
     assert TOKEN not in shown and replica.state.settings.hf_token not in shown
     assert TOKEN.encode() not in msgspec.msgpack.encode(snapshot.take(replica.state))
@@ -112,18 +112,18 @@ async def test_token_is_hidden_and_kept_until_the_cluster_is_unlocked(api: Serve
     for wrong in (f"***{TOKEN}", f"{TOKEN}\r\nHost: thief"):
         with pytest.raises(InvalidInput):
             await change(owner, hf_token=wrong)
-    assert choice.mirror_headers() == HEADERS
+    assert choice.hub_mirror_headers() == HEADERS
 
     moved = api.node.credentials.reencrypt(snapshot.take(replica.state), api.node._key() or b"", b"new key")
     assert CredentialStore(lambda: b"new key").decrypt_secret(moved.settings.hf_token) == TOKEN
 
-    for task_id, is_mirrored in (("a" * 16, True), ("b" * 16, False)):
-        group = GroupSpec(source=SOURCE, is_mirrored=is_mirrored)
+    for task_id, is_for_hub_mirror in (("a" * 16, True), ("b" * 16, False)):
+        group = GroupSpec(source=SOURCE, is_for_hub_mirror=is_for_hub_mirror)
         spec = TaskSpec(urls=(f"{DEFAULT_HUB}/org/{task_id}/tree/main",), out=task_id, headers=HEADERS, group=group)
         await replica.change(Submit(task_id, api.node.credentials.encrypt(spec)))
     await replica.change(SetLock(None, replica.state.access_version))
-    assert [task.is_mirrored for task in replica.state.tasks.values() if task.spec.headers] == [False]
-    assert (await owner.settings()).hf_token == "" and choice.mirror_headers() == ()
+    assert [task.is_for_hub_mirror for task in replica.state.tasks.values() if task.spec.headers] == [False]
+    assert (await owner.settings()).hf_token == "" and choice.hub_mirror_headers() == ()
 
 
 async def test_other_server_gets_the_token_only_if_it_is_entered_again(api: ServedApi, owner: NodeClient) -> None:
@@ -133,7 +133,7 @@ async def test_other_server_gets_the_token_only_if_it_is_entered_again(api: Serv
         with pytest.raises(InvalidInput, match="previous server"):
             await change(owner, hf_endpoint=MIRROR, hf_token=kept)
     await change(owner, hf_endpoint=MIRROR, hf_token=TOKEN)
-    assert api.node.services.groups.hub_choice.mirror_headers() == HEADERS
+    assert api.node.services.groups.hub_choice.hub_mirror_headers() == HEADERS
     assert (await change(owner, hf_endpoint=None, hf_token=None)).hf_token == ""
 
 
@@ -142,9 +142,9 @@ async def test_server_of_a_removed_node_gets_no_token(api: ServedApi, owner: Nod
     await set_lock(api)
     await api.node.replica.change(Unregister(NAS.id))
     await change(owner, hf_token=TOKEN)
-    assert api.node.services.groups.hub_choice.mirror_headers() == ()
+    assert api.node.services.groups.hub_choice.hub_mirror_headers() == ()
     await change(owner, hf_endpoint=MIRROR)
-    assert api.node.services.groups.hub_choice.mirror_headers() == HEADERS
+    assert api.node.services.groups.hub_choice.hub_mirror_headers() == HEADERS
 
 
 @pytest.mark.parametrize("is_cluster_token", [True, False])
@@ -175,7 +175,7 @@ async def test_command_line_sends_a_cluster_token_only_to_another_cluster(
     link, other = f"{DEFAULT_HUB}/org/model/resolve/main/a", "http://other:8123/hf"
 
     async def download_with(mirror: str) -> TaskCreate:
-        links = HubLinks(mirror=mirror, token="")
+        links = HubLinks(hub_mirror=mirror, token="")
         await links.read(owner, [link])
         return links.with_token(link, TaskCreate(url=link.replace(DEFAULT_HUB, await owner.hub(mirror))))
 

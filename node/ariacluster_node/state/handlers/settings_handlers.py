@@ -60,9 +60,9 @@ def _setting_line(state: ClusterState, name: str) -> str:
 
 
 def _delete_copies_of_hub_token(state: ClusterState) -> None:
-    """Remove the Hugging Face token from the headers of the mirror's groups, which would otherwise go on using it."""
+    """Remove the Hugging Face token from the headers of the hub mirror's groups, which would otherwise go on using it."""
     for task in [state.tasks[task_id] for task_id in state.groups]:
-        if task.is_mirrored and task.spec.headers:
+        if task.is_for_hub_mirror and task.spec.headers:
             state.put(msgspec.structs.replace(task, spec=msgspec.structs.replace(task.spec, headers=())))
 
 

@@ -268,7 +268,7 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
 
 def _has_outgrown(task: Task, result: Result) -> bool:
     """Return whether the Hugging Face mirror has added files to the group that this result doesn't include."""
-    return task.is_mirrored and task.listing is not None and result.file_count < task.listing.file_count
+    return task.is_for_hub_mirror and task.listing is not None and result.file_count < task.listing.file_count
 
 
 def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:

@@ -12,7 +12,7 @@ import pytest_asyncio
 
 from tests.integration.api.test_notification_targets import OK, Target
 from tests.integration.files.steps import PATIENCE_S, SHARED_NODES, add, ask, download, task_when, user_files
-from tests.integration.models.mirror_steps import (
+from tests.integration.models.hub_mirror_steps import (
     LARGE,
     MB,
     WEIGHTS,

@@ -17,8 +17,8 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.models.hub_mirror_downloads import HubMirrorDownloads, UntrustedHub
 from ariacluster_node.models.known_models import Commit, KnownModels, Place
-from ariacluster_node.models.mirror_downloads import MirrorDownloads, UntrustedHub
 from ariacluster_node.models.provenance import is_file_of_commit
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.replica import Replica
@@ -67,14 +67,14 @@ class Request(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Mirror:
+class HubMirror:
     """Serves files of Hugging Face from the cluster's groups, and starts their download if necessary."""
 
     replica: Replica
     node_status: NodeStatuses
     task_files: TaskFiles
     known: KnownModels
-    downloads: MirrorDownloads
+    downloads: HubMirrorDownloads
     clock: Clock
     refresh_reports: Callable[[], Awaitable[None]]
     """Fetches the status reports of the other nodes, if those that this node has are outdated."""
@@ -138,17 +138,17 @@ class _Reading:
     If a node fails, the next one continues at the same offset.
     """
 
-    def __init__(self, mirror: Mirror, request: Request, output: _Output) -> None:
+    def __init__(self, hub_mirror: HubMirror, request: Request, output: _Output) -> None:
         self.obstacle = ""
         """Why the file is not being downloaded, as a message; empty if it is."""
-        self._mirror = mirror
+        self._hub_mirror = hub_mirror
         self._request = request
         self._offset = request.span.start
         self._output = output
         self._is_intact = False
         """Whether the node that was last read from has the finished, checked file."""
         self._awaited_id = ""
-        """The id of the mirror's group whose download this request has waited for; empty if it has not waited."""
+        """The id of the hub mirror's group whose download this request has waited for; empty if it has not waited."""
         self._has_seen_problem = False
         """Whether a node has reported during this request that the file's download has failed, or that its copy is damaged."""
         self._hash = None
@@ -166,7 +166,7 @@ class _Reading:
                 raise WrongContent(error.message) from None
             raise
         if self._hash and self._hash.hexdigest() != self._digest:
-            raise WrongContent("mirror.wrong_content")
+            raise WrongContent("hub_mirror.wrong_content")
 
     @property
     def _is_done(self) -> bool:
@@ -176,10 +176,10 @@ class _Reading:
 
     async def _read_all(self) -> None:
         """Try all groups that list the file until the bytes are complete, and ask for a download if none has new bytes."""
-        mirror, loop = self._mirror, asyncio.get_running_loop()
+        hub_mirror, loop = self._hub_mirror, asyncio.get_running_loop()
         pause_s, unhindered_at = MIN_POLL_S, loop.time()
         while True:
-            places = await mirror.known.places_of(self._request.commit.repository, self._request.file)
+            places = await hub_mirror.known.places_of(self._request.commit.repository, self._request.file)
             before, problems = self._offset, {}
             for place in places:
                 problems[place.group.id] = await self._read_from_group(place)
@@ -201,7 +201,7 @@ class _Reading:
         Return the first problem that a node reports: a failed download or a damaged file. Empty if there is none.
         """
         try:
-            nodes = self._mirror.task_files.nodes_to_ask(place.group, forwarded=False)
+            nodes = self._hub_mirror.task_files.nodes_to_ask(place.group, forwarded=False)
         except AriaClusterError:
             return ""
         problem = ""
@@ -218,7 +218,7 @@ class _Reading:
     async def _row_on(self, node: str, place: Place) -> FileRow:
         """Ask a node for its manifest row of the file. The row is empty if the node has none."""
         async with asyncio.timeout(PROBE_TIMEOUT_S):
-            rows = await self._mirror.task_files.rows(place.group, range(place.number, place.number + 1), node)
+            rows = await self._hub_mirror.task_files.rows(place.group, range(place.number, place.number + 1), node)
         return rows.get(place.number, FileRow(NO_FILE))
 
     async def _read_from_node(self, node: str, place: Place, row: FileRow) -> None:
@@ -237,31 +237,31 @@ class _Reading:
             await race(self._copy(place, node), self._until_unreachable(node))
 
     async def _copy(self, place: Place, node: str) -> None:
-        source = self._mirror.task_files.read(
+        source = self._hub_mirror.task_files.read(
             place.group, place.number, place.entry.changed_at, node, range(self._offset, self._request.span.stop)
         )
         async with aclosing(source) as blocks:
             async for block in blocks:
                 self._offset += len(block)
                 self.obstacle = ""
-                if place.group.is_mirrored and not self._is_intact:
+                if place.group.is_for_hub_mirror and not self._is_intact:
                     self._awaited_id = place.group.id
                 if self._hash:
                     self._hash.update(block)
                 await self._output.add(block)
 
     async def _until_unreachable(self, node: str) -> None:
-        mirror = self._mirror
-        while mirror.node_status.is_reachable(node) and node not in mirror.replica.no_path_to:  # noqa: ASYNC110
+        hub_mirror = self._hub_mirror
+        while hub_mirror.node_status.is_reachable(node) and node not in hub_mirror.replica.no_path_to:  # noqa: ASYNC110
             await asyncio.sleep(1)
 
     async def _ensure_download(self, places: list[Place], problems: dict[str, str]) -> str:
-        """Have the mirror download the file, unless it already does. Return why the download is held up; empty if it is not.
+        """Have the hub mirror download the file, unless it already does. Return why the download is held up, if it is.
 
         `problems` has what `_read_from_group` has returned for each of the `places`, by group id.
         """
-        downloads = self._mirror.downloads
-        await self._mirror.refresh_reports()
+        downloads = self._hub_mirror.downloads
+        await self._hub_mirror.refresh_reports()
         if place := next((place for place in places if downloads.is_under_way(place.group)), None):
             problem, is_first_look = problems[place.group.id], not self._awaited_id
             self._awaited_id = place.group.id
@@ -272,15 +272,15 @@ class _Reading:
             return problem or self._wait_reason(place.group)
         self._check_awaited(problems.get(self._awaited_id, ""))
         if downloads.was_stopped(self._request.commit):
-            raise Unavailable("mirror.stopped")
+            raise Unavailable("hub_mirror.stopped")
         if not self._request.may_download:
-            raise Forbidden("mirror.browser")
+            raise Forbidden("hub_mirror.browser")
         return await _obstacle_of(downloads.add(self._request.commit, self._request.file, self._request.ref))
 
     def _check_awaited(self, problem: str) -> None:
         """Handle the end of the download that this request has waited for: note if a user stopped it, or raise its error."""
-        downloads = self._mirror.downloads
-        group = self._mirror.replica.state.tasks.get(self._awaited_id)
+        downloads = self._hub_mirror.downloads
+        group = self._hub_mirror.replica.state.tasks.get(self._awaited_id)
         if group is None:
             if self._awaited_id:
                 downloads.note_stopped(self._request.commit)
@@ -291,16 +291,16 @@ class _Reading:
 
     def _wait_reason(self, group: Task) -> str:
         if group.state is TaskState.PAUSED:
-            return message("mirror.paused", id=group.id)
+            return message("hub_mirror.paused", id=group.id)
         if group.state is TaskState.PENDING:
-            state = self._mirror.replica.state
-            nodes = decisions.candidates(state, self._mirror.node_status.views())
-            return placement.explain(state, group, nodes, self._mirror.clock.now())
+            state = self._hub_mirror.replica.state
+            nodes = decisions.candidates(state, self._hub_mirror.node_status.views())
+            return placement.explain(state, group, nodes, self._hub_mirror.clock.now())
         return ""
 
 
 async def _obstacle_of(change: Awaitable[None]) -> str:
-    """Await a change of the mirror's downloads. Return its error message if a later try may succeed, as after an election."""
+    """Await a change of the hub mirror's downloads. Return its error if a later try may succeed, as after an election."""
     try:
         await change
     except (NotEnoughSpace, UntrustedHub):

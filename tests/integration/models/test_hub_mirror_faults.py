@@ -7,7 +7,7 @@ from signal import SIGKILL
 import pytest
 
 from tests.integration.files.steps import PATIENCE_S, mounted
-from tests.integration.models.mirror_steps import (
+from tests.integration.models.hub_mirror_steps import (
     MB,
     WEIGHTS,
     configure,

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from tests.integration.files.steps import SHARED_NODES
-from tests.integration.models.mirror_steps import (
+from tests.integration.models.hub_mirror_steps import (
     WEIGHTS,
     assert_sent_once,
     bearer,

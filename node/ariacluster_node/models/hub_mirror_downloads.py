@@ -1,4 +1,4 @@
-"""Add the files that programs ask for to the mirror's download of their commit.
+"""Add the files that programs ask for to the hub mirror's download of their commit.
 
 Such a download is a group that is pinned to its only keeper. If that node is away or full, the commit gets a further group
 on another one, so a program never waits for a machine to come back.
@@ -44,13 +44,13 @@ from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 
 FOLDER = "hf-mirror"
-"""The subfolder of the download folder that has the mirror's downloads."""
+"""The subfolder of the download folder that has the hub mirror's downloads."""
 
 GATHER_S = 0.02
 """Requests for files within this many seconds are added to a download together. A client's threads ask almost at once."""
 
 STOPPED_FOR_MS = 30_000
-"""For this long after a user has canceled or removed a download, the mirror doesn't start it again.
+"""For this long after a user has canceled or removed a download, the hub mirror doesn't start it again.
 
 Clients retry by themselves within this time, and would otherwise undo the user's action.
 """
@@ -59,14 +59,14 @@ MAX_REFS = 8
 """The most branches and tags that a download remembers for its commit, so that the task stays small."""
 
 _OPTIONS = {"split": "1"}
-"""The aria2 options of the mirror's downloads.
+"""The aria2 options of the hub mirror's downloads.
 
 With one connection for each file, its bytes arrive in the order in which the program reads them, and none is fetched twice.
 """
 
 
 class UntrustedHub(Unavailable):
-    """The error that the configured hub is not trusted, so the mirror would not serve its files; see `genuine_repository`."""
+    """The error that the configured hub is not trusted, so the node would not serve its files; see `genuine_repository`."""
 
 
 class _Lacking(NamedTuple):
@@ -78,8 +78,8 @@ class _Lacking(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class MirrorDownloads:
-    """Creates and extends the groups in which the mirror downloads the files that programs ask for."""
+class HubMirrorDownloads:
+    """Creates and extends the groups in which the hub mirror downloads the files that programs ask for."""
 
     replica: Replica
     local_node: LocalNode
@@ -129,7 +129,7 @@ class MirrorDownloads:
 
     def _groups_of(self, commit: Commit) -> list[Task]:
         found = self.known.groups_of(commit.repository)
-        return [group for group, link in found if group.is_mirrored and link == commit.repository]
+        return [group for group, link in found if group.is_for_hub_mirror and link == commit.repository]
 
     async def restart(self, place: Place) -> None:
         """Begin a new attempt of a running download, which fetches this file again. Its other files resume."""
@@ -147,21 +147,23 @@ class MirrorDownloads:
         return self.clock.now() < self._stopped_at.get(commit.repository, 0) + STOPPED_FOR_MS
 
     def is_under_way(self, group: Task) -> bool:
-        """Return whether the group is an unfinished download of the mirror that a request should wait for.
+        """Return whether the group is an unfinished download of the hub mirror that a request should wait for.
 
         A node that doesn't answer may only be restarting, so its download counts until the leader takes it away.
         """
-        is_running = group.is_mirrored and group.assigned_to and not self.replica.is_cut_off_from(group.assigned_to)
+        is_running = (
+            group.is_for_hub_mirror and group.assigned_to and not self.replica.is_cut_off_from(group.assigned_to)
+        )
         return bool(is_running) or (group.state not in FINAL and self.is_within_reach(group))
 
     def is_within_reach(self, group: Task) -> bool:
-        """Return whether the group is a download of the mirror whose node is reachable, and still keeps its files.
+        """Return whether the group is a download of the hub mirror whose node is reachable, and still keeps its files.
 
         A user may have moved the files to another node.
         """
         node = self.replica.state.members.get(group.spec.node or "")
         copy = group.copy_in(node.folder) if node else None
-        if not group.is_mirrored or node is None or copy is None or not copy.is_keeper:
+        if not group.is_for_hub_mirror or node is None or copy is None or not copy.is_keeper:
             return False
         return self.node_status.is_reachable(node.id) and not self.replica.is_cut_off_from(node.id)
 
@@ -198,7 +200,7 @@ class MirrorDownloads:
             urls=[repository.link("tree")],
             dir="/".join(filter(None, (FOLDER, repository.kind, owner))),
             out=f"{name}@{repository.revision[:8]}",
-            headers=self.hub_choice.mirror_headers(),
+            headers=self.hub_choice.hub_mirror_headers(),
             options=_OPTIONS,
             priority=Priority.URGENT.name.lower(),
         )
@@ -219,7 +221,7 @@ class MirrorDownloads:
         best = max(usable, key=rank)
         if best.free < size:
             free = format_size(max(0, best.free))
-            raise NotEnoughSpace("mirror.no_space", size=format_size(size), free=free, node=best.view.member.name)
+            raise NotEnoughSpace("hub_mirror.no_space", size=format_size(size), free=free, node=best.view.member.name)
         return best.id
 
     async def _usable_nodes(self, spec: TaskSpec, keepers: Collection[str | None]) -> list[Candidate]:
@@ -255,13 +257,13 @@ class MirrorDownloads:
             revision=commit.repository.revision,
             listing=listing,
             tree=await self.listings.store_page(list(commit.files.values())) if fits_page else "",
-            is_mirrored=True,
+            is_for_hub_mirror=True,
             refs=(ref,) if ref else (),
         )
         submit = Submit(task_id, self.credentials.encrypt(replace(spec, group=group)))
         added = Task(id=task_id, spec=submit.spec, seq=0, created_at=0, updated_at=0)
         if genuine_repository(added, self.replica.state, self.hub_choice.default_hub) != commit.repository:
-            raise UntrustedHub("mirror.untrusted_hub", hub=redact_url(commit.repository.hub))
+            raise UntrustedHub("hub_mirror.untrusted_hub", hub=redact_url(commit.repository.hub))
         if self.localhost_permits:
             [submit] = await self.localhost_permits.permit([submit])
         await self.replica.change(submit)
@@ -286,7 +288,7 @@ class MirrorDownloads:
         group = known.spec.group
         assert group is not None
         listing = await self._extended_listing(known, group.listing, files, only_adds=only_adds)
-        spec = replace(self.credentials.decrypt(known.spec), headers=self.hub_choice.mirror_headers())
+        spec = replace(self.credentials.decrypt(known.spec), headers=self.hub_choice.hub_mirror_headers())
         spec = self.credentials.encrypt(replace(spec, group=replace(group, listing=listing)))
         await self.replica.change(Sync(known.id, spec, spec_hash(known.spec), only_adds=only_adds))
 
