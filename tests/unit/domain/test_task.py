@@ -10,7 +10,7 @@ import ariacluster_node
 from ariacluster.domain.task import ASSIGNED, FINAL, TRANSITIONS, Task, TaskState, after_transition
 from ariacluster.domain.task_spec import Priority, TaskSpec
 
-BY_A_PERSON = {"sync", "retry", "redeliver", "redownload", "relink", "drop_target", "add_keeper", "review"}
+BY_A_PERSON = {"sync", "retry", "redeliver", "redownload", "relink", "add_keeper", "review"}
 
 
 def test_every_state_is_reachable_and_can_be_left() -> None:
@@ -40,7 +40,6 @@ def test_few_transitions_leave_the_states_completed_and_canceled() -> None:
         "sync",
     ]
     assert {name for name, move in TRANSITIONS.items() if TaskState.CANCELED in move.sources} == {
-        "drop_target",
         "review",
         "retry",
         "redeliver",

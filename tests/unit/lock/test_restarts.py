@@ -17,6 +17,8 @@ from tests.unit.standalone.test_missed_lock import DOWNLOAD, LOCK, assert_waits_
 
 PROXY, OVERWRITE = {"all-proxy": "http://thief"}, {"allow-overwrite": "true"}
 
+RESULT_ON_A = replace(RESULT, folder="a")
+
 
 def send_anonymously(cluster: CopyCluster, *commands: c.Command) -> None:
     proposal = c.Proposal(id="anonymous", at=1, node="a", commands=commands, is_anonymous=True)
@@ -44,7 +46,11 @@ def test_delivery_of_a_strangers_download_keeps_its_file_and_replaces_none() -> 
     cluster.apply(*DOWNLOAD, c.Cancel("t"))
     lock(cluster)
     assert cluster.apply(c.Retry("t")) == [None]
-    assert (cluster.task.state, cluster.task.result, cluster.task.spec.options) == (TaskState.DELIVERING, RESULT, {})
+    assert (cluster.task.state, cluster.task.result, cluster.task.spec.options) == (
+        TaskState.DELIVERING,
+        RESULT_ON_A,
+        {},
+    )
 
 
 def test_lock_keeps_the_file_of_a_download_that_waits_for_its_delivery() -> None:
@@ -52,7 +58,11 @@ def test_lock_keeps_the_file_of_a_download_that_waits_for_its_delivery() -> None
     send_anonymously(cluster, c.Submit("t", TaskSpec(urls=LINK, deliver_to="b", options=OVERWRITE)))
     cluster.apply(*DOWNLOAD)
     cluster.apply(c.SetLock(LOCK, cluster.state.access_version, expected_review=review_hash(cluster.state)))
-    assert (cluster.task.state, cluster.task.result, cluster.task.spec.options) == (TaskState.DELIVERING, RESULT, {})
+    assert (cluster.task.state, cluster.task.result, cluster.task.spec.options) == (
+        TaskState.DELIVERING,
+        RESULT_ON_A,
+        {},
+    )
 
 
 def test_finished_download_for_all_nodes_stays_finished_in_a_locked_cluster_and_spreads_no_further() -> None:
@@ -60,7 +70,7 @@ def test_finished_download_for_all_nodes_stays_finished_in_a_locked_cluster_and_
     send_anonymously(cluster, c.Submit("t", TaskSpec(urls=LINK, copies="all")))
     cluster.apply(*DOWNLOAD)
     imported = restrict_import(cluster.state, {}, 0).tasks["t"]
-    assert (imported.state, imported.result, imported.spec.copies) == (TaskState.COMPLETED, RESULT, 1)
+    assert (imported.state, imported.result, imported.spec.copies) == (TaskState.COMPLETED, RESULT_ON_A, 1)
 
 
 def test_only_the_first_sync_pauses_a_group_with_a_strangers_proxy() -> None:
