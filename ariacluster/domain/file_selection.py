@@ -119,7 +119,7 @@ def same_selection(options: Mapping[str, str], others: Mapping[str, str]) -> boo
 
 def file_choice(task: Task) -> str | None:
     """Return `fetching` or `ready` if the user is to choose among the files of a torrent; see `TaskResource`."""
-    if task.spec.options.get(PAUSE_METADATA) != "true" or task.spec.document or task.listing:
+    if task.spec.options.get(PAUSE_METADATA) != "true" or task.spec.document or task.is_group:
         return None
     if task.torrent:
         has_started = task.checkpoint is not None and task.checkpoint.completed > 0

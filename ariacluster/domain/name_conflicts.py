@@ -45,7 +45,7 @@ def naming_of(task: Task, *, is_destination: bool, is_temporary: bool = False) -
     `is_destination` means that the user expects the files there, unlike those of a further copy. `is_temporary` means that they
     only wait there for their delivery, so any name will do.
     """
-    naming = Naming(added_at=task.created_at, group_depth=task.spec.path.count("/") if task.listing else None)
+    naming = Naming(added_at=task.created_at, group_depth=task.spec.path.count("/") if task.is_group else None)
     if is_temporary:
         return naming
     spec = task.spec

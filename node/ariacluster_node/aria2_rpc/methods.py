@@ -372,7 +372,7 @@ class Aria2Methods:
             raise RpcError(f"Active Download not found for GID#{gid_of(task)}")
         # A waiting download is removed, as in aria2. A group is only canceled: it may be waiting for a sync, and removing it
         # would forget where its files are kept and which ones were selected.
-        await self._replica.change(Cancel(task.id) if is_active(task) or task.listing else Remove(task.id))
+        await self._replica.change(Cancel(task.id) if is_active(task) or task.is_group else Remove(task.id))
         return gid_of(task)
 
     async def _pause(self, gid: str) -> str:

@@ -64,7 +64,7 @@ def _key_of(task: Task, result: Result) -> str:
 
     For a group, the key includes the attempt, because the manifest stays the same when a sync or a retry brings new files.
     """
-    return f"{result.manifest}/{result.attempt}" if task.listing else result.manifest
+    return f"{result.manifest}/{result.attempt}" if task.is_group else result.manifest
 
 
 def _top_path(task: Task, files: list[str]) -> str:
@@ -164,7 +164,7 @@ class Arrivals:
         async for known in in_turns(due.values()):
             task = self._replica.state.tasks.get(known.id, known)
             result = task.result if has_arrived(task, self._stored_files.folder, self._replica.state.members) else None
-            if task.listing and task.id in self._arrived:
+            if task.is_group and task.id in self._arrived:
                 await self._skip_old_group(task, result)
             if result is None or (key := _key_of(task, result)) in self._arrived:
                 continue

@@ -169,7 +169,7 @@ class CopyFetcher:
         """
         assert task.result is not None
         copy = task.copy_in(self._files.folder)
-        faults = findings.losses if task.listing else findings.faults
+        faults = findings.losses if task.is_group else findings.faults
         is_keeper_of_group = task.is_group and (copy is None or copy.is_keeper)
         away = next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None)
         damage = away or next(iter(faults.values()), None) or (None if findings.files else self._files.unknown())
@@ -199,7 +199,7 @@ class CopyFetcher:
         report = replace(found, **fields)
         if copy is None or replace(report, lost_files=()) != replace(unchanged_report(task, copy), error=copy.error):
             log.info("copy checked", task=task.id, state=report.state, reason=damage.detail if damage else "")
-            if task.listing and self.context.before_report:
+            if self.context.before_report:
                 await self.context.before_report(task, report.state is CopyState.STORED)
             await self._replica.propose([report])
 
@@ -218,7 +218,7 @@ class CopyFetcher:
 
     async def fetch(self, task: Task, copy: Copy) -> None:
         """Fetch and publish the files that the copy lacks, and report its arrival. Do nothing if no node can send them now."""
-        if task.listing:
+        if task.is_group:
             try:
                 await self._fetch_group(task, copy)
             except NeedsRun as found:
@@ -318,7 +318,7 @@ class CopyFetcher:
 
     async def fetch_originals(self, task: Task, findings: Findings) -> None:
         """Try to get the downloaded bytes of the files that the user has edited in this folder's copy of a group."""
-        if task.listing and findings.edited and not findings.losses:
+        if task.is_group and findings.edited and not findings.losses:
             with suppress(AriaClusterError), self._copying(task) as group_copy:
                 await group_copy.match_result()
 

@@ -174,7 +174,7 @@ class FolderReconciler:
         """
         for task_id in task_ids:
             task = self._replica.state.tasks.get(task_id)
-            if task is None or task.attempt > 1 or task.listing or task_id in self._restarted or self._has_work(task):
+            if task is None or task.attempt > 1 or task.is_group or task_id in self._restarted or self._has_work(task):
                 self.enqueue([task_id])
             if task is not None and self._replica.is_assigned_here(task):
                 self._restarted.add(task_id)
@@ -216,7 +216,7 @@ class FolderReconciler:
                 if task and task.result and (copy := task.copy_in(self._files.folder))
                 if copy.state not in (*INCOMPLETE, CopyState.DROPPING) and copy.is_keeper
             }
-            intact = await self._files.intact_among(key for key, (task, _) in copies.items() if not task.listing)
+            intact = await self._files.intact_among(key for key, (task, _) in copies.items() if not task.is_group)
             suspects = [
                 task for key, (task, copy) in copies.items() if key not in intact or copy.state is not CopyState.STORED
             ]
@@ -257,7 +257,7 @@ class FolderReconciler:
             copy, transfer = task.copy_in(self._files.folder), self.fetcher.transfer_of(task.id, number)
             if task.result and copy and copy.state is CopyState.STORED:
                 return await self._files.read(task.result.manifest, number, offset, length)
-            if task.listing and transfer is None:
+            if task.is_group and transfer is None:
                 with suppress(NotFound):  # The file may have been published already.
                     return await self._files.read(task.id, number, offset, length)
             # Wait only briefly, because the transfer may begin or end meanwhile.
@@ -394,7 +394,7 @@ class FolderReconciler:
         copy = task.copy_in(self._files.folder)
         if copy is None or not (copy.job or copy.verify) or not self.fetcher.is_responsible_for(task):
             return _Lane.CHECK
-        if copy.verify and (task.result or task.listing):
+        if copy.verify and (task.result or task.is_group):
             return _Lane.VERIFY
         if not (copy.job and folders_of(self._replica.state.members)[copy.folder].takes_files):
             return _Lane.CHECK

@@ -235,7 +235,7 @@ def holder_gone(state: ClusterState, task: Task) -> str:
 
 def _shown_path(task: Task, copy: Copy) -> str:
     """Return the path of the copy below the download folder: its only file, its own folder, or else the task's `dir`."""
-    if task.listing:
+    if task.is_group:
         return task.spec.path
     files = task.files_in(copy)
     if len(files) == 1:

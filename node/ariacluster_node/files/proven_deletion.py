@@ -140,7 +140,7 @@ class ProvenDeletion:
             for index in range(len(task.listing.pages)):
                 await delete_dropped_files(self._files, task, await self._read_page(task.listing, index))
         # A proof is valid for a minute, so each page of a group gets its own.
-        pages = await self._files.pages(task.id) if task.listing else [ALL_NUMBERS]
+        pages = await self._files.pages(task.id) if task.is_group else [ALL_NUMBERS]
         for numbers in pages:
             own = await self._contents(task.result.manifest, numbers)
             if doubted := next((file for file in own.values() if file.is_doubted), None):
@@ -154,7 +154,7 @@ class ProvenDeletion:
                 if not arrivals.keys() >= set(kept):
                     raise
             await self.delete(task.id, task.result.manifest, proof, numbers)
-        if task.listing:
+        if task.is_group:
             await self._files.release(head_of(task, copy.folder), is_deleted=True)
         await self._files.from_manifests(
             lambda manifests: manifests.forget([task.result.manifest] if task.result else [])
@@ -278,7 +278,7 @@ class ProvenDeletion:
         The result maps the digests of each such file to the fingerprints of the matching files in `folder`.
         """
         proven: dict[bytes, set[str]] = defaultdict(set)
-        if task.listing is None:
+        if not task.is_group:
             for file in (await self.proven_inventory(task, folder)).files:
                 proven[file.digests].add(file.fingerprint)
             return proven

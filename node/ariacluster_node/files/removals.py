@@ -75,7 +75,7 @@ class Removals:
         """Remember whether a task that has just been removed leaves files to delete. The state may soon forget that."""
         if self._replica.state.removed_ids.get(task.id):
             self._tombstones.add(task.id)
-        elif task.listing and (copy := task.copy_in(self._files.folder)) and copy.is_temporary:
+        elif task.is_group and (copy := task.copy_in(self._files.folder)) and copy.is_temporary:
             self._removed_in_transit[task.id] = task
 
     def add(self, task_id: str) -> None:

@@ -54,7 +54,7 @@ class ShareLinks:
         group can be shared as soon as it is there.
         """
         # The state doesn't list the files of a group, so the caller checks those with `TaskFiles.require`.
-        if not (task.listing and file):
+        if not (task.is_group and file):
             file = _check_finished(task, file)
         expires_at = self._clock.now() // 1000 + seconds
         await self._replica.change(RecordShare(task.id, expires_at * 1000))
@@ -136,7 +136,7 @@ def _check_finished(task: Task, file: int) -> int:
         raise NotFound("file_error.dry_run")
     if file > task.result.file_count:
         raise NotFound("file_error.number", name=name_of(task), index=file, count=task.result.file_count, field="file")
-    return 1 if task.result.file_count == 1 and not task.listing else file
+    return 1 if task.result.file_count == 1 and not task.is_group else file
 
 
 def _version_of(task: Task, file: int) -> str:
@@ -145,7 +145,7 @@ def _version_of(task: Task, file: int) -> str:
         return f"replaced at {task.listing.replaced_at}"
     if task.result is None:
         return "none"
-    return f"{task.result.manifest} {task.result.attempt}" if task.listing else task.result.manifest
+    return f"{task.result.manifest} {task.result.attempt}"
 
 
 def _invalid() -> NotFound:

@@ -165,7 +165,7 @@ class TaskFiles:
 
         A file on a node that is offline counts as existing, because the node may come back.
         """
-        if task.listing and index:
+        if task.is_group and index:
             for node in self.nodes_to_ask(task, forwarded=False):
                 row = (await self.rows(task, range(index, index + 1), node)).get(index)
                 if row and not row.fault:
@@ -231,7 +231,8 @@ class TaskFiles:
         folders = folders_of(self._replica.state.members)
         readers = readers_of(task, folders)
         intact = [copy.folder for copy in task.copies if copy.state is CopyState.STORED and not copy.kept]
-        if task.listing and task.result is None:  # The node that runs a group has the latest version of each file.
+        # The node that runs a task has the latest version of each file.
+        if task.result is None:
             intact = [member.folder for member in readers if member.id == task.node]
         best_first = sorted(readers, key=lambda member: (member.folder not in intact, member.id != me))
         nodes = [member.id for member in best_first]
@@ -239,7 +240,7 @@ class TaskFiles:
             raise NotFound("file_error.dry_run")
         if forwarded and me not in nodes:
             raise NotReady("file_error.moved")
-        if not (task.listing or _has_files(task)):
+        if not (task.is_group or _has_files(task)):
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [node for node in nodes if node == me or (not forwarded and self._node_status.is_reachable(node))]
         online = [node for node in online if node not in self._replica.no_path_to]
@@ -277,7 +278,7 @@ class TaskFiles:
     def blocks_of(self, task: Task, node: str, path: str, response: PeerResponse) -> AsyncGenerator[bytes, None]:
         """Yield the body of a response of `request_file`. If possible, go on after a lost connection."""
         # A zip archive has no ETag, and a running file of a group keeps its ETag when it starts over with other content.
-        is_running_in_group = task.listing is not None and routes.MODIFIED not in response.headers
+        is_running_in_group = task.is_group and routes.MODIFIED not in response.headers
         if "ETag" not in response.headers or is_running_in_group:
             return response.blocks()
         return resumed_blocks(response, partial(self._peers.request_file, self._member(node), "GET", path))
@@ -286,13 +287,13 @@ class TaskFiles:
         """Open the file number `index` of a task on this node. The caller closes `file`."""
         # The ETag is the same during the download and on every copy, so that a reader can continue anywhere.
         etag = f'"{task.id}-{task.result.attempt if task.result else task.attempt}"'
-        if task.listing and (content := await self._open_running_group_file(task, index)):
+        if task.is_group and (content := await self._open_running_group_file(task, index)):
             return content
-        if task.result or task.listing:
+        if task.result or task.is_group:
             await self._check_number(task, index)
             async with self._checking(task):
                 stored = await self._stored_files.open(task.result.manifest if task.result else task.id, index)
-            if task.listing:
+            if task.is_group:
                 etag = f'"{task.id}-{stored.entry.changed_at}-{stored.entry.attempt}"'
             if not stored.matches_fingerprint:
                 self._reconciler.enqueue([task.id])
@@ -412,7 +413,7 @@ class TaskFiles:
     async def running_source(self, ref: FilesRef) -> Source:
         """Return a `Source` for a download that runs on this node, for the nodes that copy it while it downloads."""
         task = self._replica.state.tasks.get(ref.task_id)
-        if task and task.listing:
+        if task and task.is_group:
             return _RunningGroupFile(self, task, self._stored_files, ref.version)
         if (
             task is None
@@ -436,7 +437,7 @@ class TaskFiles:
 
     async def _check_number(self, task: Task, index: int, field: str = "index") -> None:
         """Raise `NotFound` unless this node has published a file with this number."""
-        if task.listing is None:
+        if not task.is_group:
             _check_number(task, index, task.result.file_count if task.result else 0, field)
             return
         rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(task.id, index))

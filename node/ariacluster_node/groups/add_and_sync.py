@@ -181,7 +181,7 @@ class Groups:
         group = self.task_actions.find(task_id)
         if not (group.listing and (group.spec.urls or request.exclude)):
             raise InvalidInput(
-                "group.no_source" if group.listing else "group.no_group", id=group.id, name=name_of(group), field="id"
+                "group.no_source" if group.is_group else "group.no_group", id=group.id, name=name_of(group), field="id"
             )
         path_patterns.check(GroupSpec(exclude=tuple(request.exclude)))
         spec = self.credentials.decrypt(group.spec)

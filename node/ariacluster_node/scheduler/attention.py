@@ -97,7 +97,7 @@ def concern_of(task: Task) -> Concern | None:
 
 def _is_awaited_by_user(task: Task, copy: Copy) -> bool:
     """Return whether a user waits for this copy. One that only serves `copies` counts while a group waits for it."""
-    holds_up_group = task.listing is not None and task.state is TaskState.DELIVERING
+    holds_up_group = task.is_group and task.state is TaskState.DELIVERING
     return bool(copy.job) and (copy.job is not CopyJob.RULE or holds_up_group)
 
 
@@ -257,7 +257,7 @@ def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
     if trouble is Trouble.LOGIN:
         host = login_host(task)
         values["arguments"] = shlex.join([task.id, "--host", host] if host else [task.id])
-    if trouble is Trouble.NO_SERVER and task.listing:  # A group can't get a new link.
+    if trouble is Trouble.NO_SERVER and task.is_group:  # A group can't get a new link.
         return message("attention.advice.no_folder_server", id=task.id, name=name_of(task))
     return message(f"attention.advice.{trouble}", **values)
 

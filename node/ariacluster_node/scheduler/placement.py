@@ -322,7 +322,7 @@ def _distance(task: Task, candidate: Candidate) -> int:
     """
     if candidate.awaits_away_from_home(task):
         return -1
-    if task.listing is None:
+    if not task.is_group:
         return 0
     copy = task.copy_in(candidate.view.member.folder)
     if copy is None or not copy.is_keeper:
@@ -398,7 +398,7 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
 
     A group waits while none of its keepers is available, because another node would have to download all files again.
     """
-    if task.listing is None or task.spec.node or task.spec.tags:
+    if not task.is_group or task.spec.node or task.spec.tags:
         return ""
     copies = {copy.folder: copy for copy in task.copies if copy.is_keeper}
     reason = ""

@@ -47,7 +47,7 @@ def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
         # The task must be allowed parallel ranges, which it isn't if they have made an earlier attempt fail.
         and not retry.connection_options(task)
         # A named list of links gets no relays, because it has no server against which a relay could check a link.
-        and not (task.listing and not task.spec.urls)
+        and bool(task.spec.urls)
         # With this option, aria2 would give up a connection only because its relay is slow.
         and task.spec.options.get("lowest-speed-limit", "0") == "0"
     )

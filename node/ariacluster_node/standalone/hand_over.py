@@ -166,7 +166,7 @@ def _with_unauthorized_edits(
 ) -> Task:
     """Return the cluster's version of a task with a stranger's changes, paused. A finished single download ignores them."""
     known = cluster.tasks[own.id]
-    if known.result and not known.listing:
+    if known.result and not known.is_group:
         result = _new_result(change)
         return replace(known, kept_manifests=(*known.kept_manifests, result.manifest)) if result else known
     own = _with_listing(own, group) if group else own
@@ -196,7 +196,7 @@ def _is_needed(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
 
     It must stay if work is left for other keepers, or for a request that `me` has not seen.
     """
-    if known.listing is None:
+    if not known.is_group:
         return False
     has_failed_since = known.state is TaskState.FAILED and base.state is not TaskState.FAILED
     newly_waiting = _waiting_folders(known) - _waiting_folders(base) - {_folder_of(cluster, me)}
@@ -207,7 +207,7 @@ def _is_needed(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
 
 def _stops_only_here(own: Task, known: Task, cluster: ClusterState, me: str) -> bool:
     """Return whether a group was paused, canceled or failed on the node `me`, but must go on for its other keepers."""
-    return own.listing is not None and own.state in STOPPED and _is_shared(own, known, cluster, me)
+    return own.is_group and own.state in STOPPED and _is_shared(own, known, cluster, me)
 
 
 def _folder_of(cluster: ClusterState, node: str) -> str:
@@ -265,7 +265,7 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
         if own.hidden and task.state is own.state and not task.seeding:
             task = replace(task, hidden=True)
     # A group has no second manifest to remember in `kept_manifests`, because all its attempts share one.
-    if (result := _new_result(change)) is None or task.listing:
+    if (result := _new_result(change)) is None or task.is_group:
         return task
     if result == task.result:
         return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
@@ -380,7 +380,7 @@ def _with_progress(change: LocalChange, own: Task, cluster: ClusterState, me: st
     """Return the cluster's version of a task with the attempts, partial data and syncs that the node `me` has made alone."""
     base, known = change.base, cluster.tasks[own.id]
     is_new_run = not _is_delivery(change.base, cluster, me)
-    if own.listing:
+    if own.is_group:
         known = _with_sync(
             base, own, known, cluster, is_retried=is_new_run and own.outdated_attempt != base.outdated_attempt
         )
@@ -407,7 +407,7 @@ def _edited_fields(base: Task, own: Task, known: Task) -> set[str]:
     names = {name for name in own.spec.__struct_fields__ if getattr(own.spec, name) != getattr(base.spec, name)}
     # A group's listing is not handed over as an edit, because `_with_sync` merges it.
     names -= {"group"}
-    if known.result is not None and not known.listing:
+    if known.result is not None and not known.is_group:
         # A downloaded task allows edits of only a few fields, and would refuse the whole edit if it changed any other.
         editable = {"deliver_to", "copies"}
         if known.seeding and own.result == known.result:
@@ -425,7 +425,7 @@ def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
     """Yield the commands that give the cluster's task the fields that the user has changed here."""
     names = _edited_fields(base, own, known)
     current, edited = known.spec, replace(known.spec, **{name: getattr(own.spec, name) for name in names})
-    if edited.urls != current.urls and not known.listing:
+    if edited.urls != current.urls and not known.is_group:
         # If the user has dropped the login for the new link, the cluster must not send it between `Relink` and `Edit` either.
         drops_secrets = public_options(edited.options) == edited.options
         yield Relink(base.id, edited.urls, edited.headers, drops_secrets=drops_secrets)

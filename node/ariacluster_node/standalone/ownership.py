@@ -53,7 +53,7 @@ def is_kept_elsewhere(task: Task, me: Member, folders: Folders) -> bool:
 
     Running such a group here would download all its files again.
     """
-    return task.listing is not None and not concerns(task, me, folders) and bool(other_holders(task, me, folders))
+    return task.is_group and not concerns(task, me, folders) and bool(other_holders(task, me, folders))
 
 
 def must_take_over(task: Task, me: Member, folders: Folders, reach: Reach) -> bool:
@@ -86,7 +86,7 @@ def is_only_target(task: Task, folder: str, folders: Folders) -> bool:
     if not is_wanted_in(task, folder, folders):
         return False
     named = target_folders(task, folders)
-    if task.listing is None:
+    if not task.is_group:
         return named == [folder]
     if keeping_folders(task, folders) == [folder] or _is_requested(task, folder):
         return True

@@ -96,7 +96,7 @@ def task_resource(
         file_type=file_type(task),
         source=task.source or None,
         file_choice=file_choice(task),
-        needs_link=_needs_link(task) and not (task.listing or is_folder_link(task)),
+        needs_link=_needs_link(task) and not (task.is_group or is_folder_link(task)),
         needs_login=needs_login(task),
         is_folder_link=is_folder_link(task),
         can_keep=can_keep(task),

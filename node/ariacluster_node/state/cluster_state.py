@@ -318,7 +318,7 @@ class ClusterState:
 
     def _index(self, task: Task) -> None:
         self.tasks[task.id] = task
-        if task.listing:
+        if task.is_group:
             self.groups[task.id] = None
         if task.spec.sync_schedule:
             self.scheduled[task.id] = None

@@ -168,7 +168,7 @@ class Redirection:
 
         None in place of the folders means that the replacement node has yet to join.
         """
-        if task.listing is None:
+        if not task.is_group:
             return []
         replaced: list[tuple[Copy, list[str] | None]] = []
         for copy in task.copies:

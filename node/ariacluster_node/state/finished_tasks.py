@@ -73,7 +73,7 @@ class FinishedTasks:
 
 
 def _is_counted(task: Task) -> bool:
-    return task.listing is None and task.state in (TaskState.COMPLETED, TaskState.CANCELED)
+    return not task.is_group and task.state in (TaskState.COMPLETED, TaskState.CANCELED)
 
 
 def _is_in_use(task: Task) -> bool:

@@ -118,7 +118,7 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
     No node gets a file of the task until a user resumes it. Files that it has finished stay where they are, but no longer count
     as its result.
     """
-    if task.result and not task.listing:
+    if task.result and not task.is_group:
         task = msgspec.structs.replace(task, kept_manifests=(*task.kept_manifests, task.result.manifest))
     if task.result:
         task = without_files(state, task, at)

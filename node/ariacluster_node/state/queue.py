@@ -118,7 +118,7 @@ NO_REQUIREMENTS = Requirements((), None)
 
 def requirements_of(task: Task) -> Requirements:
     """Return the conditions that a node must meet to run the task."""
-    names_nodes = task.spec.tags or task.spec.prefer_tags or task.spec.node or task.spec.deliver_to or task.listing
+    names_nodes = task.spec.tags or task.spec.prefer_tags or task.spec.node or task.spec.deliver_to or task.is_group
     if not (task.size or task.needed_space or names_nodes or task.spec.from_rpc):
         return NO_REQUIREMENTS
     room = room_for(task.size)
@@ -128,7 +128,7 @@ def requirements_of(task: Task) -> Requirements:
         room,
         task.data_node if room else None,
         counts_tries(task),
-        tuple(sorted(copy.folder for copy in task.copies if copy.is_keeper)) if task.listing else (),
+        tuple(sorted(copy.folder for copy in task.copies if copy.is_keeper)) if task.is_group else (),
         task.needed_space,
         task.spec.deliver_to,
         tuple(sorted(task.spec.prefer_tags.items())),

@@ -316,14 +316,13 @@ def has_new_files(task: Task, fetched: int) -> bool:
 
     Its files may be tiny, so any byte counts.
     """
-    return task.listing is not None and fetched > max((f.fetched for f in task.failures), default=0)
+    return task.is_group and fetched > max((f.fetched for f in task.failures), default=0)
 
 
 def _advanced(task: Task, failure: Failure, by: int = MIN_PROGRESS) -> bool:
     """Return whether the failed attempt got at least `by` bytes further than all earlier ones. For a group, any byte counts."""
-    if task.listing:
-        return has_new_files(task, failure.fetched)
-    return failure.fetched >= max((f.fetched for f in task.failures), default=0) + by
+    furthest = max((f.fetched for f in task.failures), default=0)
+    return failure.fetched >= furthest + by or has_new_files(task, failure.fetched)
 
 
 def since(task: Task, kind: FailureKind, at: int, fetched: int, settings: ClusterSettings = DEFAULT_SETTINGS) -> int:

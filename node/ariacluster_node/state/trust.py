@@ -29,18 +29,18 @@ class Sender(NamedTuple):
 
 def with_sender(before: Task | None, task: Task, sender: Sender, *, is_locked: bool) -> Task:
     """Return the new or edited task with a note of who has sent the request, if that may have been a stranger."""
-    if sender.is_untrusted and task.listing and _gets_own_route(before, task):
+    if sender.is_untrusted and task.is_group and _gets_own_route(before, task):
         task = _noted(task, had_untrusted_route=True)
     is_open_request = sender.is_anonymous or (sender.node and not is_locked)
     if not is_open_request or (before is not None and before.spec == task.spec):
         return task
-    if before is not None and before.spec.urls != task.spec.urls and not task.listing:
+    if before is not None and before.spec.urls != task.spec.urls and not task.is_group:
         task = _noted(task, has_replaced_links=True)
     if sender.is_anonymous:
         return as_anonymous(task)
     # A new task with one plain link can do no harm, so the node that has received the request is not recorded. The task
     # then stays trusted even if that node is later removed from the cluster.
-    if before is None and len(task.spec.urls) == 1 and not task.listing and not is_risky(task):
+    if before is None and len(task.spec.urls) == 1 and not task.is_group and not is_risky(task):
         return task
     nodes = tuple(sorted({*_provenance_of(task).owner_nodes, sender.node}))
     return _noted(task, owner_nodes=nodes, is_reviewed=False)

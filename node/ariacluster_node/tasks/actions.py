@@ -126,7 +126,7 @@ class TaskActions:
         """
         task = self.find(task_id)
         folders = folders_of(self._replica.state.members)
-        if task.listing or task.result:
+        if task.is_group or task.result:
             held = keeping_folders(task, folders)
             return await self.copy(task.id, target, replaces=folder_to_leave(task, held, target, source))
         for tries_left in reversed(range(MOVE_ATTEMPTS)):
@@ -154,7 +154,7 @@ class TaskActions:
         For a move, `replaces` is the id of the download folder whose copy is deleted once the new one is complete.
         """
         task = self.find(task_id)
-        if task.state is not TaskState.COMPLETED and not task.listing:
+        if task.state is not TaskState.COMPLETED and not task.is_group:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         if task.is_dry_run:
             raise Conflict("file_error.dry_run")
@@ -209,7 +209,7 @@ class TaskActions:
         if data and spared:
             return to_text(message("standalone.deleted_here", id=task.id, name=name_of(task), nodes=spared))
         sentences = [f"Removed {shown.name} from the list."]
-        if task.data_node and not task.listing:
+        if task.data_node and not task.is_group:
             sentences.append("Its partial download is deleted.")
         places = [f"{place.node.name}:{place.path}" for place in shown.locations or shown.partial]
         if places and not data and (task.result or task.attempt):
@@ -240,7 +240,7 @@ class TaskActions:
         state, sizes = self._replica.state, Counter[str]()
         folders = folders_of(state.members)
         async for task_id in in_turns(task_ids):
-            if (task := state.tasks.get(task_id)) and (task.result or (task.listing and task.attempt)):
+            if (task := state.tasks.get(task_id)) and (task.result or (task.is_group and task.attempt)):
                 occupied = occupied_folders(task)
                 if spared_keepers(self._replica, task, folders):
                     occupied = [self._replica.folder]

@@ -95,7 +95,7 @@ class Contents(NamedTuple):
 
 def has_more_files(task: Task) -> bool:
     """Return whether `TaskContents` can list files of the task that `Task.result` doesn't list."""
-    if task.listing:
+    if task.is_group:
         return True
     if not (task.result or task.spec.document or task.linked_document):
         return False

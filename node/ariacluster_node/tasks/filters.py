@@ -40,7 +40,7 @@ class NodeSelector(NamedTuple):
         A single task is on every node that keeps a copy, and on the node that downloads it until its files have been
         delivered or moved from there. A group is on the node that runs it, and on its keepers.
         """
-        if task.listing:
+        if task.is_group:
             return task.assigned_to == self.id or self.keeps(task)
         for copy in task.copies:
             if copy.folder == self.folder and copy.state is not CopyState.WANTED and copy.is_keeper:
@@ -110,7 +110,7 @@ class TaskSelector(NamedTuple):
 
         For example, one dead link is enough to make a whole group `failed`, and a node may run a group that only others keep.
         """
-        if not task.listing:
+        if not task.is_group:
             return False
         if self.node and not self.node.keeps(task):
             return True

@@ -243,7 +243,7 @@ class Submissions:
         Only the first `MAX_REFRESHED` tasks that have files are checked.
         """
         tasks = (
-            task for task in map(self._replica.state.tasks.get, task_ids) if task and (task.result or task.listing)
+            task for task in map(self._replica.state.tasks.get, task_ids) if task and (task.result or task.is_group)
         )
         if checks := list(map(self._check_copies, islice(tasks, MAX_REFRESHED))):
             await asyncio.gather(*checks)
@@ -462,7 +462,7 @@ class Submissions:
         )
         if old.document is not None and spec.out is not None:
             raise InvalidInput("input.own_names", field="out")
-        if task.listing:
+        if task.is_group:
             _check_group_edit(old, spec)
         if spec.node != old.node:
             check_pin(spec.node, self._replica.state.members.values())
@@ -526,7 +526,7 @@ def check_expanded(sizes: Iterable[int], field: str) -> None:
 
 def refuse_group(task: Task) -> None:
     """Raise `InvalidTransition` if the task is a group. Actions that only make sense for a single link call this."""
-    if task.listing:
+    if task.is_group:
         raise InvalidTransition("group.is_group", id=task.id, name=name_of(task))
 
 

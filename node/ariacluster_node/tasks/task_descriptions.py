@@ -81,7 +81,7 @@ class TaskResources:
             fields["unsynced"] = True
         if spared := spared_keepers(self._replica, task, self._folders):
             fields["spared_keepers"] = spared
-            if task.listing and task.state is TaskState.PAUSED and task.id in self._replica.unsynced:
+            if task.is_group and task.state is TaskState.PAUSED and task.id in self._replica.unsynced:
                 reason = message("standalone.paused_here", nodes=spared)
         if self._waits_for_unreachable_nodes(task):
             reason, fields["can_retry_copies"] = "standalone.cut_off", True

@@ -202,7 +202,7 @@ class Aria2State:
             in_order=copy_placement.is_followed(spec),
             headers=spec.headers,
             checksum=spec.checksum,
-            group=msgspec.structs.replace(task, spec=spec) if task.listing else None,
+            group=msgspec.structs.replace(task, spec=spec) if task.is_group else None,
             connections=task.connections,
             local_servers=self._local_servers(task),
             size=task.size,

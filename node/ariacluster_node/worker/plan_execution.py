@@ -221,7 +221,7 @@ class ActionRunner:
 
         aria2 must be given this name, or it would start a second file after the task's link or name has changed.
         """
-        if task.listing or not is_one_file(task.spec):
+        if task.is_group or not is_one_file(task.spec):
             return None
         return await self._storage.current_file_name(task.id)
 

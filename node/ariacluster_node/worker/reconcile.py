@@ -290,7 +290,7 @@ def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable
         case "active" if download.seeding:
             yield PublishFiles(task)
         case "error" if (
-            (download.completed or task.listing) and task.state is TaskState.QUEUED and task.data_node is None
+            (download.completed or task.is_group) and task.state is TaskState.QUEUED and task.data_node is None
         ):
             # The start is reported before the failure, because only a started task keeps its partial data.
             yield ReportStarted(task, size)

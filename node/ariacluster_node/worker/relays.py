@@ -133,7 +133,7 @@ class RelayServer:
         spec = self._credentials.decrypt(task.spec)
         task_validation.check_before_download(task.id, spec)
         task_validation.check_link(request.link)
-        is_on_group_server = task.listing is not None and is_trusted(request.link, spec.urls)
+        is_on_group_server = task.is_group and is_trusted(request.link, spec.urls)
         session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, ())
         if isinstance(request, FileRequest):
             if not is_on_group_server:

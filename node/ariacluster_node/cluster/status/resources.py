@@ -161,7 +161,8 @@ class OnlyCopies:
 
 
 def _holders_of(task: Task) -> _Holders:
-    if task.listing and not task.attempt:  # A group that has never run already lists copies, but has no files yet.
+    # A task that has never run may already list copies, but has no files yet.
+    if not task.attempt:
         return _Holders((), ())
     safe = (copy.folder for copy in task.copies if copy.state is CopyState.STORED and copy.is_keeper)
     return _Holders(tuple(occupied_folders(task)), tuple(safe))

@@ -84,7 +84,7 @@ def is_only_delivered(task: Task) -> bool:
 
     Such a task is not paused for a review: resuming would download the file again, and its link may have expired.
     """
-    return task.result is not None and task.listing is None
+    return task.result is not None and not task.is_group
 
 
 def _made_harmless(state: ClusterState, task: Task, at: int) -> Task:

@@ -204,7 +204,7 @@ def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) 
 
 def _assignment_fields(state: ClusterState, task: Task, command: Assign | Move, at: int) -> dict[str, Any]:
     """Return the fields of a task that change when it is assigned or moved to a node."""
-    if task.listing:
+    if task.is_group:
         task = keepers.with_downloader(task, state.members[command.node].folder, at)
     nodes_with_data = (*task.spare_nodes, task.data_node) if task.data_node else task.spare_nodes
     data_node = task.data_node if command.transfer else None
@@ -351,7 +351,7 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
         return state.transition(
             task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts(task, command.spec)
         )
-    if task.listing and _lacks_files(task, folders_of(state.members)):
+    if task.is_group and _lacks_files(task, folders_of(state.members)):
         return _run_again(state, task, at)
     if task.state in DOWNLOADED and file_handlers.needs_download(task, folders_of(state.members)):
         return state.transition(without_files(state, task, at), "redownload", at, **_reset_attempts(task, task.spec))
@@ -369,7 +369,7 @@ def _forget_outages(state: ClusterState, task: Task) -> Outcome:
 
 
 def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcome:
-    if command.expected_hash not in (0, spec_hash(task.spec)) or task.listing:
+    if command.expected_hash not in (0, spec_hash(task.spec)) or task.is_group:
         return Refusal("conflict", message_about(task, "refused.edited"))
     spec = credential_detection.with_links(task.spec, command.urls, drops_secrets=command.drops_secrets)
     spec = msgspec.structs.replace(spec, document=None)
@@ -456,7 +456,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     old, new = task.spec, command.spec
     has_ended = task.state in FINAL or task.result is not None
     # A group can change in any state, because a retry or a sync may run it again.
-    if has_ended and not (task.listing or _may_edit_finished(task, new)):
+    if has_ended and not (task.is_group or _may_edit_finished(task, new)):
         return Refusal("invalid_transition", message_about(task, "refused.not_editable", state=task.state))
     if old == new:
         return None
