@@ -15,7 +15,7 @@ def has_arrived(cluster: Cluster, task: Task) -> bool:
     return any(
         all(disks.arrivals[machine.folder.name, task.id, content] for content in disks.wishes[task.id].files.values())
         for machine in cluster.machines.values()
-        if _is_target(task, machine)
+        if _is_target(task, machine) or machine.name in disks.wishes[task.id].moved_to
     )
 
 

@@ -35,13 +35,15 @@ TASK_ID = re.compile(r"/([0-9a-f]{16})(?=/)")
 
 @dataclass
 class Wish:
-    """What the user has asked of one task. `files`: their contents by name. `copies`: every value so far. `requests`: how
-    often the files may arrive in a folder again, by its name or `*`. `doubtful`: the original contents by those after an
+    """What the user has asked of one task. `files`: their contents by name. `copies`: every value so far. `moved_to`:
+    the nodes that its moves have named. `requests`: how often
+    the files may arrive in a folder again, by its name or `*`. `doubtful`: the original contents by those after an
     edit that nobody can notice, because it kept the time of a file without digests."""
 
     files: dict[str, bytes]
     copies: list[Copies | None]
     is_deleted: bool = False
+    moved_to: set[str] = field(default_factory=set)
     requests: Counter[str] = field(default_factory=Counter)
     doubtful: dict[bytes, bytes] = field(default_factory=dict)
     downloads: Counter[bytes] = field(default_factory=Counter)

@@ -52,7 +52,7 @@ def plan(
     if _is_stranded(task, folders):
         return [Retry(task.id)]
     stored = stored_folders(task, folders)
-    if needless := [copy for copy in task.copies if _is_needless(task, copy, folders, stored)]:
+    if needless := _needless_jobs(task, folders, stored, paths):
         return [CancelCopy(task.id, copy.folder, copy.job) for copy in needless]
     if not may_fetch(task):
         return []
@@ -76,23 +76,44 @@ def may_fetch(task: Task) -> bool:
     return task.state is TaskState.DOWNLOADING and task.size >= MIN_FOLLOWED_BYTES and is_followed(task.spec)
 
 
-def _is_needless(task: Task, copy: Copy, folders: Folders, stored: set[str]) -> bool:
-    """Return whether the copy has a job that must be canceled. `stored` has the folders that count for `copies`."""
+def _needless_jobs(task: Task, folders: Folders, stored: set[str], paths: DeliveryPaths) -> list[Copy]:
+    """Return the copies whose jobs must be canceled. `stored` has the folders that count for `copies`."""
+    if unable := [copy for copy in task.copies if copy.job and _takes_no_files(task, copy, folders)]:
+        return unable
+    for_rule = [copy for copy in task.copies if copy.job is CopyJob.RULE]
+    if task.spec.copies == ALL or not for_rule:
+        return []
+    count = int(task.spec.copies or 0)
+    if len(stored) >= count:
+        return for_rule
+    # More copies than needed are on their way if a user has lowered the number, or a folder that was replaced is back.
+    expected = _expected_folders(task, folders, stored, paths)
+    latest_first = [copy for copy in reversed(for_rule) if copy.folder in expected - stored]
+    return latest_first[: max(0, len(expected) - count)]
+
+
+def _takes_no_files(task: Task, copy: Copy, folders: Folders) -> bool:
+    """Return whether the copy's job can't end, because its folder has left the cluster or stays drained."""
     folder = folders.get(copy.folder)
     if copy.job is CopyJob.RULE:
-        return folder is None or folder.stays_drained or not _needs_more(task, stored)
-    # A folder that may have some of a group's files keeps its job, because it may come back.
-    if not copy.job or copy.state is CopyState.PARTIAL:
-        return False
+        return folder is None or folder.stays_drained
+    if copy.state is CopyState.PARTIAL:
+        return False  # The folder may have some of a group's files, and may come back.
     if folder is None:
         return True
     is_named = copy.job is CopyJob.USER or copy.folder in target_folders(task, folders)
     return folder.stays_drained and not is_named
 
 
-def _needs_more(task: Task, stored: set[str]) -> bool:
-    """Return whether the task's `copies` asks for more copies than there are folders in `stored`."""
-    return task.spec.copies == ALL or len(stored) < int(task.spec.copies or 0)
+def _expected_folders(task: Task, folders: Folders, stored: set[str], paths: DeliveryPaths) -> set[str]:
+    """Return the folders that have a copy which counts for `copies`, or are expected to get one."""
+    blocked = paths.blocked_folders(stored | folders_with_files(task))
+    return stored | _coming(task, folders).difference(blocked) | _first_targets(task, folders)
+
+
+def _first_targets(task: Task, folders: Folders) -> set[str]:
+    """Return the targets without which the task can't complete. They count for `copies` even while they are away."""
+    return set() if task.state is TaskState.COMPLETED else set(due_targets(task, folders))
 
 
 def _is_stranded(task: Task, folders: Folders) -> bool:
@@ -161,14 +182,18 @@ def _for_rule(
     has_source = is_unfinished or bool(reachable_copies(task, folders))
     if not task.spec.copies or not (has_source or may_add_up):
         return []
-    begun = damaged | {copy.folder for copy in task.copies if copy.is_temporary}
+    temporary = {copy.folder for copy in task.copies if copy.is_temporary}
+    begun = damaged | temporary
     busy = {copy.folder for copy in task.copies if copy.job or copy.left_out or copy.folder not in begun}
     candidates = [folder for folder in folders if folder not in busy | stored and (has_source or folder in damaged)]
     if task.spec.copies == ALL:
         return [folder for folder in candidates if not folders[folder].stays_drained]
     blocked = paths.blocked_folders(stored | folders_with_files(task))
-    expected = stored | _coming(task, folders).difference(blocked)
+    expected = _expected_folders(task, folders, stored, paths)
     candidates = [folder for folder in candidates if folder not in blocked]
+    if _first_targets(task, folders) - _coming(task, folders):
+        # While a target is away, the copy in transit stands in for it, so a further folder must get the next copy.
+        candidates = [folder for folder in candidates if folder not in temporary]
     candidates = [
         folder
         for folder in candidates

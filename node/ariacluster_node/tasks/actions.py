@@ -18,7 +18,7 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
 )
 from ariacluster.domain.member import Member, RemovedMember
-from ariacluster.domain.task import FINAL, CopyJob, Task, TaskState, name_of
+from ariacluster.domain.task import DOWNLOADED, FINAL, CopyJob, Task, TaskState, name_of
 from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
@@ -121,7 +121,7 @@ class TaskActions:
 
         An unfinished task takes its partial files along if their node is online. This needs recent status reports.
 
-        For a completed task or a group, the files are copied to `target`, and then deleted from `source`. By default, that is
+        For a downloaded task or a group, the files are copied to `target`, and then deleted from `source`. By default, that is
         their first location.
         """
         task = self.find(task_id)
@@ -149,12 +149,12 @@ class TaskActions:
         return self.show(task.id)
 
     async def copy(self, task_id: str, target: Member, *, replaces: str = "") -> TaskResource:
-        """Copy the files of a completed task or a group to `target`, or check and repair the files that it has already.
+        """Copy the files of a downloaded task or a group to `target`, or check and repair the files that it has already.
 
         For a move, `replaces` is the id of the download folder whose copy is deleted once the new one is complete.
         """
         task = self.find(task_id)
-        if task.state is not TaskState.COMPLETED and not task.is_group:
+        if task.state not in DOWNLOADED and not task.is_group:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         if task.is_dry_run:
             raise Conflict("file_error.dry_run")

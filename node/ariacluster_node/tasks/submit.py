@@ -555,8 +555,6 @@ def _check_group_edit(old: TaskSpec, new: TaskSpec) -> None:
     for name in ("dir", "out", "checksum"):
         if getattr(old, name) != getattr(new, name):
             raise InvalidInput("group.fixed_field", name=name, field=name)
-    if old.deliver_to and not new.deliver_to:
-        raise InvalidInput("group.no_target", field="deliver_to")
     _check_route(old, new)
 
 

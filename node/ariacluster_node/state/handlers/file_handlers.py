@@ -256,12 +256,11 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
     folders = folders_of(state.members)
     if task.state is TaskState.COMPLETED:
         requests = [copy for copy in task.copies if copy.job >= CopyJob.USER]
-        canceled = replace(task, delivery_due=False)
     elif task.state is TaskState.DELIVERING:
         requests = [copy for copy in task.copies if _is_later_request(task, copy, folders)]
-        canceled = task
     else:
         return False
+    canceled = replace(task, delivery_due=False) if _was_completed(task) else task
     for copy in requests:
         canceled = keepers.with_copy(canceled, keepers.without_job(copy), at)
     if canceled == task:
@@ -270,12 +269,19 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
     return True
 
 
+def _was_completed(task: Task) -> bool:
+    """Return whether the task is completed, or is a group that is delivering again only because it has got a new target."""
+    # With `copies`, the files may have reached other keepers before the first target.
+    has_new_target = task.delivery_due and not task.spec.copies and any(copy.arrived_at for copy in task.copies)
+    return task.state is TaskState.COMPLETED or (task.is_group and has_new_target)
+
+
 def _is_later_request(task: Task, copy: Copy, folders: Folders) -> bool:
     """Return whether a folder waits for the files because of a later request: a copy, a move, or the same link added again."""
     if copy.job is CopyJob.USER:
         return True
     is_new_keeper = copy.job is CopyJob.DELIVERY and not copy.arrived_at and is_awaited_in(copy, folders)
-    is_first_target = copy.folder in target_folders(task, folders)
+    is_first_target = copy.folder in target_folders(task, folders) and not _was_completed(task)
     return is_new_keeper and not is_first_target and any(other.arrived_at for other in task.copies)
 
 
