@@ -111,14 +111,14 @@ class Cause(Enum):
     NO_RULE_TARGET = auto()
     """A delivery rule names no node of the cluster."""
     NOT_JOINED = auto()
-    """This node waits to join a cluster, or sees another one."""
+    """A node waits to join a cluster, or sees another one."""
     REMOVED = auto()
-    """This node was removed from an open cluster."""
+    """A node was removed from an open cluster."""
     REMOVED_FROM_LOCKED = auto()
     NEEDS_INVITATION = auto()
     """A locked cluster doesn't know this node."""
     WRONG_SECRET = auto()
-    """This node lacks the secret of the cluster."""
+    """A node lacks the secret of its cluster."""
     TOKEN_NEEDED = auto()
     """A request has no valid token."""
     NOT_PERMITTED = auto()
