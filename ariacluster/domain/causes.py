@@ -21,6 +21,8 @@ class Cause(Enum):
     """A node takes no downloads, because the disk of its download folder is full."""
     FOLDER_MISSING = auto()
     """A download folder is not the one that it was, probably because its disk is not mounted."""
+    FOLDER_BLOCKED = auto()
+    """A file, or a link that leads out of the download folder, is where a subfolder should be."""
     NAME_TAKEN = auto()
     """Another file has the name, and the name must not change."""
     FILE_IN_USE = auto()
@@ -129,8 +131,9 @@ class Cause(Enum):
 
 CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NO_ROOM: ("storage.no_room", "storage.no_room_beside_older"),
-    Cause.DISK_FULL: ("health.disk", "health.folder_full", "cluster.min_free"),
+    Cause.DISK_FULL: ("health.disk", "health.folder_full", "cluster.min_free", "cluster.min_free_own_disk"),
     Cause.FOLDER_MISSING: ("storage.folder_replaced", "storage.marker_damaged", "storage.with_advice"),
+    Cause.FOLDER_BLOCKED: ("storage.link_outside", "health.not_a_folder"),
     Cause.NAME_TAKEN: ("storage.name_taken", "storage.name_taken_by_other"),
     Cause.FILE_IN_USE: ("storage.in_use",),
     Cause.FILE_CHANGED: ("file_error.changed",),

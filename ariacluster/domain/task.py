@@ -65,6 +65,8 @@ class Trouble(StrEnum):
     NO_PATH = "no_path"
     """The nodes that have the task's files, or could download them, have no network path to the task's target."""
     NO_ROOM = "no_room"
+    DISK = "disk"
+    """A disk or folder keeps the files from being saved: it is not mounted, not writable, or something is in the way."""
     NO_SERVER = "no_server"
     """The task's server has been unreachable for long, or the server's name is probably misspelled."""
     HELD = "held"

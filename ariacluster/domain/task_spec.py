@@ -223,6 +223,11 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
         """`dir` and `out` together: the folder of a group, or the path of a listed file."""
         return "/".join(filter(None, (self.dir, self.out)))
 
+    @property
+    def destination(self) -> str:
+        """The folder that gets the files, relative to the download folder. It decides which disk needs the space."""
+        return self.path if self.group else self.dir
+
 
 def spec_hash(spec: TaskSpec) -> int:
     """Return a hash that identifies this spec."""

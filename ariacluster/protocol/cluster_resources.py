@@ -75,6 +75,18 @@ class RouteResource(msgspec.Struct, frozen=True, kw_only=True):
         return message("route.from", nodes=[node.name for node in self.nodes]) if self.nodes else "route.from_others"
 
 
+class DiskResource(msgspec.Struct, frozen=True, kw_only=True):
+    """A further disk that is mounted below a node's download folder."""
+
+    dir: str
+    """The disk's path below the download folder."""
+    free: int
+    total: int
+    """The disk's size in bytes; 0 if its space is unknown."""
+    available: bool
+    """False while the disk is not mounted or can't be read."""
+
+
 class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """A node of the cluster with its latest status."""
 
@@ -153,6 +165,8 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
 
     An incomplete folder counts with an estimate, and a single download only once it is finished.
     """
+    disks: list[DiskResource] = []
+    """The further disks. `disk_free` and `disk_total` describe only the disk of the download folder itself."""
 
     @property
     def stays_drained(self) -> bool:

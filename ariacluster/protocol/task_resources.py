@@ -377,7 +377,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """Why the download needs your attention, if it does.
 
     The values are `failed`, `login`, `lost` (its files), `no_target`, `no_node`, `no_path` (between two nodes), `no_room`,
-    `no_server`, `held` (paused by the cluster), `choice` (of its files) and `outdated` (see `group.sync`).
+    `disk` (it can't be saved there), `no_server`, `held` (paused by the cluster), `choice` (of its files) and `outdated` (see
+    `group.sync`).
     """
 
     @property

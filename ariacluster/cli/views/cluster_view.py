@@ -25,7 +25,7 @@ from ariacluster.cli.tables_and_bars import (
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState, Trouble
 from ariacluster.messages import to_text
-from ariacluster.protocol.cluster_resources import NodeResource, RouteResource, StatusResource
+from ariacluster.protocol.cluster_resources import DiskResource, NodeResource, RouteResource, StatusResource
 
 FILES_MISSING = "with files missing"
 
@@ -136,7 +136,8 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("speed", Text(f"↓ {units.format_size(node.download_speed)}/s   ↑ {units.format_size(node.upload_speed)}/s")),
         ("limits", Text(_limits(node))),
         ("peak speed", Text(f"{units.format_size(node.peak_speed)}/s" if node.peak_speed else "")),
-        ("disk", _disk(node)),
+        ("disk", _disk(node.disk_free, node.disk_total)),
+        *(("", _further_disk(disk)) for disk in node.disks),
         ("stored", _stored(node)),
         ("downloads", Text(plain(node.download_folder))),
         ("hf cache", Text(plain(node.hf_cache))),
@@ -337,12 +338,18 @@ def _slots(node: NodeResource) -> Text:
     return slots(node.used_slots, node.total_slots)
 
 
-def _disk(node: NodeResource) -> Text:
-    if not node.disk_total:
+def _disk(free: int, total: int) -> Text:
+    if not total:
         return Text()
-    used = 1 - node.disk_free / node.disk_total
+    used = 1 - free / total
     line = bar(used, 20, style="red" if used > 0.95 else "green")
-    return line.append(f"  {units.format_size(node.disk_free)} free of {units.format_size(node.disk_total)}")
+    return line.append(f"  {units.format_size(free)} free of {units.format_size(total)}")
+
+
+def _further_disk(disk: DiskResource) -> Text:
+    if not disk.available:
+        return Text(f"{plain(disk.dir)} is not mounted", style="yellow")
+    return _disk(disk.free, disk.total).append(f" in {plain(disk.dir)}")
 
 
 def _stored(node: NodeResource) -> Text:

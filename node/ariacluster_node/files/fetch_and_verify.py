@@ -96,6 +96,8 @@ class CopyFetcher:
         self._group_copies: dict[str, GroupCopy] = {}
         self._verified: dict[str, int] = {}
         """The bytes that each running verification has read, by task id."""
+        self._received: dict[str, int] = {}
+        """The bytes that each running transfer had at the last call of `clear_solved_errors`, by task id."""
         self._run_for: set[tuple[str, str, int]] = set()
         """Group id, file name and attempt of each file for which `_run_again` has started a sync."""
         self._unpublished: dict[str, _Fetched] = {}
@@ -213,6 +215,13 @@ class CopyFetcher:
         copy = task.copy_in(self._files.folder) if task and self.is_responsible_for(task) else None
         if task and copy and (copy.job or copy.is_temporary) and copy.error != error:
             await self._replica.propose([replace(unchanged_report(task, copy), error=error)])
+
+    async def clear_solved_errors(self) -> None:
+        """Clear the errors of the copies that have been receiving bytes since the last call. They may take hours to arrive."""
+        before, self._received = self._received, {id: now.completed for id, now in self.progress().items() if now.speed}
+        for task_id in before.keys() & self._received.keys():
+            if self._received[task_id] > before[task_id]:
+                await self.report_error(task_id, "")
 
     # -- fetch ----------------------------------------------------------------------------------------------------
 

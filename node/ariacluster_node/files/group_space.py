@@ -42,9 +42,8 @@ class GroupSpace:
     """
 
     def __init__(self, files: StoredFiles, group: Task, head: Manifest, *, is_copy: bool) -> None:
-        self.reservation = Reservation(files.account, [files.staging_of(group.id)], is_copy=is_copy)
-        self.staging: Reservation | None = None
-        """A second reservation, if the group is stored on a further disk: its large files are downloaded on the main disk."""
+        self.reservation = Reservation(files.account, [], is_copy=is_copy)
+        """The reserved space. `reserve` chooses its disk."""
         self.is_tight = False
         """Whether the disk lacks the room to replace all files at once."""
         self._files = files
@@ -57,7 +56,9 @@ class GroupSpace:
 
     async def reserve(self, read_page: ReadPage) -> None:
         """Reserve the minimum space for the lacking files, plus as much as is free for replacing several files at once."""
-        await self._choose_folders()
+        incoming = await self._files.incoming_folder(self._group.id, self._group.spec.path)
+        # Large files are downloaded in the group's staging folder on the same disk.
+        self.reservation.folders = [incoming, incoming.parents[1] / self._group.id]
         needs = await self._count_needs(read_page)
         least = needs.size - needs.all_overlaps + needs.largest_overlap + needs.new_files * FILE_OVERHEAD_BYTES
         try:
@@ -70,15 +71,6 @@ class GroupSpace:
         if needs.all_overlaps > needs.largest_overlap:
             self._overlap_room += await self.reservation.add_up_to(needs.all_overlaps - needs.largest_overlap)
         self.is_tight = self._overlap_room < needs.all_overlaps
-
-    async def _choose_folders(self) -> None:
-        incoming = await self._files.incoming_folder(self._group.id, self._group.spec.path)
-        staging = self._files.staging_of(self._group.id)
-        if incoming.is_relative_to(staging.parent):
-            self.reservation.folders = [incoming, staging]
-        else:
-            self.reservation.folders = [incoming]
-            self.staging = self.staging or Reservation(self._files.account, [staging])
 
     async def _count_needs(self, read_page: ReadPage) -> _Needs:
         group, listing = self._group, self._group.listing
@@ -146,8 +138,6 @@ class GroupSpace:
     def close(self) -> None:
         """Release all reserved space."""
         self.reservation.close()
-        if self.staging:
-            self.staging.close()
 
     def note_published(self, size: int, overlap: int = 0) -> None:
         """Shrink the reservation after a file of `size` bytes was published. Its `overlap` stays reserved for the next file."""

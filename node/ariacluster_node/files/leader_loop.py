@@ -6,7 +6,7 @@ from collections.abc import Iterable
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import name_of
+from ariacluster.domain.task import Task, name_of
 from ariacluster.messages import message
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
@@ -40,9 +40,26 @@ MAX_NAMED = 3
 """The warning about missing copies names at most this many tasks."""
 
 
-def free_space(candidates: Iterable[Candidate]) -> dict[str, int]:
-    """Return the free disk space in bytes by folder id, for the nodes that accept tasks now."""
-    return {node.view.member.folder: max(0, node.free) for node in candidates if not node.unavailable_reason}
+class FreeSpace:
+    """The free disk space of the download folders whose nodes accept tasks now."""
+
+    def __init__(self, candidates: Iterable[Candidate]) -> None:
+        self._nodes = {node.view.member.folder: node for node in candidates if not node.unavailable_reason}
+
+    @property
+    def folders(self) -> set[str]:
+        """The ids of these folders."""
+        return set(self._nodes)
+
+    def for_task(self, task: Task) -> dict[str, int]:
+        """Return the free bytes by folder id, on the disks that would get the task's files."""
+        dir = task.spec.destination
+        return {key: max(0, node.free_for(dir)) for key, node in self._nodes.items() if not node.disk_obstacle(dir)}
+
+    def subtract(self, task: Task, folders: set[str]) -> None:
+        """Note that these folders get a copy of the task."""
+        for folder in folders & self._nodes.keys():
+            self._nodes[folder] = self._nodes[folder].with_files(task.spec.destination, size_of(task))
 
 
 class CopyLeaderLoop:
@@ -104,8 +121,8 @@ class CopyLeaderLoop:
     async def _check_due_tasks(self) -> None:
         due, self._due = self._due, set()
         state, now, leads = self._replica.state, loop_time(), self._replica.leads_tasks
-        free = free_space(decisions.candidates(state, self._node_status.views())) if leads else {}
-        available = set(free) if leads else None
+        free = FreeSpace(decisions.candidates(state, self._node_status.views()) if leads else ())
+        available = free.folders if leads else None
         if self._missing_paths != self._node_status.missing_paths:
             self._missing_paths, self._next_full_check = self._node_status.missing_paths, 0.0
         if now >= self._next_full_check or available != self._available:
@@ -120,7 +137,7 @@ class CopyLeaderLoop:
                 await self._errors.propose(commands)
             await asyncio.sleep(0)
 
-    def _decide(self, task_ids: list[str], free: dict[str, int], leads: bool) -> list[Command]:
+    def _decide(self, task_ids: list[str], free: FreeSpace, leads: bool) -> list[Command]:
         """Return the commands for these tasks, note which of them lack copies, and subtract their new copies from `free`."""
         state = self._replica.state
         folders, paths = folders_of(state.members), DeliveryPaths(self._node_status.views())
@@ -132,11 +149,9 @@ class CopyLeaderLoop:
                 else:
                     self._lacking.pop(task_id, None)
                 if task and leads and self._replica.leads_tasks:
-                    planned = copy_placement.plan(task, folders, free, paths)
+                    planned = copy_placement.plan(task, folders, free.for_task(task), paths)
                     commands += planned
-                    receivers = {command.folder for command in planned if isinstance(command, WantCopy)}
-                    for folder in free.keys() & receivers:
-                        free[folder] -= size_of(task)
+                    free.subtract(task, {command.folder for command in planned if isinstance(command, WantCopy)})
                     if task.hidden and not has_duties(task, self._clock.now()):
                         commands.append(Dismiss(task.id))
                 elif leads and task:

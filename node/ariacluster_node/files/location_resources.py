@@ -15,7 +15,7 @@ from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.task_resources import LocationResource, TransferResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.files import copy_placement
-from ariacluster_node.files.leader_loop import free_space
+from ariacluster_node.files.leader_loop import FreeSpace
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import Candidate, drain_reason
@@ -43,7 +43,7 @@ class LocationResources:
         self._state = state
         self._folders = folders_of(state.members)
         self._nodes = {candidate.id: candidate for candidate in candidates}
-        self._free = free_space(candidates)
+        self._free = FreeSpace(candidates)
         self._paths = DeliveryPaths(candidate.view for candidate in candidates)
         self._now = to_datetime(now)
 
@@ -156,7 +156,7 @@ class LocationResources:
         if task.id in self._state.watched:
             # An error in one task's plan must not make the whole list of tasks fail. The leader reports that error.
             with suppress(Exception):
-                for command in copy_placement.plan(task, self._folders, self._free, self._paths):
+                for command in copy_placement.plan(task, self._folders, self._free.for_task(task), self._paths):
                     if isinstance(command, WantCopy):
                         jobs.setdefault(command.folder, Copy(folder=command.folder, job=command.job))
                     elif isinstance(command, CancelCopy):

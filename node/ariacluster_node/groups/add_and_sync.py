@@ -34,6 +34,7 @@ from ariacluster_node.groups.list_planning import ListPlanner, shared_options
 from ariacluster_node.groups.model_commits import files_of_commit
 from ariacluster_node.groups.plan import Draft, Plan
 from ariacluster_node.groups.preview import Tree, holders_of
+from ariacluster_node.peers.status_report import disk_problem
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.sources import gguf
@@ -528,9 +529,12 @@ class Groups:
         targets = named_folders(plan.target or plan.spec.deliver_to, self._folders)
         needs = []
         for node in holders_of([keeper for keeper in self._keepers(plan) if keeper in targets], nodes):
-            if node.view.report and node.view.report.disk_free == UNKNOWN_FREE:
+            report, path = node.view.report, plan.spec.path
+            # The space of a disk that is not mounted is unknown, too. The group waits for that disk.
+            if report and (report.free_for(path) == UNKNOWN_FREE or disk_problem(path, report.disks)):
                 continue
-            needs.append(_TargetSpace(max(0, node.free), await self._least_need(plan, node), node.view.member.name))
+            free = max(0, node.free_for(path))
+            needs.append(_TargetSpace(free, await self._least_need(plan, node), node.view.member.name))
         if not needs:
             return _SpaceCheck(None, "")
         free, needed, node_name = min(needs, key=lambda target: target.free - target.needed)
@@ -547,7 +551,7 @@ class Groups:
             new, replacement = plan.new.total_bytes, plan.replacement_bytes
         else:
             new, replacement = total, 0
-        if new and new + replacement > node.free:
+        if new and new + replacement > node.free_for(plan.spec.path):
             # The group may inherit or replace the files that an earlier download has left in its folder.
             present = await self.downloaded.bytes_below(plan.id, plan.spec.path, node.id)
             new = min(new, max(0, total - present))

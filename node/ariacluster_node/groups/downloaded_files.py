@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ariacluster.domain.causes import Cause, cause_of
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.errors import AriaClusterError, Conflict
 from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.task import FINAL, Copy, CopyState, Task, TaskState
 from ariacluster_node.files.task_files import TaskFiles
@@ -109,10 +109,18 @@ class DownloadedFiles:
                 yield entry
 
     async def bytes_below(self, group_id: str, path: str, node: str) -> int:
-        """Return the disk space in bytes that the files below `path` take on `node`; 0 if the node doesn't answer."""
-        with suppress(AriaClusterError, TimeoutError):
+        """Return the disk space in bytes that the files below `path` take on `node`; 0 if the node doesn't answer.
+
+        Raises `Conflict` if `path` can't be a folder there. That explains more than a lack of space on the wrong disk.
+        """
+        try:
             async with asyncio.timeout(ROWS_TIMEOUT_S):
                 return await self.task_files.bytes_below(group_id, path, node)
+        except TimeoutError:
+            pass
+        except AriaClusterError as error:
+            if cause_of(error.message) is Cause.FOLDER_BLOCKED:
+                raise Conflict("group.on_node", node=self.replica.state.name_of(node), error=error.message) from None
         return 0
 
     async def _rows(self, group: Task, numbers: range, nodes: dict[str, str]) -> dict[str, _Rows]:

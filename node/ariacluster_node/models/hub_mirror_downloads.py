@@ -216,11 +216,12 @@ class HubMirrorDownloads:
         default_targets = {member.id for member in targets(state.settings.deliver_to, state.members.values())}
 
         def rank(node: Candidate) -> tuple[int, ...]:
-            return node.free >= size, node.id in keepers, node.id in default_targets, node.id == me, node.free
+            free = node.free_for(spec.path)
+            return free >= size, node.id in keepers, node.id in default_targets, node.id == me, free
 
         best = max(usable, key=rank)
-        if best.free < size:
-            free = format_size(max(0, best.free))
+        if best.free_for(spec.path) < size:
+            free = format_size(max(0, best.free_for(spec.path)))
             raise NotEnoughSpace("hub_mirror.no_space", size=format_size(size), free=free, node=best.view.member.name)
         return best.id
 

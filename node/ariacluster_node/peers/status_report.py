@@ -1,5 +1,7 @@
 """The status that a node reports to the leader once a second: load, disk space, and the progress of its tasks."""
 
+from collections.abc import Iterable
+
 import msgspec
 
 from ariacluster.domain.member import Member
@@ -29,6 +31,30 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """For a group: the number of files that are in the download folder."""
     failed_files: int = 0
     """For a group: the number of files that the attempt has given up."""
+
+
+class Disk(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
+    """A further disk, which is mounted below a node's download folder. Sizes are in bytes."""
+
+    free: int = 0
+    total: int = 0
+    """The disk's size; 0 if it is unknown."""
+    min_free: int = 0
+    """The part of `free` that must stay free."""
+    reserved: int = 0
+    """The part of `free` that is reserved for the node's copies, and by other nodes on its machine."""
+    problem: str = ""
+    """The message that says why the disk can't be used, such as that it is not mounted; empty if it can."""
+
+
+def disk_for(dir: str, places: Iterable[str]) -> str:
+    """Return which of the further disks at `places` has the folder `dir`; empty for the download folder's own disk."""
+    return max((place for place in places if f"{dir}/".startswith(f"{place}/")), key=len, default="")
+
+
+def disk_problem(dir: str, disks: dict[str, Disk]) -> str:
+    """Return the message that says why the further disk of the folder `dir` can't be used; empty if nothing is wrong."""
+    return disks[place].problem if (place := disk_for(dir, disks)) else ""
 
 
 class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
@@ -77,6 +103,12 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
 
     The usual route, `Route(member.address)`, is left out, so that a report doesn't grow with the cluster.
     """
+    disks: dict[str, Disk] = {}
+    """The further disks, by their path below the download folder."""
+
+    def free_for(self, dir: str) -> int:
+        """Return the free bytes on the disk that has the folder `dir`, or `UNKNOWN_FREE`."""
+        return self.disks[place].free if (place := disk_for(dir, self.disks)) else self.disk_free
 
     def progress_of(self, task: str, attempt: int) -> Progress | None:
         """Return the progress of this attempt, if reported."""

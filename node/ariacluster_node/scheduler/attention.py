@@ -16,11 +16,12 @@ from ariacluster.domain.causes import Cause, cause_of, causes_in
 from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.messages import message
+from ariacluster_node.peers.status_report import disk_problem
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.delivery_rules import parse_rules, targets
-from ariacluster_node.state.file_locations import folders_of, folders_with_files
+from ariacluster_node.state.file_locations import HAS_FILES, folders_of, folders_with_files
 from ariacluster_node.state.origin_servers import common_outage, origins_of
 from ariacluster_node.state.queue import NO_REQUIREMENTS, Requirements, requirements_of
 from ariacluster_node.state.retry import connection_failure, counts_tries, is_folder_link, login_host, needs_login
@@ -62,6 +63,8 @@ class Concern(NamedTuple):
     """For a downloaded task: the folders that wait for a delivery, or for a copy that a user has asked for."""
     holders: frozenset[str] = frozenset()
     """The folders from which the `receivers` can get the files."""
+    of_transfers: Trouble | None = None
+    """The trouble with a disk that keeps the files from one of the `receivers`."""
 
 
 def concern_of(task: Task) -> Concern | None:
@@ -85,12 +88,11 @@ def concern_of(task: Task) -> Concern | None:
             is_outdated=bool(task.sync_problem),
             receivers=receivers,
             holders=holders,
+            of_transfers=_trouble_of_transfers(task) if receivers else None,
         )
     if task.state is TaskState.DELIVERING:
-        lacks_room = any(copy.job and cause_of(copy.error) is Cause.NO_ROOM for copy in task.copies)
-        return Concern(
-            Trouble.NO_ROOM if lacks_room else None, deliver_to=deliver_to, receivers=receivers, holders=holders
-        )
+        trouble = _trouble_of_transfers(task) if receivers else None
+        return Concern(deliver_to=deliver_to, receivers=receivers, holders=holders, of_transfers=trouble)
     requirements = requirements_of(task) if task.state is TaskState.PENDING else NO_REQUIREMENTS
     return Concern(deliver_to=deliver_to, requirements=requirements, server_due=_server_due(task))
 
@@ -99,6 +101,18 @@ def _is_awaited_by_user(task: Task, copy: Copy) -> bool:
     """Return whether a user waits for this copy. One that only serves `copies` counts while a group waits for it."""
     holds_up_group = task.is_group and task.state is TaskState.DELIVERING
     return bool(copy.job) and (copy.job is not CopyJob.RULE or holds_up_group)
+
+
+def _trouble_of_transfers(task: Task) -> Trouble | None:
+    """Return the trouble of a task whose files a user waits for, if a disk at either end is in the way.
+
+    Every error of a receiver counts, except that its sender has failed. A sender whose disk is at fault reports that itself.
+    """
+    causes = {cause_of(copy.error) for copy in task.copies if copy.error and _is_awaited_by_user(task, copy)}
+    if Cause.NO_ROOM in causes:
+        return Trouble.NO_ROOM
+    senders = {copy.state for copy in task.copies if copy.state in HAS_FILES}
+    return Trouble.DISK if causes - {Cause.SENDER_FAILED} or senders == {CopyState.AWAY} else None
 
 
 def _is_undelivered(task: Task) -> bool:
@@ -179,15 +193,17 @@ class Judge:
             return Trouble.OUTDATED
         if self.why_blocked(concern):
             return Trouble.NO_PATH
+        if concern.of_transfers:
+            return concern.of_transfers
         requirements = concern.requirements
         nodes = [node for node in self._nodes if node.matches(requirements)]
         if not nodes and (requirements.node or requirements.tags):
             return Trouble.NO_NODE
         if self._lack_paths(nodes, requirements):
             return Trouble.NO_PATH
-        has_size = bool(requirements.room or requirements.needed_space)
-        if nodes and has_size and all(self._lacks_room(node, requirements) for node in nodes):
-            return Trouble.NO_ROOM
+        troubles = {_trouble_with_disk(node, requirements) for node in nodes}
+        if troubles and None not in troubles:
+            return Trouble.DISK if Trouble.DISK in troubles else Trouble.NO_ROOM
         return Trouble.NO_SERVER if 0 < concern.server_due <= self._now else None
 
     def why_blocked(self, concern: Concern) -> str:
@@ -209,12 +225,16 @@ class Judge:
         outage = common_outage(self._state.outages, origins, self._now)
         return outage is not None and self._now - outage.since >= _patience_ms(outage.cause, has_answered=has_answered)
 
-    def _lacks_room(self, node: Candidate, requirements: Requirements) -> bool:
-        """Return whether the disk is too full even without the reservations of other downloads, which come and go."""
-        report = node.view.report
-        if report is None:
-            return False
-        return not node._replace(free=report.disk_free - self._state.settings.min_free).has_space(requirements)
+
+def _trouble_with_disk(node: Candidate, requirements: Requirements) -> Trouble | None:
+    """Return the trouble that a waiting task has with this node's disk. Reservations don't count, because they come and go."""
+    if (report := node.view.report) is None or requirements is NO_REQUIREMENTS:
+        return None
+    if disk_problem(requirements.dir or "", report.disks):
+        return Trouble.DISK
+    has_size = bool(requirements.room or requirements.needed_space)
+    is_too_large = has_size and not node.without_reservations().has_space(requirements)
+    return Trouble.NO_ROOM if is_too_large or node.disk_obstacle(requirements.dir) else None
 
 
 def _removed_names(state: ClusterState) -> dict[str, str]:

@@ -19,7 +19,7 @@ from ariacluster.domain.seeding import MAX_INTERRUPTION_S
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster.units import format_size
-from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView, StatusReport
+from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView, StatusReport, disk_for
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import (
     MAX_PREFETCH_TASKS,
@@ -97,9 +97,21 @@ def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate
             fastest=fastest,
             unsized=state.unsized_count(view.member.id),
             paths=paths,
+            unwritten_by_disk=_unwritten_by_disk(state, view),
         )
         for view in views
     ]
+
+
+def _unwritten_by_disk(state: ClusterState, view: NodeView) -> dict[str, int]:
+    """Return the bytes that the node's tasks will still write to each of its further disks."""
+    if view.report is None or not view.report.disks:
+        return {}
+    unwritten = dict.fromkeys(view.report.disks, 0)
+    for task in state.assigned_to(view.member.id):
+        if place := disk_for(task.spec.destination, unwritten):
+            unwritten[place] += _unwritten_bytes(task, view.report)
+    return unwritten
 
 
 def _received_bytes(state: ClusterState, view: NodeView) -> int:
@@ -315,7 +327,9 @@ class _Decision:
 
     def _free_disk_space(self, view: NodeView, report: StatusReport) -> Iterator[Command]:
         """Move tasks away until the rest fit on the node's disk: the largest first, and those of unknown size last."""
-        missing = [(_unwritten_bytes(task, report), task.id, task) for task in self._state.assigned_to(view.member.id)]
+        tasks = self._state.assigned_to(view.member.id)
+        on_main_disk = (task for task in tasks if not disk_for(task.spec.destination, report.disks))
+        missing = [(_unwritten_bytes(task, report), task.id, task) for task in on_main_disk]
         spare = report.disk_free - self._state.settings.min_free - sum(size for size, *_ in missing)
         why = message("unavailable.disk", node=view.member.name, size=format_size(report.disk_free))
         for size, _, task in sorted(missing, reverse=True):

@@ -4,7 +4,7 @@ The same state and reports always give the same answer.
 """
 
 import hashlib
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from ariacluster.domain.causes import Cause, blames_older_files, cause_of, causes_in, quoted_error
@@ -13,7 +13,7 @@ from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
 from ariacluster.messages import message
 from ariacluster.units import format_size, format_wait
-from ariacluster_node.peers.status_report import NodeView
+from ariacluster_node.peers.status_report import NodeView, StatusReport, disk_for, disk_problem
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
@@ -83,6 +83,10 @@ class Candidate(NamedTuple):
     """The node's expected download speed in bytes per second."""
     paths: DeliveryPaths = DeliveryPaths()
     """The ways between all nodes, which the candidates of one decision share."""
+    min_free: int = 0
+    """The cluster's setting of that name."""
+    further_free: Mapping[str, int] = {}
+    """The same as `free` for each further disk, by its path below the download folder."""
 
     @property
     def id(self) -> str:
@@ -132,8 +136,32 @@ class Candidate(NamedTuple):
         return self.view.member.may_run(requirements.node, requirements.tags)
 
     def obstacle(self, requirements: Requirements) -> str:
-        """Return the message that the node is away from home, or can't deliver such a task; empty if neither is in the way."""
-        return self.paths.obstacle(self.view, requirements)
+        """Return the message that the node is away from home, or can't deliver or store such a task; otherwise empty."""
+        return self.paths.obstacle(self.view, requirements) or self.disk_obstacle(requirements.dir)
+
+    def disk_obstacle(self, dir: str | None) -> str:
+        """Return the message that the node has several disks, and that of the folder `dir` takes no files; otherwise empty."""
+        report = self.view.report
+        if report is None or not report.disks or dir is None or self.unavailable_reason:
+            return ""
+        return _disk_obstacle(self.view.member, report, disk_for(dir, report.disks), self.min_free)
+
+    def free_for(self, dir: str | None) -> int:
+        """Return `free` for the disk that has the folder `dir`."""
+        return self.further_free.get(disk_for(dir or "", self.further_free), self.free)
+
+    def without_reservations(self) -> "Candidate":
+        """Return the candidate with the free space that its disks have now, beyond `min_free`."""
+        if (report := self.view.report) is None:
+            return self
+        further = {place: disk.free - disk.min_free for place, disk in report.disks.items()}
+        return self._replace(free=report.disk_free - self.min_free, further_free=further)
+
+    def with_files(self, dir: str, size: int) -> "Candidate":
+        """Return the candidate after `size` more bytes have been written to the folder `dir`."""
+        if place := disk_for(dir, self.further_free):
+            return self._replace(further_free={**self.further_free, place: self.further_free[place] - size})
+        return self._replace(free=self.free - size)
 
     def suits(self, requirements: Requirements) -> bool:
         """Return whether the node matches the requirements, and is in the right place for such a task."""
@@ -155,18 +183,18 @@ class Candidate(NamedTuple):
         A node that already has partial data, or keeps the group, always qualifies, until it has reported itself how much it
         needs.
         """
+        free = self.free_for(requirements.dir)
         for node, needed in requirements.needed_space:
             if node == self.id:
-                return needed <= self.free
+                return needed <= free
         is_home = requirements.home == self.id or self.view.member.folder in requirements.keepers
-        return is_home or requirements.room <= max(0, self.free)
+        return is_home or requirements.room <= max(0, free)
 
     def with_task(self, task: Task, last_assignment: int) -> "Candidate":
         """Return the candidate with this task added to its load. `last_assignment` is the number of that assignment."""
         may_prefetch_more = self.load + 1 < self.slots + MAX_PREFETCH_TASKS
-        return self._replace(
+        return self.with_files(task.spec.destination, task.size)._replace(
             load=self.load + 1,
-            free=self.free - task.size,
             last_assignment=last_assignment,
             open_slots=max(0, self.open_slots - 1),
             remaining_bytes=self.remaining_bytes + estimated_size(task),
@@ -175,8 +203,8 @@ class Candidate(NamedTuple):
 
     def without_task(self, task: Task) -> "Candidate":
         """Return the candidate without a task that it has not started."""
-        return self._replace(
-            load=self.load - 1, free=self.free + task.size, remaining_bytes=self.remaining_bytes - estimated_size(task)
+        return self.with_files(task.spec.destination, -task.size)._replace(
+            load=self.load - 1, remaining_bytes=self.remaining_bytes - estimated_size(task)
         )
 
 
@@ -190,6 +218,7 @@ def build_candidate(
     fastest: int = 0,
     unsized: int = 0,
     paths: DeliveryPaths | None = None,
+    unwritten_by_disk: Mapping[str, int] | None = None,
 ) -> Candidate:
     """Describe a node for placement, from its latest report and the tasks that are assigned to it.
 
@@ -199,9 +228,16 @@ def build_candidate(
         last_assignment: The sequence number of its latest assignment.
         fastest: The peak speed of the fastest node, in bytes per second.
         unsized: The number of its tasks whose size is unknown.
+        unwritten_by_disk: The parts of `unwritten` that go to its further disks, by their paths.
     """
     report = view.report
-    free = report.disk_free - report.disk_reserved - unwritten - settings.min_free if report else 0
+    free, further_free = 0, {}
+    if report:
+        free = report.disk_free - report.disk_reserved - unwritten - settings.min_free
+        further_free = {place: disk.free - disk.reserved - disk.min_free for place, disk in report.disks.items()}
+    for place, size in (unwritten_by_disk or {}).items():
+        free += size
+        further_free[place] -= size
     speed = UNKNOWN_SPEED_SHARE
     if report and report.peak_speed and fastest:
         speed = max(MIN_SPEED_SHARE, report.peak_speed / fastest)
@@ -230,6 +266,8 @@ def build_candidate(
         slots=slots,
         rate=rate,
         paths=paths or DeliveryPaths(),
+        min_free=settings.min_free,
+        further_free=further_free,
     )
 
 
@@ -260,9 +298,19 @@ def unavailable_reason(view: NodeView, settings: ClusterSettings) -> str:
         return message("unavailable.slots", node=member.name)
     if report.problem:
         return message("unavailable.problem", node=member.name, problem=report.problem)
-    if report.evacuate or report.disk_free < settings.min_free:
-        return message("unavailable.disk", node=member.name, size=format_size(report.disk_free))
-    return ""
+    obstacles = [_disk_obstacle(member, report, place, settings.min_free) for place in ("", *report.disks)]
+    return obstacles[0] if all(obstacles) else ""
+
+
+def _disk_obstacle(member: Member, report: StatusReport, place: str, min_free: int) -> str:
+    """Return why a node's disk takes no downloads; empty if it does. `place` is empty for the download folder's own disk."""
+    if disk := report.disks.get(place):
+        if disk.problem:
+            return message("unavailable.further_disk", node=member.name, problem=disk.problem)
+        free, is_low = disk.free, disk.free < disk.min_free
+    else:
+        free, is_low = report.disk_free, report.evacuate or report.disk_free < min_free
+    return message("unavailable.disk", node=member.name, size=format_size(free)) if is_low else ""
 
 
 class Choice(NamedTuple):
@@ -350,7 +398,7 @@ def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object,
         *first,
         not _has_partial_data(task, candidate),
         _weight(task, candidate),
-        -max(0, candidate.free).bit_length(),
+        -max(0, candidate.free_for(task.spec.destination)).bit_length(),
         candidate.id,
     )
 
@@ -379,11 +427,11 @@ def _placement_reason(task: Task, candidate: Candidate, strategy: Strategy) -> s
         parts.append("placement.data")
     elif task.node == candidate.id and task.attempt:
         parts.append("placement.before")
-    if candidate.view.report:
-        if candidate.view.report.peak_speed:
-            parts.append(message("placement.speed", speed=f"{format_size(candidate.view.report.peak_speed)}/s"))
-        if candidate.view.report.disk_free != UNKNOWN_FREE:
-            parts.append(message("placement.disk", size=format_size(candidate.view.report.disk_free)))
+    if report := candidate.view.report:
+        if report.peak_speed:
+            parts.append(message("placement.speed", speed=f"{format_size(report.peak_speed)}/s"))
+        if (disk_free := report.free_for(task.spec.destination)) != UNKNOWN_FREE:
+            parts.append(message("placement.disk", size=format_size(disk_free)))
     wanted = task.spec.tags | task.spec.prefer_tags
     has = [f"{key}={value}" for key, value in sorted(wanted.items()) if member.tags.get(key) == value]
     if has:
@@ -409,6 +457,9 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
             obstacle = message("waiting.keeper", node=view.member.name, status=f"absence.{view.absence}")
         elif view.report and cause_of(view.report.problem) is Cause.FOLDER_MISSING:
             problem = message("unavailable.problem", node=view.member.name, problem=view.report.problem)
+            obstacle = message("waiting.unavailable", reasons=[problem])
+        elif view.report and (problem := disk_problem(task.spec.path, view.report.disks)):
+            problem = message("unavailable.further_disk", node=view.member.name, problem=problem)
             obstacle = message("waiting.unavailable", reasons=[problem])
         else:
             return ""
@@ -460,10 +511,8 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
         usable = [laptop]
     with_space = [candidate for candidate in usable if candidate.has_space(requirements)]
     if not with_space:
-        available = [
-            message("waiting.available", node=candidate.view.member.name, size=format_size(max(0, candidate.free)))
-            for candidate in usable
-        ]
+        free = {candidate.view.member.name: max(0, candidate.free_for(requirements.dir)) for candidate in usable}
+        available = [message("waiting.available", node=name, size=format_size(size)) for name, size in free.items()]
         size = min(dict(task.needed_space).get(candidate.id, task.size) for candidate in usable)
         reason = message("waiting.disk", size=format_size(size), nodes=available)
         keeps_older = blames_older_files(task.reason)

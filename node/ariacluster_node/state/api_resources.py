@@ -12,7 +12,7 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskState, name_of
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message, text_fields, to_text
-from ariacluster.protocol.cluster_resources import NodeResource
+from ariacluster.protocol.cluster_resources import DiskResource, NodeResource
 from ariacluster.protocol.task_resources import AttemptResource, FileResource, ResultResource, TaskResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.peers.status_report import NodeView, Progress
@@ -167,6 +167,10 @@ def node_resource(
         upload_speed=report.upload_speed if report and view.online else 0,
         disk_free=report.disk_free if report and report.disk_free != UNKNOWN_FREE else 0,
         disk_total=report.disk_total if report else 0,
+        disks=[
+            DiskResource(dir=place, free=disk.free if disk.total else 0, total=disk.total, available=not disk.problem)
+            for place, disk in (report.disks if report else {}).items()
+        ],
         cpu_usage=report.cpu if report else 0.0,
         memory_usage=report.memory if report else 0.0,
         uptime=report.uptime if report else 0.0,

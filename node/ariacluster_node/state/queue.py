@@ -110,6 +110,8 @@ class Requirements(NamedTuple):
     """The target of the task's files, to which the node needs a path."""
     preferred_tags: tuple[tuple[str, str], ...] = ()
     """The tags that the task prefers. A laptop with one of them may run the task even away from home."""
+    dir: str | None = ""
+    """The folder that gets the files, which decides their disk. None stands for any subfolder; see `_known_destination`."""
 
 
 NO_REQUIREMENTS = Requirements((), None)
@@ -119,7 +121,7 @@ NO_REQUIREMENTS = Requirements((), None)
 def requirements_of(task: Task) -> Requirements:
     """Return the conditions that a node must meet to run the task."""
     names_nodes = task.spec.tags or task.spec.prefer_tags or task.spec.node or task.spec.deliver_to or task.is_group
-    if not (task.size or task.needed_space or names_nodes or task.spec.from_rpc):
+    if not (task.size or task.needed_space or names_nodes or task.spec.from_rpc or task.spec.dir):
         return NO_REQUIREMENTS
     room = room_for(task.size)
     return Requirements(
@@ -132,7 +134,16 @@ def requirements_of(task: Task) -> Requirements:
         task.needed_space,
         task.spec.deliver_to,
         tuple(sorted(task.spec.prefer_tags.items())),
+        _known_destination(task),
     )
+
+
+def _known_destination(task: Task) -> str | None:
+    """Return the task's destination, or None for a new task of unknown size in a subfolder.
+
+    Thousands of those may have a folder each, and would then need a bucket each. Their node checks the disk in any case.
+    """
+    return task.spec.destination if task.size or task.attempt or not task.spec.dir else None
 
 
 def room_for(size: int) -> int:

@@ -239,7 +239,7 @@ class CheckedFiles:
 
         def open_file() -> int:
             try:
-                return open_regular(self._folder.of_task(task_id) / DATA, path)
+                return open_regular(self._folder.work_folder(task_id) / DATA, path)
             except (FileNotFoundError, NotADirectoryError):
                 raise NotReady("file_error.moved") from None
 

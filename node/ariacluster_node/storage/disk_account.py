@@ -16,6 +16,7 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.host.files import stored_bytes
 from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
+from ariacluster_node.peers.status_report import Disk
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.system.disk_space import DiskSpace, disk_space
@@ -38,7 +39,7 @@ class NoRoom(Unavailable):
         self.available = available
         """The bytes that would fit. Negative if the disk has less than `min_free` left."""
         self.is_main_disk = is_main_disk
-        """False for a further disk below the download folder, whose free space the leader doesn't know."""
+        """False for a further disk below the download folder, which the leader may not know the task to be on."""
 
     def advise_replacing(self, group_id: str) -> None:
         """Add to the message that the group needs less room if it replaces the files of an earlier download."""
@@ -132,8 +133,16 @@ class DiskAccount:
         for device in {*devices.values(), *published}:
             with self._locks[device]:
                 self._publish(device)
-        copies = (reservation for reservation, device in devices.items() if reservation.is_copy and device == main_disk)
-        return sum(copy.missing for copy in copies) + self._neighbors_bytes(main_disk)
+        return self._copies_bytes(main_disk) + self._neighbors_bytes(main_disk)
+
+    def describe(self, folder: Path) -> Disk:
+        """Return the space on the further disk at `folder`, for the status report. Blocking."""
+        space, device = self.measure(folder), _device_of(folder)
+        reserved = self._copies_bytes(device) + (self.ledger.reserved_by_others(device) if self.ledger else 0)
+        return Disk(free=space.free, total=space.total, min_free=self._min_free_on(folder, space), reserved=reserved)
+
+    def _copies_bytes(self, device: int) -> int:
+        return sum(reservation.missing for reservation in self._others(None, device) if reservation.is_copy)
 
     def _publish(self, device: int) -> None:
         if self.ledger:

@@ -2,7 +2,10 @@
 
 The mount point of an unmounted disk is an ordinary folder, where downloads would fill the root disk. So the folder
 has a marker, `.ariacluster/folder/ID`, and each node that uses it stores this id in its data folder. A further disk below it
-gets a marker with its first file, and the folder records that in `.ariacluster/disks`.
+gets a marker with its first download, and the folder records that in `.ariacluster/disks`.
+
+A download runs on the disk that gets its files. Its staging folder on the download folder's own disk then only names that disk,
+so that the download is still known while the disk is not mounted.
 """
 
 import errno
@@ -17,6 +20,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import msgspec
+import psutil
 import structlog
 
 from ariacluster.domain.errors import Unavailable
@@ -44,7 +48,21 @@ _TRIAL_FILES, _TRIAL_BYTES = 8, 32 * 1024
 That is more than a download needs to begin, and more than is freed by releasing one piece of the disk reserve.
 """
 
+_WITH_ADVICE: dict[int | None, str] = {
+    errno.EACCES: "storage.no_permission",
+    errno.EPERM: "storage.no_permission",
+    errno.EROFS: "storage.read_only",
+    errno.ENOSPC: "storage.disk_full",
+    errno.EDQUOT: "storage.disk_full",
+    errno.EFBIG: "storage.too_large",
+    errno.EIO: "storage.disk_failed",
+}
+"""The messages that name a remedy for a system error, by error number."""
+
 _DISKS = f"{STAGING}/disks"
+_DISK_NOTE = "disk"
+"""The file in a task's staging folder with the path of the further disk on which the task is downloaded."""
+
 _ID = re.compile(r"[0-9a-f]{16}")
 _TEXT = b"Aria Cluster recognizes its download folder by the name of this file. Leave it here.\n"
 
@@ -123,9 +141,36 @@ class DownloadFolder:
             raise Unavailable("storage.task_id", id=repr(task_id))
         return self.staging / task_id
 
+    def disk_of_task(self, task_id: str) -> str:
+        """Return the relative path of the further disk on which the task is downloaded; empty if there is none."""
+        try:
+            place = os.fsdecode((self.of_task(task_id) / _DISK_NOTE).read_bytes())
+        except (FileNotFoundError, NotADirectoryError):
+            return ""
+        return place if place in self._disks() else ""
+
+    def work_folder(self, task_id: str) -> Path:
+        """Return the task's staging folder on the disk on which it is downloaded. Raises `Unavailable` if that is away."""
+        if place := self.disk_of_task(task_id):
+            self.check_disk(place)
+            return self._staging_at(place) / task_id
+        return self.of_task(task_id)
+
+    def create_data(self, task_id: str, staging: Path) -> Path:
+        """Create and return the data folder of a task that has an empty staging folder. `staging` is from `staging_for`."""
+        if staging != self.staging:
+            remove(staging / task_id)  # An earlier attempt may have ended while the disk was not mounted.
+            os.mkdir(staging / task_id)
+            write_durably(self.of_task(task_id) / _DISK_NOTE, os.fsencode(stored_path(staging.parents[1], self.root)))
+        os.mkdir(data := staging / task_id / DATA)
+        return data
+
     def data_of(self, task_id: str) -> Path | None:
-        """Return the folder to which aria2 writes the task, or None if it is missing. Raises `Unavailable` for a symlink."""
-        folder = self.of_task(task_id)
+        """Return the folder to which aria2 writes the task, or None if it is missing.
+
+        Raises `Unavailable` for a symlink, or if the folder's disk is not mounted.
+        """
+        folder = self.work_folder(task_id)
         if self.has_staging() and real_folder(folder) and real_folder(folder / DATA):
             return folder / DATA
         return None
@@ -222,13 +267,36 @@ class DownloadFolder:
         if not (place := self.check_disk(dir)):
             return self.staging
         self.add_disk(place)
-        staging = self.root / place / STAGING / self.staging.name
+        staging = self._staging_at(place)
         staging.mkdir(exist_ok=True)
         return staging
 
     def stagings(self) -> list[Path]:
         """Return this node's staging folders on all disks, whether they exist or not."""
-        return [self.staging, *(self.root / place / STAGING / self.staging.name for place in self._disks())]
+        return [self.staging, *map(self._staging_at, self._disks())]
+
+    def _staging_at(self, place: str) -> Path:
+        return self.root / place / STAGING / self.staging.name
+
+    def further_disks(self) -> dict[str, str]:
+        """Return the relative paths of the disks below the download folder, also of those that have no marker yet.
+
+        Each comes with the message that says why it can't be used now, or with an empty string.
+        """
+        inside = self.root.resolve()
+        mounts = (Path(mount.mountpoint) for mount in psutil.disk_partitions(all=True))
+        mounted = {stored_path(mount, inside) for mount in mounts if inside in mount.parents}
+        disks = {}
+        for place in sorted(mounted.union(self._disks())):
+            try:
+                with as_unavailable("storage.cannot_read"):
+                    self.check_disk(place)
+                    # A bind mount or a marked subfolder may have the same space as the folder above it.
+                    if (inside / place).stat().st_dev != (inside / place).parent.stat().st_dev:
+                        disks[place] = ""
+            except Unavailable as error:
+                disks[place] = error.message
+        return disks
 
     def _disks(self) -> dict[str, list[str]]:
         """Return the marker ids of the further disks, by their path below the download folder."""
@@ -341,9 +409,10 @@ def as_unavailable(error_code: str) -> Iterator[None]:
 def unavailable(error_code: str, error: OSError) -> Unavailable:
     """Return an `Unavailable` with the message `error_code`, which names the system error and its file.
 
-    A file that is in use has a message of its own, because that is no fault.
+    The errors for which the user has a remedy have messages of their own, which name it.
     """
     if is_in_use(error):
         return Unavailable("storage.in_use", path=error.filename)
-    where = f" ({error.filename})" if error.filename else ""
-    return Unavailable(error_code, error=f"{error.strerror or error}{where}")
+    path = error.filename2 or error.filename  # The target of a rename says more than its hidden source.
+    where = f" ({path})" if path else ""
+    return Unavailable(_WITH_ADVICE.get(error.errno, error_code), error=f"{error.strerror or error}{where}")

@@ -138,15 +138,18 @@ class FinishedDownloads:
 
     def remove_mark(self, task_id: str) -> None:
         """Remove the mark that says that the download is complete."""
-        with suppress(FileNotFoundError, NotADirectoryError):
-            os.unlink(self._folder.of_task(task_id) / _COMPLETE)
+        with suppress(FileNotFoundError, NotADirectoryError, Unavailable):
+            os.unlink(self._folder.work_folder(task_id) / _COMPLETE)
 
     def inspect(self, task_id: str) -> StagingFolder:
         """Return the state of a task's staging folder. First finish a publication that a crash has interrupted."""
         manifest = None
         try:
-            if (data := self._folder.data_of(task_id)) and (manifest := self.receipt_of(task_id)):
+            # A receipt still counts while its further disk is not mounted.
+            has_data = self._folder.disk_of_task(task_id) or self._folder.data_of(task_id)
+            if has_data and (manifest := self.receipt_of(task_id)):
                 return StagingFolder(self._receipt(self._publisher.finish(manifest) if manifest.moves else manifest))
+            data = self._folder.data_of(task_id)
         except Exception as error:  # An error in one folder must not stop the scan of the others.
             if task_id not in self._warned:  # Log only once, because the scan is repeated.
                 self._warned.add(task_id)
@@ -196,11 +199,12 @@ class FinishedDownloads:
     async def copy_to_disk(self, request: PublishRequest) -> None:
         """Copy a download's files if publishing can't just rename or link them. Raises `Unavailable`.
 
-        That is so if their `dir` is on another disk, or if they go on seeding and can't be published as hard links.
+        That is so if their `dir` has changed to another disk, or if they go on seeding and can't be published as hard links.
         """
-        task_id, data = request.task_id, self._folder.of_task(request.task_id) / DATA
+        task_id = request.task_id
 
-        def prepare() -> tuple[Path, Inventory] | None:
+        def prepare() -> tuple[Path, Path, Inventory] | None:
+            data = self._folder.work_folder(task_id) / DATA
             folder = self._folder.staging_for(request.dir) / task_id
             if folder == data.parent and request.seeding and not _may_publish_links(folder):
                 folder /= _LINKS
@@ -211,10 +215,10 @@ class FinishedDownloads:
             files = [(file.path, (data / file.path).lstat()) for file in self._files_of(request)]
             folder.mkdir(exist_ok=True)
             listed = (whole_file(path, status.st_size, status.st_mtime_ns) for path, status in files)
-            return folder, Inventory(files=tuple(listed))
+            return data, folder, Inventory(files=tuple(listed))
 
         if found := await in_thread("storage.cannot_publish", prepare):
-            folder, inventory = found
+            data, folder, inventory = found
             with closing(Reservation(self._account, [folder])) as reservation:
                 inventory = await Transfer(FolderSource(data, inventory), IncomingFiles(folder, reservation)).run()
             self._copied[task_id] = _Copied(folder, inventory)
@@ -253,7 +257,7 @@ class FinishedDownloads:
 
     def _describe(self, request: PublishRequest) -> _Described:
         """Sync the download, and return its manifest without paths."""
-        folder = self._folder.of_task(request.task_id)
+        folder = self._folder.work_folder(request.task_id)
         if not (real_folder(folder) and real_folder(data := folder / DATA)):
             raise Unavailable("storage.no_files", id=request.task_id, folder=self._folder.root)
         staged = self._files_of(request)
@@ -286,7 +290,7 @@ class FinishedDownloads:
     def _plan(
         self, request: PublishRequest, manifest: Manifest, files: list[StagedFile], reserved: set[str]
     ) -> Manifest:
-        folder = self._folder.of_task(request.task_id)
+        folder = self._folder.work_folder(request.task_id)
         staged = {number: folder / DATA / file.path for number, file in enumerate(files, 1)}
         copied = self._copied.pop(request.task_id, None)
         if copied and copied.folder.is_relative_to(self._folder.staging_for(request.dir)):
@@ -325,27 +329,28 @@ class FinishedDownloads:
         if not files and (mark := self._mark_of(request.task_id)):
             files = mark.files
         if not files:
-            files = finished_files(self._folder.of_task(request.task_id) / DATA)
+            files = finished_files(self._folder.work_folder(request.task_id) / DATA)
         if not files:
             raise Unavailable("storage.no_file")
         return sorted(files, key=lambda file: (bool(_SAVED_METADATA.fullmatch(file.name)), file.name.split("/")))
 
     def _mark_of(self, task_id: str) -> _Mark | None:
         try:
-            mark = msgspec.json.decode((self._folder.of_task(task_id) / _COMPLETE).read_bytes(), type=_Mark)
-        except (OSError, ValueError, msgspec.MsgspecError):
+            mark = msgspec.json.decode((self._folder.work_folder(task_id) / _COMPLETE).read_bytes(), type=_Mark)
+        except (OSError, Unavailable, ValueError, msgspec.MsgspecError):
             return None
         return mark if mark.boot in ("", _boot_id()) else None
 
     def _mark_complete(self, request: PublishRequest, files: Sequence[StagedFile], boot: str = "") -> None:
         mark = msgspec.json.encode(_Mark(request.content_hash, tuple(files), boot))
-        path = self._folder.of_task(request.task_id) / _COMPLETE
-        with suppress(OSError):  # Go on if the disk is full, because the mark only matters if the node stops now.
+        # Go on if the disk is full or gone, because the mark only matters if the node stops now.
+        with suppress(OSError, Unavailable):
+            path = self._folder.work_folder(request.task_id) / _COMPLETE
             path.write_bytes(mark) if boot else write_durably(path, mark)
 
     def _sync(self, task_id: str, files: Sequence[StagedFile]) -> _Sync:
         """Sync a download's files unless that was done already, because repeating it takes seconds if there are many."""
-        folder, state = self._folder.of_task(task_id), self._syncs.setdefault(task_id, _Sync())
+        folder, state = self._folder.work_folder(task_id), self._syncs.setdefault(task_id, _Sync())
         try:
             if state.has_failed:
                 raise Unavailable("storage.sync_failed", id=task_id)

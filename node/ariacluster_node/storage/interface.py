@@ -68,6 +68,7 @@ class OpenRequest(NamedTuple):
 
     task_id: str
     discard_existing: bool
+    dir: str = ""
 
 
 class InventoryFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -340,11 +341,11 @@ class DownloadStorage(Protocol):
         `list_staging` then has the receipt again. Folders that still exist stay as they are.
         """
 
-    async def open(self, task_id: str, *, discard_existing: bool) -> Path:
+    async def open(self, task_id: str, *, discard_existing: bool, dir: str = "") -> Path:
         """Create the staging folder of a task if it is missing, and return the folder in it that aria2 writes to.
 
         `discard_existing` empties it. Partial files without a control file are deleted, because aria2 would resume them
-        wrongly.
+        wrongly. A new one is created on the disk of the task's destination `dir`.
         """
 
     async def open_all(self, requests: Sequence[OpenRequest]) -> list[Path | Unavailable]:
@@ -375,8 +376,8 @@ class DownloadStorage(Protocol):
     async def current_file_name(self, task_id: str) -> str | None:
         """Return the name of the partial file. None if there are several files or folders, or if it belongs to a torrent."""
 
-    async def begin_receiving(self, task_id: str) -> Incoming:
-        """Empty the staging folder, and return the place for files from another node."""
+    async def begin_receiving(self, task_id: str, dir: str = "") -> Incoming:
+        """Empty the staging folder, and return the place for files from another node. `dir` is as for `open`."""
 
     async def finish_receiving(self, task_id: str, inventory: Inventory, checksum: str | None = None) -> None:
         """Move the received files to their paths in the data folder, control files last.
@@ -387,9 +388,9 @@ class DownloadStorage(Protocol):
     async def sync(self, request: PublishRequest) -> None:
         """Prepare a download for publishing: record that it is complete, and flush it to the disk.
 
-        If its `dir` is on another disk, it is copied there. This may take long, but blocks no other task. It is optional
-        before `publish_all`, unless the download overwrites files: it also checks the files that are in the way. An unknown
-        task is ignored.
+        If its `dir` is on another disk by now, it is copied there. This may take long, but blocks no other task. It is
+        optional before `publish_all`, unless the download overwrites files: it also checks the files that are in the way.
+        An unknown task is ignored.
         """
 
     async def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:

@@ -27,7 +27,7 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.publisher import Publisher, attempt
-from ariacluster_node.storage.safe_paths import DATA, list_tree, remove
+from ariacluster_node.storage.safe_paths import DATA, list_tree, missing_folders, remove
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles
 
@@ -97,8 +97,8 @@ class LocalDownloadStorage(DownloadStorage):
         if tasks:
             await in_thread("storage.cannot_prepare", restore)
 
-    async def open(self, task_id: str, *, discard_existing: bool) -> Path:
-        [folder] = await self.open_all([OpenRequest(task_id, discard_existing)])
+    async def open(self, task_id: str, *, discard_existing: bool, dir: str = "") -> Path:
+        [folder] = await self.open_all([OpenRequest(task_id, discard_existing, dir)])
         if isinstance(folder, Unavailable):
             raise folder
         return folder
@@ -157,8 +157,8 @@ class LocalDownloadStorage(DownloadStorage):
             "storage.cannot_read", lambda: partial_downloads.resumable_name(self._folder.data_of(task_id))
         )
 
-    async def begin_receiving(self, task_id: str) -> Incoming:
-        incoming = (await self.open(task_id, discard_existing=True)).with_name(_ARRIVING)
+    async def begin_receiving(self, task_id: str, dir: str = "") -> Incoming:
+        incoming = (await self.open(task_id, discard_existing=True, dir=dir)).with_name(_ARRIVING)
         await in_thread("storage.cannot_prepare", incoming.mkdir)
         return IncomingFiles(incoming)
 
@@ -178,7 +178,7 @@ class LocalDownloadStorage(DownloadStorage):
 
     async def _sync(self, request: PublishRequest) -> bool:
         has_files = await in_thread("storage.cannot_write", self._finished.sync, request)
-        if has_files and (request.dir or request.seeding):
+        if has_files:
             await self._finished.copy_to_disk(request)
         return has_files
 
@@ -259,7 +259,8 @@ class LocalDownloadStorage(DownloadStorage):
 
     def _open(self, request: OpenRequest, has_receipt: bool) -> Path:
         task_id, folder = request.task_id, self._folder.of_task(request.task_id)
-        data = folder / DATA
+        missing_folders(self.root, request.dir)  # Don't download files that could not be published.
+        staging = self._folder.staging_for(request.dir) if request.dir else self._folder.staging
         # Give up an old receipt, because after a crash it would be taken for that of the new download.
         if has_receipt:
             self._discard(task_id)
@@ -268,22 +269,30 @@ class LocalDownloadStorage(DownloadStorage):
         try:
             os.mkdir(folder)
         except FileExistsError:
-            self._folder.data_of(task_id)  # This call raises if a symlink has replaced the folder.
-            if request.discard_existing or self._finished.has_lost_data(task_id):
-                self._discard(task_id)
-            # Delete the files that an unfinished transfer from another node may have left.
-            remove(folder / _ARRIVING)
-            _create_staging_folder(folder)
-            _remove_unresumable_files(data)
-            self._finished.remove_mark(task_id)
-        else:
-            os.mkdir(data)
+            data = self._usable_data(task_id)
+            if data and not (request.discard_existing or self._finished.has_lost_data(task_id)):
+                # Delete the files that an unfinished transfer from another node may have left.
+                remove(data.with_name(_ARRIVING))
+                _remove_unresumable_files(data)
+                self._finished.remove_mark(task_id)
+                self._finished.forget(task_id)
+                return data
+            self._discard(task_id)
+            os.mkdir(folder)
         self._finished.forget(task_id)
-        return data
+        return self._folder.create_data(task_id, staging)
+
+    def _usable_data(self, task_id: str) -> Path | None:
+        """Return the task's data folder; None if it is missing, or on a disk that was unmounted after `dir` had changed."""
+        try:
+            self._folder.check_disk(self._folder.disk_of_task(task_id))
+        except Unavailable:
+            return None
+        return self._folder.data_of(task_id)
 
     def _restore(self, task_id: str) -> None:
         with self._task_locks.of((task_id,)):
-            if self._folder.data_of(task_id) is None:
+            if not (self._folder.disk_of_task(task_id) or self._folder.data_of(task_id)):
                 _create_staging_folder(self._folder.of_task(task_id))
 
     def _existing_data(self, task_id: str) -> Path:

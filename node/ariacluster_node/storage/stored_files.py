@@ -18,6 +18,7 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotR
 from ariacluster.domain.file_names import split_path
 from ariacluster.host.files import delete, is_link
 from ariacluster.host.paths import valid_path
+from ariacluster_node.peers.status_report import Disk
 from ariacluster_node.storage.check_results import Depth, Findings, Proof
 from ariacluster_node.storage.checked_files import CheckedFiles, read_in_thread
 from ariacluster_node.storage.disk_account import DiskAccount, allocated_bytes
@@ -65,6 +66,8 @@ class StoredFiles(CheckedFiles):
     def __init__(self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, node_name: str) -> None:
         super().__init__(folder, manifests, node_name)
         self.account = DiskAccount(folder.root)
+        self.disks: dict[str, Disk] = {}
+        """The further disks by their path below the download folder, as `measure_disks` has last found them."""
         self.pins = Pins(folder, manifests)
         self._publisher = publisher
         self._deleter = FileDeleter(folder.root, manifests, publisher, self.open_now)
@@ -92,9 +95,26 @@ class StoredFiles(CheckedFiles):
 
     # -- files from other nodes -----------------------------------------------------------------------------------
 
-    def staging_of(self, task_id: str) -> Path:
-        """Return the folder in which this node downloads the task, whether it exists or not."""
-        return self._folder.staging / task_id
+    def stagings_of(self, task_id: str, dir: str) -> tuple[Path, Path]:
+        """Return the folder in which the task is downloaded, and the one that a new download into `dir` would get. Blocking."""
+        current = wanted = self._folder.of_task(task_id)
+        # If a disk can't be used, opening the staging folder reports that.
+        with suppress(OSError, Unavailable):
+            if dir:
+                wanted = self._folder.staging_for(dir) / task_id
+            current = self._folder.work_folder(task_id) if os.path.lexists(current) else wanted
+        return current, wanted
+
+    async def measure_disks(self) -> None:
+        """Update `disks`. Raises `Unavailable`."""
+
+        def measure() -> dict[str, Disk]:
+            return {
+                place: Disk(problem=problem) if problem else self.account.describe(self._root / place)
+                for place, problem in self._folder.further_disks().items()
+            }
+
+        self.disks = await read_in_thread(measure)
 
     async def exists(self, path: str) -> bool:
         """Return whether there is anything at this path below the download folder."""
@@ -271,7 +291,7 @@ class StoredFiles(CheckedFiles):
             await in_thread("storage.cannot_delete", delete, path)
             return NewFile(row, content)
         incoming = await self.incoming_folder(head.task, posixpath.dirname(posixpath.join(head.dir, row.name)))
-        if incoming.is_relative_to(self._folder.staging):
+        if path.is_relative_to(incoming.parents[1]):  # Both are in the same staging folder.
             return NewFile(row, path)
         await read_in_thread(lambda: (incoming / path.name).mkdir(exist_ok=True))
         source = FolderSource(path.parent, Inventory(files=(whole_file(path.name, row.size, row.modified),)))

@@ -305,15 +305,15 @@ class TaskActions:
         candidate = next((c for c in self._candidates() if c.id == target.id), None)
         if candidate is None:
             raise Conflict("refused.node_left", node=target.name)
-        if candidate.unavailable_reason:
-            raise Conflict("refused.unavailable", reason=candidate.unavailable_reason)
+        if reason := candidate.unavailable_reason or candidate.disk_obstacle(task.spec.destination):
+            raise Conflict("refused.unavailable", reason=reason)
         if task.spec.node and task.spec.node not in target.references:
             raise Conflict("refused.pinned", node=self._replica.state.name_of(task.spec.node))
         tags = target.tags
         if missing := [f"{key}={value}" for key, value in sorted(task.spec.tags.items()) if tags.get(key) != value]:
             raise Conflict("refused.tags", node=target.name, tags=missing)
         if not candidate.has_space_for(task):
-            spare, size = format_size(max(0, candidate.free)), format_size(task.size)
+            spare, size = format_size(max(0, candidate.free_for(task.spec.destination))), format_size(task.size)
             raise Conflict("refused.space", node=target.name, free=spare, size=size)
         if task.state is TaskState.PENDING:
             if task.attempt == 0 and task.spec.not_before > now:

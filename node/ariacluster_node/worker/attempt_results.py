@@ -34,10 +34,10 @@ NO_ROOM_DELAY_MS = 2_000
 By then, the leader has a status report that shows why there was no room.
 """
 
-OTHER_DISK_DELAY_MS = 30_000
-"""Delay before a task is assigned again that didn't fit on another disk, mounted below the download folder.
+OTHER_DISK_DELAY_MS = 10_000
+"""Replaces `NO_ROOM_DELAY_MS` for a further disk, mounted below the download folder.
 
-The leader doesn't know the free space of such a disk, so the task simply tries again.
+If a symlink leads to that disk, the leader looks at the space of the wrong one, and keeps assigning the task.
 """
 
 
@@ -102,9 +102,8 @@ def waits_for_room(task: Task, error: NoRoom, needed: int, *, discard: bool = Fa
 
     This frees the task's slot, and another node may take it. With `discard`, its partial data is given up.
     """
-    if error.is_main_disk:
-        return Withdraw(task.id, task.attempt, error.message, NO_ROOM_DELAY_MS, discard, needed)
-    return Withdraw(task.id, task.attempt, error.message, OTHER_DISK_DELAY_MS, discard)
+    delay = NO_ROOM_DELAY_MS if error.is_main_disk else OTHER_DISK_DELAY_MS
+    return Withdraw(task.id, task.attempt, error.message, delay, discard, needed)
 
 
 def download_failed(task: Task, download: Download) -> Fail:

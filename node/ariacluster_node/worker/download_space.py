@@ -6,11 +6,12 @@ from typing import NamedTuple
 
 from ariacluster.domain.task import Task
 from ariacluster_node.aria2.interface import Download
-from ariacluster_node.state.commands import Command
+from ariacluster_node.peers.status_report import disk_problem
+from ariacluster_node.state.commands import Command, Withdraw
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.disk_account import NoRoom, Reservation
 from ariacluster_node.storage.stored_files import StoredFiles
-from ariacluster_node.worker.attempt_results import file_info_command, filled_disk, waits_for_room
+from ariacluster_node.worker.attempt_results import NO_ROOM_DELAY_MS, file_info_command, filled_disk, waits_for_room
 
 
 class _Refusal(NamedTuple):
@@ -20,6 +21,8 @@ class _Refusal(NamedTuple):
     error: NoRoom
     size: int
     """The size of the task's files; 0 if it is still unknown."""
+    has_changed_disk: bool
+    """Whether the user has chosen a `dir` on another disk than that of the partial data. The task starts over there."""
 
 
 class DownloadSpace:
@@ -41,7 +44,7 @@ class DownloadSpace:
         """Reserve disk space for the assigned `tasks`, and release the space of all other tasks.
 
         `complete` has the ids of tasks that have finished downloading, and need no reservation. The result has the commands
-        for the tasks that don't fit, by task id. Those tasks must not run.
+        for the tasks that don't fit or whose disk is not mounted, by task id. Those tasks must not run.
         """
         writing = {task.id: task for task in tasks if _writes(task, downloads.get(task.id)) and task.id not in complete}
         for task_id in self._reservations.keys() - writing.keys():
@@ -52,16 +55,21 @@ class DownloadSpace:
         growing = []
         for task in writing.values():
             if task.id not in self._reservations:
-                self._reservations[task.id] = Reservation(self._files.account, [self._files.staging_of(task.id)])
+                self._reservations[task.id] = Reservation(self._files.account, [])
             size, is_known = self._size_of(task, downloads.get(task.id))
             if size > self._reservations[task.id].size and task.id not in self._refusals:
                 growing.append(self._grower(task, size, is_known))
         if growing:
             await asyncio.to_thread(lambda: [grow() for grow in growing])
         refused = list(self._refusals.items())
-        return {
+        commands = {
             task_id: self._commands(writing[task_id], refusal) for task_id, refusal in refused if task_id in writing
         }
+        for task in writing.values():
+            # aria2 would write into the empty mount point of a disk that is gone.
+            if problem := disk_problem(task.spec.dir, self._files.disks):
+                commands[task.id] = [Withdraw(task.id, task.attempt, problem, NO_ROOM_DELAY_MS)]
+        return commands
 
     async def reserve(self, task: Task, size: int, is_known: bool) -> None:
         """Grow the task's reservation to `size` bytes, or raise `NoRoom`. This implements `Job.reserve`.
@@ -86,10 +94,12 @@ class DownloadSpace:
         reservation = self._reservations[task.id]
 
         def grow() -> NoRoom | None:
+            current, wanted = self._files.stagings_of(task.id, task.spec.dir)
+            reservation.folders = [current]
             try:
                 reservation.account.grow(reservation, size)
             except NoRoom as error:
-                self._refusals[task.id] = _Refusal(task.attempt, error, size if is_known else 0)
+                self._refusals[task.id] = _Refusal(task.attempt, error, size if is_known else 0, current != wanted)
                 return error
             return None
 
@@ -114,6 +124,8 @@ class DownloadSpace:
             # node, because its partial data is here.
             return [file_info_command(task, size), waits_for_room(task, error, size, discard=True)]
         if size:
+            if refusal.has_changed_disk:
+                return [waits_for_room(task, error, size, discard=True)]
             return [waits_for_room(task, error, error.needed)]
         # The size is unknown. The task fails only if its bytes explain the lack of space, and no other task has reserved more.
         arrived = self._reservations[task.id].arrived

@@ -78,8 +78,6 @@ class _Share:
     size: int
     overlap: int
     """The extra bytes needed while both the file and the old version that it replaces are on the disk; see `GroupSpace`."""
-    staged: int = 0
-    """The bytes reserved for the file on the staging disk, if the group is on another disk (`GroupSpace.staging`)."""
 
 
 class GroupRun:
@@ -393,8 +391,6 @@ class GroupRun:
             if self._group.is_for_hub_mirror:  # A client of the Hugging Face mirror is waiting for this file.
                 self._wake_publisher()
                 self.wake()
-            if self._space.staging:
-                self._space.staging.release(self._shares[number].staged)
             if number not in self._part:
                 self._space.return_overlap(self._shares.pop(number).overlap)
 
@@ -435,9 +431,6 @@ class GroupRun:
         share = self._shares[number]
         try:
             await self._space.reservation.add(size - share.size)
-            if self._space.staging:
-                await self._space.staging.add(size - share.staged)
-                share.staged = max(share.staged, size)
         except NoRoom as refusal:
             self._refusal = refusal
             self._wake_publisher()

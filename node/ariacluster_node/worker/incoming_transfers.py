@@ -107,7 +107,7 @@ class IncomingTransfers:
             except AriaClusterError as error:
                 log.warning("transfer abandoned", task=task.id, holder=task.holder, reason=error.detail)
                 length = None
-                await self._delete_partial(task.id)
+                await self._delete_partial(task)
             self._states[task.id] = Transfer(
                 attempt=task.attempt,
                 ended=True,
@@ -129,7 +129,7 @@ class IncomingTransfers:
 
     async def _receive(self, task: Task, source: Source, throttles: tuple[Throttle, ...] = ()) -> Inventory:
         """Copy the files of `source` into the task's staging folder, and return their list."""
-        incoming = await self._storage.begin_receiving(task.id)
+        incoming = await self._storage.begin_receiving(task.id, task.spec.destination)
         running = self._running[task.id] = transfer.Transfer(source, incoming, throttles=throttles, slots=self._slots)
         try:
             with self._bandwidth.used_by(running):
@@ -137,13 +137,13 @@ class IncomingTransfers:
         finally:
             self._running.pop(task.id, None)
 
-    async def _delete_partial(self, task_id: str) -> None:
+    async def _delete_partial(self, task: Task) -> None:
         """Delete the files of an incomplete transfer, which aria2 can't use. Retry until that succeeds."""
         while True:
             try:
-                await self._storage.open(task_id, discard_existing=True)
+                await self._storage.open(task.id, discard_existing=True, dir=task.spec.destination)
             except AriaClusterError as error:
-                log.warning("partial transfer not removed", task=task_id, reason=error.detail)
+                log.warning("partial transfer not removed", task=task.id, reason=error.detail)
                 await asyncio.sleep(DELETE_RETRY_S)
             else:
                 return

@@ -178,11 +178,8 @@ class ActionRunner:
             task.id for task, discard_existing in mine if not discard_existing and task.id in self._staging.entries
         }
         ready: list[PreparedTask] = []
-        folders = (
-            await self._storage.open_all([OpenRequest(task.id, discard_existing) for task, discard_existing in mine])
-            if mine
-            else []
-        )
+        requests = [OpenRequest(task.id, discard_existing, task.spec.destination) for task, discard_existing in mine]
+        folders = await self._storage.open_all(requests) if requests else []
         refused = any(isinstance(folder, Unavailable) for folder in folders)
         faulty = refused and not await self._health.check_folder()
         for (task, _), folder in zip(mine, folders, strict=True):

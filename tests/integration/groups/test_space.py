@@ -123,6 +123,29 @@ async def test_file_of_unknown_size_stops_at_min_free(cluster: Cluster, tmp_path
         await task_when(laptop, endless, lambda found: found["status"] == "failed", "the endless file has failed")
 
 
+async def test_second_disk_takes_more_than_the_first_has(cluster: Cluster, source: Source, tmp_path: Path) -> None:
+    nas = cluster.nodes[0]
+    source.files = shards(2, 12 * MB)
+    async with (
+        watched_disk(tmp_path / "disk", 10) as disk,
+        watched_disk(disk / "films", 80) as films,
+        guest(cluster, disk) as laptop,
+        serving() as origin,
+    ):
+        (disk / "link").symlink_to(tmp_path)
+        blocked = await add(nas, origin.url("/bytes/100/blocked.bin"), dir="link", deliver_to=laptop.name)
+        await task_when(nas, blocked, lambda found: found["attention"] == "disk", "the delivery needs attention")
+        (disk / "link").unlink()
+        await completed(laptop, await source.add(laptop, dir="films", node=laptop.name))
+        await completed(laptop, await add(laptop, origin.url(f"/bytes/{12 * MB}/own.bin"), dir="films/new"))
+        copied = await add(nas, origin.url(f"/bytes/{12 * MB}/copied.bin"), dir="films", copies=2)
+        await task_when(nas, copied, lambda found: len(found["locations"]) == 2, "the laptop has a copy")
+        assert files_in(films / source.name) == source.files
+        assert [found["dir"] for found in (await ask(nas, "GET", f"/nodes/{laptop.name}"))["disks"]] == ["films"]
+        await completed(nas, blocked)
+        await delete(nas, copied)
+
+
 async def test_downloads_at_once_keep_min_free(cluster: Cluster, tmp_path: Path) -> None:
     async with watched_disk(tmp_path / "disk", 15) as disk, guest(cluster, disk) as laptop, serving() as origin:
         links = [origin.url(f"/bytes/{4 * MB}/{number}.bin") for number in range(5)]

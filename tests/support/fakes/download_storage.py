@@ -68,7 +68,7 @@ class FakeDownloadStorage:
                 self.staging.setdefault(task.id, {})
                 self.receipts[task.id] = receipt
 
-    async def open(self, task_id: str, *, discard_existing: bool) -> Path:
+    async def open(self, task_id: str, *, discard_existing: bool, dir: str = "") -> Path:
         self._refuse()
         self._manifests.pop(task_id, None)
         self._forget(task_id)
@@ -138,7 +138,7 @@ class FakeDownloadStorage:
                 return name
         return None
 
-    async def begin_receiving(self, task_id: str) -> "MemoryIncoming":
+    async def begin_receiving(self, task_id: str, dir: str = "") -> "MemoryIncoming":
         await self.open(task_id, discard_existing=True)
         self._arriving[task_id] = MemoryIncoming(self._refuse)
         return self._arriving[task_id]

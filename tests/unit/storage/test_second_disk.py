@@ -77,6 +77,48 @@ async def test_download_is_copied_to_the_disk(
     assert os.listdir(root / ".ariacluster" / NODE) == os.listdir(disk.content / ".ariacluster" / NODE) == []
 
 
+@pytest.mark.parametrize("final_dir", [WORK.dir, ""])
+async def test_download_runs_on_the_disk_of_its_dir(nodes: Nodes, root: Path, disk: Disk, final_dir: str) -> None:
+    write(await nodes.start(root).open(A, discard_existing=True, dir=WORK.dir), FILES)
+    assert disk.staged() == sorted(FILES.values())
+    folders = nodes.start(root)
+    await folders.sync(WORK._replace(dir=final_dir))
+    await publish(folders, A, 1, final_dir)
+    await discard(folders, A)
+    assert {name: (root / final_dir / name).read_bytes() for name in FILES} == FILES
+    assert os.listdir(root / ".ariacluster" / NODE) == os.listdir(disk.content / ".ariacluster" / NODE) == []
+
+
+async def test_download_outlasts_the_absence_of_its_disk(folders: LocalDownloadStorage, disk: Disk) -> None:
+    write(await folders.open(A, discard_existing=True, dir=WORK.dir), FILES)
+    await folders.sync(WORK)
+    write(await folders.open(B, discard_existing=True, dir="usb"), {"film": b"1"})
+    receipt = await publish(folders, B, 1, "usb")
+    disk.unmount()
+    assert await folders.list_staging() == {A: (None, False, None), B: (receipt, False, None)}
+    with pytest.raises(Unavailable, match="not mounted"):
+        await folders.open(A, discard_existing=False, dir=WORK.dir)
+    assert os.listdir(disk.place) == []
+    disk.mount()
+    await publish(folders, A, 1, WORK.dir)
+    assert below(disk.content) == WHOLE | {"film": b"1"}
+
+
+async def test_download_starts_over_in_a_new_dir_if_its_disk_is_away(folders: LocalDownloadStorage, disk: Disk) -> None:
+    await folders.open(A, discard_existing=True, dir="usb")
+    disk.unmount()
+    assert not (await folders.open(A, discard_existing=False, dir="other")).is_relative_to(disk.place)
+
+
+async def test_disk_is_reported_before_its_first_file_and_while_away(folders: LocalDownloadStorage, disk: Disk) -> None:
+    await folders.files.measure_disks()
+    assert {place: found.total for place, found in folders.files.disks.items()} == {"usb": 1 << 20}
+    await folders.open(A, discard_existing=True, dir="usb")
+    disk.unmount()
+    await folders.files.measure_disks()
+    assert "storage.disk_away" in folders.files.disks["usb"].problem
+
+
 @pytest.mark.timeout(90)  # Its many rounds take 20 s or more on a busy machine.
 async def test_crash_at_any_moment_leaves_exactly_one_intact_copy(nodes: Nodes, root: Path, disk: Disk) -> None:
     for cut in power_cuts(root):

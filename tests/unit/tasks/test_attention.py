@@ -144,6 +144,34 @@ async def test_download_that_fits_on_no_disk_needs_attention(home: Home) -> None
     assert await home.troubles() == {"huge": "no_room"}
 
 
+@pytest.mark.parametrize("job", [CopyJob.DELIVERY, CopyJob.USER])
+@pytest.mark.parametrize(
+    ("error", "trouble"),
+    [
+        (message("storage.link_outside", path="films"), "disk"),
+        (message("storage.read_only", error="why"), "disk"),
+        (message("storage.no_room", size="2 B", free="1 B", reserve="1 B"), "no_room"),
+        (message("copy.source_error", error="why"), None),
+    ],
+)
+async def test_error_of_a_receiver_needs_attention(home: Home, job: CopyJob, error: str, trouble: str | None) -> None:
+    await home.complete("film", home.node.me.id, deliver_to="nas" if job is CopyJob.DELIVERY else None)
+    await home.commit(WantCopy("film", NAS, job))
+    expected = copy_hash(home.node.task("film").copy_in(NAS))
+    await home.commit(
+        ReportCopy(task="film", folder=NAS, manifest="m", expected=expected, state=CopyState.WANTED, error=error)
+    )
+    assert (await home.troubles()).get("film") == trouble
+
+
+async def test_delivery_from_an_unmounted_disk_needs_attention(home: Home) -> None:
+    await home.complete("film", deliver_to="a")
+    await home.commit(WantCopy("film", home.node.me.folder, CopyJob.DELIVERY))
+    expected = copy_hash(home.node.task("film").copy_in(NAS))
+    await home.commit(ReportCopy(task="film", folder=NAS, manifest="m", expected=expected, state=CopyState.AWAY))
+    assert await home.troubles() == {"film": "disk"}
+
+
 def test_pause_with_a_reason_needs_attention() -> None:
     paused = Task(id="t", spec=TaskSpec(urls=()), seq=1, state=TaskState.PAUSED, created_at=0, updated_at=0)
     assert attention.concern_of(paused) is None

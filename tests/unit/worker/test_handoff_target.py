@@ -286,10 +286,10 @@ async def test_transfer_ends_after_partial_is_deleted(site: FakeSite, peers: Fak
     source, target, _ = await site.up("abc")
     open_folder, tried = target.storage.open, 0
 
-    async def counted(task_id: str, *, discard_existing: bool) -> Path:
+    async def counted(task_id: str, *, discard_existing: bool, dir: str = "") -> Path:
         nonlocal tried
         tried += discard_existing
-        return await open_folder(task_id, discard_existing=discard_existing)
+        return await open_folder(task_id, discard_existing=discard_existing, dir=dir)
 
     target.storage.open = counted  # type: ignore[method-assign]
     async with working(source, target):

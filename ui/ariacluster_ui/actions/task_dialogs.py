@@ -368,7 +368,8 @@ def _node_field(layout: Layout, current: str | None = None) -> Field | None:
         return None
     options = []
     for node in nodes:
-        free = format_size(node.disk_free) if node.disk_total else "?"
+        disks = [(node.disk_free, node.disk_total), *((disk.free, disk.total) for disk in node.disks if disk.available)]
+        free = " + ".join(format_size(space) if total else "?" for space, total in disks)
         options.append((node.id, node.name, t("task.move.free", used=node.used_slots, n=node.total_slots, size=free)))
     return radio_field("node", t("task.move.to"), nodes[0].id, options)
 

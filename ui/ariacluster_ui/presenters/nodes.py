@@ -64,6 +64,16 @@ def stats_row(node: NodeResource) -> dict[str, Any]:
         "left": node.tasks_left,
         "free": round(node.disk_free, -7),
         "disk": node.disk_total,
+        "disks": [
+            {
+                "dir": disk.dir,
+                "free": round(disk.free, -7),
+                "total": disk.total,
+                "available": disk.available,
+                "tone": disk_tone(disk.free, disk.total),
+            }
+            for disk in node.disks
+        ],
         "stored": node.stored_bytes,
         "tone": disk_tone(node.disk_free, node.disk_total),
         "cpu": round(node.cpu_usage),

@@ -180,7 +180,12 @@ class ClusterProblems:
                 problems.append(message("hf_cache.problem", node=node.name, error=report.cache_problem))
         min_free = self._replica.state.settings.min_free
         problems += [
-            message("cluster.min_free", node=node.name, free=format_size(node.disk_free), size=format_size(min_free))
+            message(
+                "cluster.min_free_own_disk" if node.disks else "cluster.min_free",
+                node=node.name,
+                free=format_size(node.disk_free),
+                size=format_size(min_free),
+            )
             for node in online
             if node.disk_total and node.disk_free < min_free and not node.problem and not node.drained_at_start
         ]

@@ -60,6 +60,7 @@ export function nodeView(id) {
   const stats = state.nodeStats[id] || {};
   const [down, up] = state.nodeSpeeds[id] || [0, 0];
   const offline = node.status === "offline";
+  const capacity = (stats.disks || []).reduce((sum, disk) => sum + disk.total, stats.disk);
   return {
     ...node,
     ...stats,
@@ -70,6 +71,7 @@ export function nodeView(id) {
     cpu: offline ? 0 : stats.cpu || 0,
     mem: offline ? 0 : stats.mem || 0,
     tone: state.summary.problems?.some((problem) => problem.full_disk === id) ? "error" : stats.tone,
+    storedShare: capacity ? Math.min(1, stats.stored / capacity) : 0,
     diskUsed: stats.disk ? 1 - stats.free / stats.disk : 0,
     fill: offline ? "var(--ac-faint)" : nodeColor(id),
     letter: [...node.name][0]?.toUpperCase(),
@@ -89,7 +91,11 @@ export const LoadBars = {
   <dt>{{ t('node.cpu') }}</dt><dd class="ac-bar"><i :style="{width: node.cpu + '%'}"></i></dd><dd>{{ node.offline ? '—' : percent(node.cpu) }}</dd>
   <dt>{{ t('node.memory') }}</dt><dd class="ac-bar"><i :style="{width: node.mem + '%'}"></i></dd><dd>{{ node.offline ? '—' : percent(node.mem) }}</dd>
   <dt>{{ t('node.disk') }}</dt><dd :class="'ac-bar ac-tone-' + node.tone"><i :style="{width: 100 * node.diskUsed + '%'}"></i></dd><dd :title="t('node.disk_title', {free: size(node.free || 0), total: size(node.disk || 0)})">{{ node.disk ? t('node.disk_free', {size: size(node.free)}) : '—' }}</dd>
-  <dt>{{ t('nav.tasks') }}</dt><dd class="ac-bar"><i :style="{width: (node.disk ? Math.min(100, 100 * node.stored / node.disk) : 0) + '%'}"></i></dd><dd><a class="ac-more-link" :href="largestFilesUrl(node.name)" :title="t('node.stored_title')">{{ size(node.stored || 0) }}<Icon name="chevron-right"/></a></dd>
+  <template v-for="disk in node.disks" :key="disk.dir">
+    <dt class="ac-disk-name" :title="disk.dir">{{ disk.dir }}</dt><dd :class="'ac-bar ac-tone-' + disk.tone"><i :style="{width: (disk.total ? 100 - 100 * disk.free / disk.total : 0) + '%'}"></i></dd>
+    <dd v-if="disk.total" :title="t('node.disk_title', {free: size(disk.free), total: size(disk.total)})">{{ t('node.disk_free', {size: size(disk.free)}) }}</dd><dd v-else>{{ disk.available ? '—' : t('node.disk_away') }}</dd>
+  </template>
+  <dt>{{ t('nav.tasks') }}</dt><dd class="ac-bar"><i :style="{width: 100 * node.storedShare + '%'}"></i></dd><dd><a class="ac-more-link" :href="largestFilesUrl(node.name)" :title="t('node.stored_title')">{{ size(node.stored || 0) }}<Icon name="chevron-right"/></a></dd>
 </dl>`,
 };
 
