@@ -447,8 +447,7 @@ class NodeClient:
     ) -> BulkResult:
         """Run one of `routes.TASK_BULK_ACTIONS` on all matching tasks.
 
-        With `dry_run`, only report the tasks that would be affected. `node` is the target of `move` and `copy`, and `changes`
-        are the new options for `edit`.
+        With `dry_run`, only report the tasks that would be affected. `BulkRequest` explains `node` and `changes`.
         """
         body = BulkRequest(action=action, matching=matching, dry_run=dry_run, node=node, changes=changes)
         return await self._patient().send("POST", routes.TASKS_BULK, body, BulkResult, idempotent=False)
@@ -641,6 +640,11 @@ class NodeClient:
         return await self._patient().send(
             "POST", fill_path(routes.TASK_COPY, ref), MoveRequest(node=node), TaskResource, idempotent=False
         )
+
+    async def remove_copy(self, ref: str, node: str) -> TaskResource:
+        """Have a node delete its copy of a task's files once another copy is proved. Raises `Conflict` for the last copy."""
+        path = fill_path(fill_path(routes.TASK_COPY_ON, ref).replace("{node}", "{id}"), node)
+        return self._transport.decode(await self._patient().call("DELETE", path, idempotent=False), TaskResource)
 
     async def share(self, ref: str, body: ShareRequest) -> ShareResource:
         """Create a link to files of a completed task."""

@@ -160,6 +160,8 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the node is a laptop away from home that reaches its cluster through a VPN."""
     reached_by: list[RouteResource] = []
     """How the other nodes reach this one. It is empty for a node that doesn't run."""
+    folder_id: str = ""
+    """The id of the node's download folder. Nodes that share a folder have the same id."""
     stored_bytes: int = 0
     """The space that the downloads in the list take in the node's download folder, also while the node is offline.
 

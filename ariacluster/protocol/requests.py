@@ -136,11 +136,14 @@ class BulkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """An action on all downloads that match a filter: the body of `POST /tasks/bulk`."""
 
     action: str
-    """`pause`, `resume`, `retry`, `cancel`, `verify`, `remove`, `delete`, `move`, `copy` or `edit`."""
+    """`pause`, `resume`, `retry`, `cancel`, `verify`, `remove`, `delete`, `move`, `copy`, `remove-copy` or `edit`."""
     matching: TaskFilter
     """The downloads to act on. An empty filter is refused."""
     node: str | None = None
-    """The target of `move` or `copy`. In a move, finished files leave the node `matching.stored_on` or `matching.node`."""
+    """The target of `move` or `copy`, or the node whose copies `remove-copy` deletes.
+
+    In a move, finished files leave the node `matching.stored_on` or `matching.node`.
+    """
     changes: TaskPatch | None = None
     """The changes for the action `edit`."""
     dry_run: bool = False

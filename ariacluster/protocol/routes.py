@@ -11,6 +11,7 @@ TASK_FILES = "/tasks/{id}/files"
 TASK_FILE = "/tasks/{id}/files/{index}"
 TASK_ARCHIVE = "/tasks/{id}/archive"
 TASK_COPY = "/tasks/{id}/copy"
+TASK_COPY_ON = "/tasks/{id}/copies/{node}"
 TASK_SHARE = "/tasks/{id}/share"
 TASK_ACTION = "/tasks/{id}/{action}"
 TASK_MOVE = "/tasks/{id}/move"
@@ -109,7 +110,19 @@ TASK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify", "stop-seeding")
 DESTRUCTIVE_ACTIONS = ("cancel", "remove", "delete")
 """Actions that can't be undone, and so refuse a selection that may not be what the user means."""
 
-TASK_BULK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify", "remove", "delete", "move", "copy", "edit")
+TASK_BULK_ACTIONS = (
+    "pause",
+    "resume",
+    "retry",
+    "cancel",
+    "verify",
+    "remove",
+    "delete",
+    "move",
+    "copy",
+    "remove-copy",
+    "edit",
+)
 """The actions that `TASKS_BULK` applies to many tasks. `remove` leaves the files, and `delete` also deletes them."""
 
 IDEMPOTENCY_KEY = "Idempotency-Key"

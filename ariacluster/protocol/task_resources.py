@@ -146,6 +146,8 @@ class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
     reason_values: Values = {}
     temporary: bool = False
     """Whether the files will be deleted from this node once it has proof of another copy."""
+    deletion_waits: bool = False
+    """Whether a `temporary` copy can't be deleted now. `reason` says why, and the node tries again by itself."""
     in_doubt: bool = False
     """Whether a file was touched before its digests were known, so that nothing can show that it is intact."""
     verifying: bool = False
@@ -315,7 +317,10 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     damaged: list[LocationResource] = []
     """The copies with missing or changed files."""
     partial: list[LocationResource] = []
-    """The nodes that have the finished files of a folder that is not downloaded yet. Their `status` is `partial`."""
+    """The nodes that have the finished files of a folder that is not downloaded yet, or are to delete an incomplete copy.
+
+    Their `status` is `partial`.
+    """
     transfers: list[TransferResource] = []
     """The nodes that are to get the files."""
     stored_bytes: int = 0

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import expect
 
-from tests.integration.files.steps import add, ask, edit, stored_on
+from tests.integration.files.steps import add, ask, edit, stored_on, user_files
 from tests.support import nodes
 from tests.support.browser import chromium, visiting
 from tests.support.demo import webapp
@@ -56,7 +56,7 @@ async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
         assert (await (await saving.value).path()).read_bytes() == web.body("/bytes/2000000/film.mkv")
 
         await page.get_by_label("Select film.mkv").check()
-        await page.get_by_role("button", name="Delete files").click()
+        await page.get_by_role("button", name="Delete on all nodes").click()
         await expect(dialog).to_contain_text("This frees up to 4")
         await dialog.get_by_role("button", name="Delete files").click()
         await until(lambda: not list(tmp_path.glob("nodes/*/downloads/film.mkv")), "both copies are deleted")
@@ -75,6 +75,42 @@ async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
         await page.get_by_role("button", name="Download again").click()
         await until((first.downloads / "disk.iso").exists, "the file is back")
         assert len(saved) == 3, "the error was not saved as a file"
+
+
+async def test_space_of_a_node_is_shown_and_freed(tmp_path: Path) -> None:
+    async with (
+        origin.serving() as web,
+        nodes.cluster(tmp_path / "nodes", 2) as cluster,
+        webapp(tmp_path, f"http://{cluster.nodes[0].address}") as (url, _),
+        chromium() as browser,
+        visiting(browser, url) as watched,
+    ):
+        nas, laptop = cluster.nodes
+        for name, size in FILES.items():
+            await stored_on(await add(laptop, web.url(f"/bytes/{size}/{name}"), copies=2), nas, laptop)
+        await stored_on(await add(laptop, web.url("/bytes/5/only.txt")), laptop)
+        page = await watched.open(f"/nodes/{laptop.name}")
+        names, dialog = page.locator(".ac-td-text > a"), page.get_by_role("dialog")
+        remove = f"Remove from {laptop.name}"
+
+        await page.get_by_role("link", name="5.00 MB").click()
+        await expect(names).to_have_text(["disk.iso", "film.mkv", "clip.mp4", "only.txt"])
+        await names.first.click()
+        await page.get_by_role("button", name=remove).click()
+        await expect(dialog).to_contain_text("the number of copies is lowered")
+        await dialog.get_by_role("button", name=remove).click()
+        await expect(page.locator(".ac-copy")).to_have_count(1, timeout=30_000)
+        await expect(page.get_by_role("button", name="Remove from")).to_have_count(0)
+
+        await page.go_back()
+        await expect(names).to_have_count(3)
+        await page.locator(".ac-th").get_by_role("checkbox").check()
+        await page.get_by_role("button", name=remove).click()
+        await dialog.get_by_role("button", name=remove).click()
+        await expect(page.locator(".ac-toast-error")).to_contain_text("last copy of only.txt")
+        await until(lambda: [*user_files(laptop.downloads)] == ["only.txt"], "only the last copy is left")
+        assert user_files(nas.downloads).keys() == FILES.keys()
+        watched.clean()
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ import typer
 from msgspec.structs import replace
 from rich.text import Text
 
+from ariacluster.cli.commands.remove_copy import remove_copies
 from ariacluster.cli.completion import complete_nodes, complete_tags, complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
@@ -96,6 +97,7 @@ def add_to(app: typer.Typer) -> None:
     rm_examples = [
         "ariacluster rm debian.iso",
         "ariacluster rm debian.iso --data  # delete the file, too",
+        "ariacluster rm debian.iso --from laptop  # delete only that copy",
         "ariacluster rm --status failed,canceled --yes",
     ]
     command(app, "rm", examples=rm_examples)(rm)
@@ -188,16 +190,34 @@ async def cancel(
 async def rm(
     invocation: Invocation,
     selection: Selection,
-    data: Annotated[
-        bool, typer.Option("--data", help="Also delete the files, on whichever node they are. Asks to confirm.")
-    ] = False,
+    data: Annotated[bool, typer.Option("--data", help="Also delete the files, on all nodes. Asks to confirm.")] = False,
+    source: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="NODE",
+            help="Delete only the copy on this node, or 'here'. The download and its other copies stay.",
+            autocompletion=complete_nodes,
+        ),
+    ] = None,
     yes: YesOption = False,
 ) -> int:
     """Remove downloads from the list, or also delete their files.
 
     Running ones stop. Finished files stay, unless you add `--data`. With `--node`, that spares downloads which have
-    files on another node, too; `move` frees the node of those.
+    files on another node, too.
+
+    `--from` frees one node. Its copy is deleted once another one has been checked, and doesn't come back until you ask for
+    it there. `--copies N` is lowered if fewer remain. If the deletion has to wait, the exit code is 1, and it happens later.
     """
+    if source is not None:
+        if data:
+            raise typer.BadParameter(
+                "It deletes the files on all nodes. To delete only one copy, use `--from` alone.", param_hint="--data"
+            )
+        if not source.strip():
+            raise typer.BadParameter("It is empty. Name the node whose copy you want to delete.", param_hint="--from")
+        return await remove_copies(invocation, selection, source, yes)
     return await _run_action(invocation, DELETE if data else REMOVE, selection, yes)
 
 

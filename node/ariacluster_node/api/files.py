@@ -62,6 +62,7 @@ INLINE = Parameter("inline", "Let the browser play or show the file instead of s
 RANGE = Parameter("Range", "Part of the file: `bytes=FIRST-LAST`.", TEXT, "header")
 TOKEN = Parameter("token", "From `POST /tasks/{id}/share`.", TEXT, "path")
 NAME = Parameter("name", "Any name; it only makes the link readable.", TEXT, "path")
+NODE = Parameter("node", "The node's id or name.", TEXT, "path")
 FILE_NUMBERS = Parameter("files", "Numbers of the files, separated by commas. By default, all.", TEXT)
 AFTER = Parameter(
     "after", "Only files with a higher number: `next_after` of the previous page.", integer(0, MAX_INDEX, 0)
@@ -189,6 +190,24 @@ async def copy(request: web.Request) -> web.Response:
     services = await write_services(request)
     task, target = services.task_actions.find(request.match_info["id"]), services.node_actions.named(body.node)
     return json_response(await services.task_actions.copy(task.id, target))
+
+
+@routes.operation(
+    "delete",
+    paths.TASK_COPY_ON,
+    "Delete one node's copy of a task's files once another copy is proved, and lower `copies` if fewer remain",
+    task_resources.TaskResource,
+    parameters=(TASK_ID, NODE),
+    errors=(NotFound, Conflict),
+    scope="downloads",
+)
+async def remove_copy(request: web.Request) -> web.Response:
+    """Mark a node's copy for deletion. The task lists it as `temporary` until the node has deleted it."""
+    services = await write_services(request)
+    task = services.task_actions.find(request.match_info["id"])
+    node = services.node_actions.find(request.match_info["node"])
+    await services.status_reporter.refresh()
+    return json_response(await services.task_actions.remove_copy(task.id, node))
 
 
 @routes.operation(

@@ -9,7 +9,7 @@ from typing import Any
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.file_names import is_absolute, is_windows_name, portable_name
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState
+from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyRole, CopyState, Task, TaskState
 from ariacluster.messages import message, message_or_text, text_fields
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.task_resources import LocationResource, TransferResource
@@ -24,8 +24,10 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import CancelCopy, WantCopy
 from ariacluster_node.state.file_locations import (
     HAS_FILES,
+    copies_with_files,
     folders_of,
     folders_with_files,
+    may_drop,
     senders_of,
     size_of,
     stored_bytes,
@@ -73,7 +75,8 @@ class LocationResources:
         if task.result is None:
             # Canceling the copies of an unfinished task would end its whole download.
             fields["can_cancel_copies"] = False
-            fields["partial"] = self._locations(task, [CopyState.PARTIAL])
+        partial = self._locations(task, [CopyState.PARTIAL])
+        fields["partial"] = [place for place in partial if place.temporary or task.result is None]
         # If the files have left the node that downloaded them, the task shows the node with the best copy.
         best = locations or damaged
         if best and all(place.node.id != task.node or place.temporary for place in best):
@@ -115,11 +118,11 @@ class LocationResources:
         reason = copy.error if copy.error and not copy.job else copy.damage
         is_only_copy = not any(other.state in HAS_FILES for other in task.copies if other is not copy)
         # The downloader's copy is temporary from the start. Don't show that while it is the only one.
-        is_leaving = copy.is_temporary and (task.state is TaskState.COMPLETED or not is_only_copy)
+        is_needed = copy.role is CopyRole.TRANSIT and is_only_copy and task.state is not TaskState.COMPLETED
+        is_leaving = copy.is_temporary and not is_needed
         if member.folder_away:
             reason = message("file_error.folder_away", node=member.name)
-        elif is_leaving and is_only_copy and not reason:
-            reason = "copy.last"
+        wait_reason = self._why_undeleted(task, copy) if is_leaving else ""
         kept = copy.kept
         if kept and not reason:
             code = "copy.kept_older" if kept.has_older else "copy.kept"
@@ -132,14 +135,39 @@ class LocationResources:
             last_seen=None if view.online else last_seen(view, self._now),
             offline_reason=offline_reason(view),
             status=CopyState.AWAY if member.folder_away and copy.state in HAS_FILES else copy.state,
-            **text_fields("reason", reason or self._pending_move(task, copy)),
+            **text_fields("reason", wait_reason or reason or self._pending_move(task, copy)),
             temporary=is_leaving,
+            deletion_waits=bool(wait_reason),
             in_doubt=copy.state is CopyState.STORED and bool(copy.damage),
             lost_files=list(copy.lost_files),
             kept_files=list(kept.paths) if kept else [],
             verifying=copy.verify,
             verified_bytes=progress.completed if copy.verify and progress and not progress.active else 0,
         )
+
+    def _why_undeleted(self, task: Task, copy: Copy) -> str:
+        """Return a message that says what the deletion of a leaving copy waits for. Empty if its node can go ahead."""
+        if absence := self._absence(task, copy):
+            return message("copy.stays_absent", reason=absence)
+        if task.seeding and any(member.id == task.node for member in self._folders[copy.folder].members):
+            return message("copy.stays_seeding", id=task.id)
+        others = [other for other in copies_with_files(task, self._folders) if other.is_keeper]
+        absences = {other.folder: self._absence(task, other) for other in others}
+        if may_drop(task, copy.folder, [folder for folder, absence in absences.items() if not absence]):
+            return copy.error
+        if absence := next(filter(None, absences.values()), ""):
+            return message("copy.unproven", error=absence)
+        return "copy.stays_for_transfer" if others or task.result is None else "copy.last"
+
+    def _absence(self, task: Task, copy: Copy) -> str:
+        """Return the message that a copy's node is offline, or its disk is not mounted. Empty if both are there."""
+        member = self._folders[copy.folder].node_for(task)
+        node = self._nodes.get(member.id)
+        if node is None or not node.view.online:
+            absence = node.view.absence if node else member.absence
+            return message("unavailable.offline", node=member.name, status=f"absence.{absence}")
+        is_unmounted = member.folder_away or copy.state is CopyState.AWAY
+        return message("file_error.folder_away", node=member.name) if is_unmounted else ""
 
     def _pending_move(self, task: Task, copy: Copy) -> str:
         """Return a message that says that a move will delete this copy. Empty if there is no such move."""

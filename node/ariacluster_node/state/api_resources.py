@@ -189,6 +189,7 @@ def node_resource(
         peak_speed=report.peak_speed if report else 0,
         ui_port=member.ui_port,
         https_url=valid_https_url(member),
+        folder_id=member.folder,
         download_folder=member.download_folder,
         hf_cache=member.hf_cache,
         machine=member.machine,

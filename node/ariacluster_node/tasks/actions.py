@@ -18,7 +18,7 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
 )
 from ariacluster.domain.member import Member, RemovedMember
-from ariacluster.domain.task import DOWNLOADED, FINAL, CopyJob, Task, TaskState, name_of
+from ariacluster.domain.task import DOWNLOADED, FINAL, CopyJob, CopyState, Task, TaskState, name_of
 from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
@@ -30,12 +30,24 @@ from ariacluster_node.files.copy_placement import folder_to_leave
 from ariacluster_node.files.location_resources import holder_gone
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.api_resources import can_keep
-from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, StopSeeding, Verify, WantCopy
+from ariacluster_node.state.commands import (
+    Cancel,
+    Move,
+    Pause,
+    ReleaseCopy,
+    Remove,
+    Resume,
+    Retry,
+    StopSeeding,
+    Verify,
+    WantCopy,
+)
 from ariacluster_node.state.file_locations import (
     folders_of,
     keeping_folders,
     occupied_folders,
     size_of,
+    target_folders,
 )
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
@@ -98,6 +110,13 @@ class TaskActions:
         """
         task = self.find(task_id)
         await self._submissions.edit(task.id, patch, login=login)
+        edited = self.find(task.id)
+        if patch.deliver_to and edited.spec.deliver_to == task.spec.deliver_to and edited.state is TaskState.COMPLETED:
+            # Naming the same target again changes nothing in the spec, but asks for a copy that was removed from there.
+            folders = folders_of(self._replica.state.members)
+            targets = target_folders(edited, folders)
+            if len(targets) == 1 and targets[0] not in keeping_folders(edited, folders) and not edited.is_dry_run:
+                return await self.copy(task.id, folders[targets[0]].members[0])
         return self.show(task.id)
 
     async def run_action(self, action: str, task_id: str) -> TaskResource:
@@ -162,6 +181,17 @@ class TaskActions:
         if task.result and not any(copy.folder in folders for copy in task.copies):
             raise Conflict(holder_gone(self._replica.state, task))
         await self._replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
+        return self.show(task.id)
+
+    async def remove_copy(self, task_id: str, node: Member) -> TaskResource:
+        """Have `node` delete its copy of a task's files once another copy is proved. Raises `Conflict` for the last copy."""
+        task = self.find(task_id)
+        copy = task.copy_in(node.folder)
+        if task.result and (copy is None or (copy.state is CopyState.WANTED and not copy.job)):
+            raise Conflict("file_error.no_copy", name=name_of(task), node=node.name)
+        # A copy that the user has deleted by hand must not count as the one that stays.
+        await self.refresh_copies([task.id])
+        await self._replica.change(ReleaseCopy(task.id, node.folder))
         return self.show(task.id)
 
     async def relink(self, task_id: str, request: RelinkRequest, *, by_admin: bool) -> TaskResource:

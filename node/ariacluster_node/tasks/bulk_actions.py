@@ -173,7 +173,7 @@ class BulkActions:
             elif node and (others := other_keepers(task, node.folder, folders)):
                 names = sorted(folders[folder].members[0].name for folder in others)
                 spared[task_id] = message_about(
-                    task, "file_error.elsewhere_too", others=names, node=state.name_of(node.id), other=names[0]
+                    task, "file_error.elsewhere_too", others=names, node=state.name_of(node.id)
                 )
         return spared
 
@@ -200,7 +200,7 @@ class BulkActions:
         return advice
 
     def _one_by_one(self, request: BulkRequest) -> Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]:
-        """Return a function that moves, copies or edits tasks. Raises `InvalidInput` if the request lacks what that needs."""
+        """Return a function for an action that checks each task. Raises `InvalidInput` if the request lacks what that needs."""
         change: Callable[[str], Awaitable[object]]
         if request.action in ("move", "copy"):
             if request.node is None:
@@ -213,6 +213,10 @@ class BulkActions:
                     target=target,
                     source=self._node_actions.find_ever(source) if source else None,
                 )
+        elif request.action == "remove-copy":
+            if request.node is None:
+                raise InvalidInput("request.no_copy_node", field="node")
+            change = partial(self._task_actions.remove_copy, node=self._node_actions.named(request.node))
         else:
             if request.changes in (None, TaskPatch()):
                 raise InvalidInput("request.no_changes", field="changes")

@@ -79,6 +79,9 @@ class User:
     async def move(self, name: str, source: str = "") -> None:
         await self._node.task_actions.move(self._task_id, self._member(name), self._member(source) if source else None)
 
+    async def rm(self, source: str) -> None:
+        await self._node.task_actions.remove_copy(self._task_id, self._member(source))
+
     async def resume(self) -> None:
         await self._node.task_actions.run_action("resume", self._task_id)
 

@@ -43,6 +43,7 @@ DOWNLOADS = PUBLIC | {
     "GET /metrics", "GET /tasks", "POST /tasks", "POST /tasks/batch", "POST /tasks/bulk",
     "POST /tasks/import", "GET /tasks/{id}", "PATCH /tasks/{id}", "DELETE /tasks/{id}", "GET /tasks/{id}/live",
     "GET /tasks/{id}/files", "GET /tasks/{id}/files/{index}", "GET /tasks/{id}/archive", "POST /tasks/{id}/copy",
+    "DELETE /tasks/{id}/copies/{node}",
     "POST /tasks/{id}/share", "DELETE /tasks/{id}/share", "POST /tasks/{id}/move", "POST /tasks/{id}/relink",
     "POST /tasks/{id}/keep", "POST /tasks/{id}/trust", "POST /tasks/{id}/{action}", "GET /clients",
     "GET /groups/hub", "POST /groups", "POST /groups/preview", "POST /groups/{id}/sync",

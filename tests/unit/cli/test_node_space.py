@@ -48,3 +48,11 @@ async def test_total_counts_only_files_that_may_be_there(
     task = replace(task, size=100, checkpoint=Checkpoint(30), result=task.result if is_finished else None)
     replica.state.put(replace(task, copies=(Copy(folder="disk", state=state, arrived_at=arrived_at),)))
     assert StoredBytes(replica).in_folder("disk") == expected
+
+
+@pytest.mark.parametrize("options", [("--from", "alpha", "--data"), ("--from", ""), ("--from", "", "--data")])
+async def test_unclear_removal_of_a_copy_removes_nothing(site: ServedSite, run: Run, options: tuple[str, ...]) -> None:
+    [task_id] = await site.put("pending")
+    await site.complete(task_id)
+    assert (await run("rm", task_id, "--yes", *options)).code == 2
+    assert site.leader().task(task_id).copies

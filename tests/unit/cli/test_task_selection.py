@@ -210,7 +210,7 @@ async def test_node_filter_finds_copies_and_deletes_none_elsewhere(site: ServedS
     assert "file-2.bin" in asked.out + asked.err and "file-1.bin" not in asked.out + asked.err
     assert "Skipping 1 download" in asked.out + asked.err
     ran = await run("rm", "--node", node, "--data", "--yes")
-    assert ran.code == 1 and f"move --node {node} --to" in " ".join(ran.err.split())
+    assert ran.code == 1 and f" --from {node}`" in " ".join(ran.err.split())
     assert [task.id for task in site.tasks()] == [shared]
 
     async with NodeClient(site.apis["alpha"].url) as client:  # The web app's tab Completed has this filter.

@@ -7,6 +7,7 @@ from ariacluster.domain.task import TRANSITIONS
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result, TaskActions
 from ariacluster_ui.actions.pending_removals import PendingRemovals
+from ariacluster_ui.actions.remove_copy import ask_to_remove_copies
 from ariacluster_ui.actions.save_to import ask_for_many
 from ariacluster_ui.actions.task_dialogs import TaskDialogs, edit_many, move_many
 from ariacluster_ui.i18n import t
@@ -51,7 +52,7 @@ class ListActions(TaskActions):
         elif not ids:
             return
         elif not action.bulk or has_own_dialog:
-            await self._open_dialog(name, ids[0])
+            await self._open_dialog(name, ids[0], node_of_view(view))
         elif action.form:
             self._open_form(name, ManyTasks.with_ids(ids), view)
         elif action.delayed:
@@ -65,13 +66,13 @@ class ListActions(TaskActions):
         if self.refresh_list is not None:
             await self.refresh_list()
 
-    async def _open_dialog(self, action: str, task_id: str) -> None:
-        """Run the action on a single task, in the same way as that task's own page does."""
+    async def _open_dialog(self, action: str, task_id: str, node: str) -> None:
+        """Run the action on a single task, as that task's own page does. `node` is the one by which the list is filtered."""
         with self._layout.showing_errors():
             task: TaskResource = await self._layout.store.client.task(task_id)
             dialogs = TaskDialogs(self._layout, lambda: task, self.on_change)
             with self._layout.client.content:
-                await dialogs.handle(action)
+                await dialogs.handle(action, node=node)
 
     async def _run_on_all(self, action: str, view: dict[str, Any]) -> None:
         """Run the action on every task that matches the list's view, on all of its pages."""
@@ -91,7 +92,7 @@ class ListActions(TaskActions):
                 await self.run(action, target)
 
     def _open_form(self, action: str, target: ManyTasks, view: dict[str, Any]) -> None:
-        """Open the dialog of `save_to`, `edit` or `move` for several downloads."""
+        """Open the dialog of `save_to`, `remove_copy`, `edit` or `move` for several downloads."""
 
         async def report(result: Result) -> None:
             if result.changed is not None:
@@ -109,6 +110,8 @@ class ListActions(TaskActions):
         with self._layout.client.content:
             if action == "save_to":
                 ask_for_many(self._layout.store, target, report, node_of_view(view))
+            elif action == "remove_copy":
+                ask_to_remove_copies(self._layout.store, target, node_of_view(view), report)
             elif action == "edit":
                 edit_many(self._layout, target.number, run)
             else:

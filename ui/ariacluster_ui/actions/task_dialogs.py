@@ -19,6 +19,7 @@ from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest
 from ariacluster.protocol.task_resources import LiveResource, TaskResource
 from ariacluster.units import DAY, HOUR, format_size
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
+from ariacluster_ui.actions.remove_copy import ask_to_remove_copy
 from ariacluster_ui.actions.save_to import ask_for_one, keep_here
 from ariacluster_ui.form_dialog import (
     Field,
@@ -53,10 +54,11 @@ class TaskDialogs(TaskActions):
         super().__init__(layout, on_change)
         self._current_task = current_task
 
-    async def handle(self, action: str, *, file: int = 0) -> None:
+    async def handle(self, action: str, *, file: int = 0, node: str = "") -> None:
         """Run an action of `ACTIONS` on the download, or open the action's dialog.
 
-        For `share`, `file` is the number of the file to share; 0 shares the whole download.
+        For `share`, `file` is the number of the file to share; 0 shares the whole download. For `remove_copy`, `node`
+        is the id or name of the node that has the copy.
         """
         task = self._current_task()
         if task is None or action not in ACTIONS:
@@ -77,6 +79,8 @@ class TaskDialogs(TaskActions):
             dialog(task)
         elif action in ("sync", "replace_changed"):
             await self.sync(task, replace=action == "replace_changed")
+        elif action == "remove_copy":
+            ask_to_remove_copy(self._layout, task, node, self.on_change)
         elif action == "keep_here":
             holder = task.locations[0].node.name if task.locations else task.node_name
             done = t("task.done.keep_here", name=task.name, node=holder)

@@ -105,7 +105,8 @@ class TaskPage:
         return task
 
     async def _run_action(self, event: Any) -> None:
-        await self._dialogs.handle(str(event.args.get("action")), file=int(event.args.get("file", 0)))
+        action, node = str(event.args.get("action")), str(event.args.get("node", ""))
+        await self._dialogs.handle(action, file=int(event.args.get("file", 0)), node=node)
 
     async def _change_file_view(self, event: Any) -> None:
         if (task := self._task) is not None:

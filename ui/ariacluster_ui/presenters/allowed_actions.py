@@ -58,6 +58,7 @@ ACTIONS: dict[str, Action] = {
     "cancel_copies": Action("ban", bulk=False, request="cancel"),
     "resume_seeding": Action("play", bulk=False, request="resume"),
     "stop_seeding": Action("ban", bulk=False, request="stop-seeding"),
+    "remove_copy": Action("log-out", form=True, request="remove-copy"),
     "remove": Action("list-x", final=True, delayed=True),
     "delete": Action("trash-2", final=True),
     "share": Action("external-link", form=True, bulk=False),
@@ -172,7 +173,9 @@ def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
     `view` is a result of `tasks.list_query`. Returns None if no status of the view allows the action. The filter always names
     statuses, because the API rejects an empty filter.
     """
-    states = [state for state in view["states"] or ALLOWED_ACTIONS if action in LIST_ACTIONS[state]]
+    # A copy can be removed in each status in which all files can be deleted.
+    listed_as = "delete" if action == "remove_copy" else action
+    states = [state for state in view["states"] or ALLOWED_ACTIONS if listed_as in LIST_ACTIONS[state]]
     if not states:
         return None
     return TaskFilter(

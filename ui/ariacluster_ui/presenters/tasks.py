@@ -199,9 +199,9 @@ def copy_rows(task: TaskResource) -> list[dict[str, Any]]:
         }
 
     rows = []
-    for place in (*task.locations, *task.damaged):
-        state = "temporary" if place.temporary and place.status == "stored" else place.status
-        rows.append(row(place, state) | {"path": place.path, "intact": state not in ("damaged", "away")})
+    for place in (*task.locations, *task.damaged, *(place for place in task.partial if task.result)):
+        state = "temporary" if place.temporary and place.status != "dropping" else place.status
+        rows.append(row(place, state) | {"path": place.path, "intact": place.status in ("stored", "dropping")})
         if place.verifying and place.online:
             rows[-1] |= {"state": "verifying", "percent": _percent(place.verified_bytes, task.total_bytes)}
     for transfer in task.transfers:

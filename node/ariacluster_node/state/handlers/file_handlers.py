@@ -243,7 +243,9 @@ def _release_copy(state: ClusterState, task: Task, command: ReleaseCopy, at: int
         return _OUTDATED
     others = [other for other in keepers_of(task, folders) if other is not copy]
     if not any(other.state in (CopyState.STORED, CopyState.AWAY) for other in others):
-        return Refusal("conflict", message("file_error.last_copy", name=name_of(task)))
+        return Refusal(
+            "conflict", message_about(task, "file_error.only_copy", node=folders[copy.folder].node_for(task).name)
+        )
     if isinstance(task.spec.copies, int):
         # The user wants to free space, so no other folder is to get a copy instead.
         task = replace(task, spec=replace(task.spec, copies=min(task.spec.copies, len(others))))

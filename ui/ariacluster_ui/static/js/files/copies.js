@@ -68,6 +68,12 @@ function describe(copy) {
   return { ...copy, ...COPY_STATES[name], state: name, label: t(`copies.state.${name}`), progress: percent, reason };
 }
 
+// Whether the user can remove a node's copy: it is not leaving already, and another node has one that stays.
+export function canRemoveCopy({ copies }, node) {
+  const staying = copies.filter((copy) => !["temporary", "dropping"].includes(copy.state));
+  return staying.some((copy) => copy.node === node) && staying.some((copy) => copy.node !== node && copy.intact);
+}
+
 // The copies in a row of the list, as one pill per node. If a node's damaged copy is being repaired, it shows the repair.
 export const CopyPills = {
   components: { Icon },
@@ -93,13 +99,14 @@ export const CopyPills = {
 export const CopiesCard = {
   components: { Icon, NodeChip },
   props: { copies: Array },
-  emits: ["copy"],
-  methods: { t, describe, size: format.size, speed: format.speed },
+  emits: ["copy", "remove"],
+  methods: { t, canRemoveCopy, describe, nodeName, size: format.size, speed: format.speed },
   template: `
 <section class="ac-card ac-copies"><div class="ac-card-head"><h2>{{ t('add.copies') }}</h2></div>
   <ul class="ac-list"><li v-for="copy in copies.map(describe)" :key="copy.node + !copy.path" :class="'ac-copy ac-tone-' + copy.tone">
     <div><NodeChip :id="copy.node" link/><span class="ac-pill ac-num"><Icon :name="copy.icon"/>{{ copy.label }} {{ copy.progress }}</span>
-      <small v-if="copy.total" class="ac-muted ac-num">{{ size(copy.done) }} {{ t('of', {size: size(copy.total)}) }}<template v-if="copy.speed"> · {{ speed(copy.speed) }}</template></small></div>
+      <small v-if="copy.total" class="ac-muted ac-num">{{ size(copy.done) }} {{ t('of', {size: size(copy.total)}) }}<template v-if="copy.speed"> · {{ speed(copy.speed) }}</template></small>
+      <button v-if="canRemoveCopy({copies}, copy.node)" type="button" class="ac-icon-button" :aria-label="t('task.do.remove_copy', {node: nodeName(copy.node)})" :title="t('task.do.remove_copy', {node: nodeName(copy.node)})" @click="$emit('remove', copy.node)"><Icon name="trash-2"/></button></div>
     <span v-if="copy.progress" class="ac-bar"><i :style="{width: copy.percent + '%'}"></i></span>
     <div v-if="copy.path"><bdi class="ac-mono ac-muted">{{ copy.path }}</bdi><button type="button" class="ac-icon-button" :aria-label="t('files.copy_path')" :title="t('files.copy_path')" @click="$emit('copy', copy.path)"><Icon name="copy"/></button></div>
     <p v-if="copy.reason" :class="copy.tone === 'error' ? 'ac-danger' : 'ac-muted'">{{ copy.reason }}</p>

@@ -1,6 +1,6 @@
 // The top of a node's page: state, facts and actions.
 import { Icon, Menu, format, state, t, translate, url } from "ariacluster";
-import { LoadBars, Slots, largestFilesUrl, nodeActions, nodeView } from "ariacluster/nodes/status_and_menu.js";
+import { LoadBars, Slots, nodeActions, nodeView } from "ariacluster/nodes/status_and_menu.js";
 
 const BUTTONS = ["drain", "undrain", "limits"]; // These actions have their own buttons, so the menu leaves them out.
 const ROUTE_ICONS = { lan: "network", vpn: "shield", none: "unplug" };
@@ -42,7 +42,6 @@ export default {
     t,
     translate,
     url,
-    largestFilesUrl,
     speed: format.speed,
     run(action) {
       this.$emit("action", { action, id: this.node });
@@ -56,7 +55,6 @@ export default {
       <small class="ac-muted">{{ view.uptimeText }}</small></div>
     <div class="ac-node-header-speeds"><span class="ac-down"><Icon name="arrow-down"/>{{ speed(view.down) }}</span><span class="ac-up"><Icon name="arrow-up"/>{{ speed(view.up) }}</span><Slots :node="view"/></div>
     <div class="ac-node-header-actions">
-      <a class="ac-button" :href="largestFilesUrl(view.name)"><Icon name="folder"/>{{ t('task.files') }}</a>
       <button v-if="view.status === 'draining'" type="button" class="ac-button" @click="run('undrain')"><Icon name="play"/>{{ t('node.undrain') }}</button>
       <button v-else type="button" class="ac-button" :disabled="view.offline" :title="t('node.drain_help')" @click="run('drain')"><Icon name="inbox"/>{{ t('node.drain') }}</button>
       <button type="button" class="ac-button" :disabled="view.offline" @click="run('limits')"><Icon name="sliders-horizontal"/>{{ t('node.limits') }}</button>

@@ -14,7 +14,7 @@ import {
   url,
 } from "ariacluster";
 import { ContextMenu } from "ariacluster/controls/context_menu.js";
-import { downloadUrl, viewUrl } from "ariacluster/files/copies.js";
+import { canRemoveCopy, downloadUrl, viewUrl } from "ariacluster/files/copies.js";
 import { saveFiles } from "ariacluster/files/save.js";
 import { ColumnHeaders } from "ariacluster/task_list/header_row.js";
 import { keyboardControl } from "ariacluster/task_list/keyboard_shortcuts.js";
@@ -126,6 +126,9 @@ export default {
     node() {
       return nodeName(queryParams().get("node"));
     },
+    nodeId() {
+      return Object.keys(state.nodes).find((id) => state.nodes[id].name === this.node);
+    },
     tag: () => queryParams().get("tag") || "",
     search: () => queryParams().get("q") || "",
     page: () => Math.max(1, parseInt(queryParams().get("page") || "1", 10) || 1),
@@ -164,7 +167,8 @@ export default {
       const statuses = tab.length ? tab : Object.keys(this.allowed);
       const allowed = this.allMatching
         ? statuses.flatMap((status) => this.allowed[status])
-        : this.rows.filter((task) => this.selected.has(task.id)).flatMap((task) => task.actions);
+        : this.rows.filter((task) => this.selected.has(task.id)).flatMap(this.actionsOf);
+      if (this.allMatching && this.nodeId && allowed.includes("delete")) allowed.push("remove_copy");
       return Object.keys(this.actions).filter((action) => this.actions[action].bulk && allowed.includes(action));
     },
     bulkItems() {
@@ -181,7 +185,7 @@ export default {
       const { task, bulk, besideBar } = this.menu;
       if (bulk) return shortened(this.bulkItems.filter((item) => !(besideBar && this.barItems.includes(item))));
       const fileActions = [downloadUrl(task) && "download", viewUrl(task) && "open"].filter(Boolean);
-      return shortened(this.itemsOf(task.actions, fileActions, task));
+      return shortened(this.itemsOf(this.actionsOf(task), fileActions, task));
     },
     // The ids of the downloads whose target node is missing. A retry doesn't help them, so the list offers "Save to".
     withoutTarget: ({ rows }) => rows.filter((task) => task.attention === "no_target").map((task) => task.id),
@@ -215,15 +219,26 @@ export default {
         task.actions.includes(action),
       );
     },
+    // Return the actions of a row. If the list is filtered by a node, they include the removal of that node's copy.
+    actionsOf(task) {
+      if (!canRemoveCopy(task, this.nodeId)) return task.actions;
+      return task.actions.flatMap((action) => (action === "remove" ? ["remove_copy", action] : [action]));
+    },
     itemsOf(actions, fileActions, task) {
       const shortcuts = { pause: "P", resume: "P", remove: t("key.delete") };
+      // In the list of one node, the user must see which action stays on that node, and which doesn't.
+      const nodeTexts = {
+        remove_copy: t("task.do.remove_copy", { node: this.node }),
+        remove: t("tasks.remove_from_list"),
+        delete: t("tasks.delete_everywhere"),
+      };
       const forFiles = fileActions.map((id) => ({ id, icon: FILE_ACTIONS[id].icon, text: t(`files.${id}`) }));
       const items = actions.map((id) => ({
         id,
         icon: this.actions[id].icon,
-        text: actionText(id, task),
+        text: (this.node && nodeTexts[id]) || actionText(id, task),
         key: shortcuts[id],
-        danger: id === "remove" || id === "delete",
+        danger: ["remove_copy", "remove", "delete"].includes(id),
         separator: id === "remove",
       }));
       return [...forFiles, ...items];

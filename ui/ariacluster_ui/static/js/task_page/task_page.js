@@ -314,7 +314,7 @@ export default {
   </section>
   <section v-if="task.skipped.length" class="ac-card ac-task-skipped"><div class="ac-card-head"><h2>{{ t('folder.skipped') }}</h2></div><GroupChanges :rows="task.skipped"/></section>
   <GroupFiles v-if="task.group" :task="task" @view="$emit('files', $event)" @share="$emit('action', {action: 'share', file: $event})"/>
-  <CopiesCard v-if="task.copies.length" :copies="task.copies" @copy="copy"/>
+  <CopiesCard v-if="task.copies.length" :copies="task.copies" @copy="copy" @remove="$emit('action', {action: 'remove_copy', node: $event})"/>
   <section v-if="listsFiles || links.length" class="ac-card ac-task-files"><template v-if="listsFiles"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
     <button v-if="live?.selectable && task.actions.includes('edit')" type="button" class="ac-button" @click="$emit('choose')">{{ t('task.choose_files') }}</button></div>
     <input v-if="search || isFiltered || files.length > visibleRows" v-model.trim="search" type="search" class="ac-input" :placeholder="t('picker.search')" :aria-label="t('picker.search')">
