@@ -108,7 +108,7 @@ async def test_delivered_torrent_goes_on_seeding(cluster: Cluster, web: Origin, 
 
 
 async def test_returning_node_keeps_last_copy(cluster: Cluster, web: Origin) -> None:
-    """While it is away, both tasks are delivered. Then one target leaves with its disk, and the other loses the file."""
+    """While it is away, both of its copies are removed. Then one keeper leaves with its disk, and the other loses the file."""
     a = await cluster.leader()
     b, downloader = [node for node in cluster.nodes if node is not a]
     async with guest(cluster) as leaving:
@@ -117,9 +117,8 @@ async def test_returning_node_keeps_last_copy(cluster: Cluster, web: Origin) -> 
             tasks[target] = await download(downloader, web.put(f"/last-{target.name}", b"content"))
             await copy(tasks[target], downloader, target)
         await downloader.stop()
-        for target, task in tasks.items():
-            await ask(a, "PATCH", f"/tasks/{task['id']}", {"deliver_to": target.name})
-            await task_when(a, task, lambda found: not found["delivering"], "it is delivered")
+        for task in tasks.values():
+            await ask(a, "DELETE", f"/tasks/{task['id']}/copies/{downloader.name}")
         await leaving.stop()
         shutil.rmtree(leaving.downloads)
         await ask(a, "DELETE", f"/nodes/{leaving.name}?force=true")
