@@ -636,7 +636,7 @@ class NodeClient:
                 yield block
 
     async def copy(self, ref: str, node: str) -> TaskResource:
-        """Copy the files of a completed task to another node, by name or id. Its `transfers` show the progress."""
+        """Copy the files of a downloaded task to another node, by name or id. Its `transfers` show the progress."""
         return await self._patient().send(
             "POST", fill_path(routes.TASK_COPY, ref), MoveRequest(node=node), TaskResource, idempotent=False
         )

@@ -177,7 +177,7 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
 @routes.operation(
     "post",
     paths.TASK_COPY,
-    "Copy the files of a completed task to another node, or repair those that it has",
+    "Copy the files of a downloaded task to another node, or repair those that it has",
     task_resources.TaskResource,
     body=requests.MoveRequest,
     example={"node": "nas"},
