@@ -419,7 +419,7 @@ class EventHub:
             return True
         # The reason shown for a task that waits, reuses a file or has copies also depends on other tasks and on the nodes.
         may_change = task.state in (TaskState.PENDING, TaskState.QUEUED) or bool(task.source or task.copies)
-        is_moving = task.delivery_due or any(copy.job or copy.verify for copy in task.copies)
+        is_moving = task.state is TaskState.DELIVERING or any(copy.job or copy.verify for copy in task.copies)
         return is_moving or (may_change and self._tick % REASON_TICKS == 0)
 
     def _refresh_tasks(self, ids: Iterable[str], updates: dict[str, bytes], gone: set[str]) -> None:

@@ -158,7 +158,8 @@ def add_files(
     described, if any. `is_seeding` says whether aria2 goes on seeding; see `will_seed`.
     """
     if not result.file_count:  # A dry run has nothing to copy or deliver.
-        return state.transition(task, "complete", at, result=result, copies=(), not_before=0, **NO_DATA)
+        task = replace(task, result=result, copies=(), delivery_due=False)
+        return state.transition(task, "complete", at, not_before=0, **NO_DATA)
     node = task.node or ""
     registered_folder = state.members[node].folder if node in state.members else node
     folder, folders = reported.folder if reported else registered_folder, folders_of(state.members)
