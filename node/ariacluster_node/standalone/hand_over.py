@@ -268,7 +268,7 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
     if (result := _new_result(change)) is None or task.is_group:
         return task
     if result == task.result:
-        return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
+        return keepers.with_copies(task, (_as_last_checked(copy, own) for copy in task.copies), task.updated_at)
     return task if _is_in_transit(own) else replace(task, kept_manifests=(*task.kept_manifests, result.manifest))
 
 

@@ -82,8 +82,8 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
         return Kind.TASK_REMOVED
     if before and after and after.state is TaskState.COMPLETED and before.state is not TaskState.COMPLETED:
         return Kind.TASK_COMPLETED
-    if isinstance(command, Cancel) and after and after.state is TaskState.COMPLETED:
-        return None
+    if isinstance(command, Cancel) and after and after.state is not TaskState.CANCELED:
+        return None  # Only a copy or a move was canceled.
     if isinstance(command, Assign | Move) and before and after and before.data_node and not after.data_node:
         return Kind.TASK_RESTARTED
     if (kind := KIND_BY_COMMAND.get(type(command))) is not None:

@@ -165,6 +165,14 @@ def test_delivery_follows_a_new_target(target: str | None, expected: str) -> Non
     assert (cluster.settle(), cluster.task.state) == (expected, TaskState.COMPLETED)
 
 
+def test_cancel_of_a_copy_leaves_the_delivery_and_the_history_alone() -> None:
+    cluster = downloaded(deliver_to="b")
+    assert cluster.apply(WantCopy("t", "c", CopyJob.USER)) == [None]
+    entries = cluster.state.history.seq
+    assert cluster.apply(Cancel("t")) == [None]
+    assert (cluster.jobs(), cluster.task.state, cluster.state.history.seq) == ("b", TaskState.DELIVERING, entries)
+
+
 def test_canceled_delivery_keeps_its_files_and_resumes() -> None:
     cluster = downloaded(deliver_to="b")
     cluster.jobs()
