@@ -255,6 +255,7 @@ class Groups:
                 spec=replace(spec, deliver_to=target),
                 draft=draft,
                 target=target,
+                is_target_implied=not spec.deliver_to,
                 replaces=request.replace,
                 is_trusted=IS_TRUSTED.get(),
                 tree=tree,
@@ -566,7 +567,8 @@ class Groups:
     async def _commit_new(self, plan: Plan, *, paused: bool) -> None:
         await self._store_tree(plan)
         plan.group = replace(plan.group, listing=await plan.draft.store(self.listings))
-        await self.replica.change(Submit(plan.id, await self._stored(plan, plan.spec), paused=paused))
+        spec = await self._stored(plan, plan.spec)
+        await self.replica.change(Submit(plan.id, spec, paused=paused, is_target_implied=plan.is_target_implied))
 
     async def _commit_sync(self, plan: Plan, *, paused: bool) -> None:
         """Commit the plan for an existing group: run the group again if there is anything to do, or else only edit it."""

@@ -191,6 +191,8 @@ class Plan:
     draft: Draft
     target: str | None = None
     """The nodes that the request wants as keepers, as in `deliver_to`."""
+    is_target_implied: bool = False
+    """Whether neither the request nor the cluster's settings have named `target`."""
     twins: list[Task] = field(default_factory=list)
     """Duplicates of the existing group, which it absorbs: groups with the same source and folder on one of its keepers.
 

@@ -263,8 +263,7 @@ def reopened(task: Task, folders: Folders, at: int) -> Task:
         else:
             reset = replace(reset, left_out=copy.left_out)
         copies.append(reset)
-    is_due = bool(task.spec.deliver_to) and not keeping
-    return with_copies(replace(task, result=None, delivery_due=is_due), copies, at)
+    return with_copies(replace(task, result=None), copies, at)
 
 
 # -- dismissing keepers -------------------------------------------------------------------------------------------

@@ -89,14 +89,14 @@ async def test_failing_deletions_block_no_other(cluster: Cluster, web: Origin) -
     await stored_on(moved, b)
 
 
-async def test_delivered_torrent_goes_on_seeding(cluster: Cluster, web: Origin, tmp_path: Path) -> None:
+async def test_moved_torrent_goes_on_seeding(cluster: Cluster, web: Origin, tmp_path: Path) -> None:
     a, b, c = cluster.nodes
     content = os.urandom(SMALL)
     (tmp_path / "seeded.bin").write_bytes(content)
     async with torrent.swarm(tmp_path / "seeded.bin", tmp_path / "swarm") as swarm:
         task = await download(a, swarm.url, options={"seed-time": "60", "seed-ratio": "0"})
         await swarm.seeder.stop(grace=0)
-        await ask(a, "PATCH", f"/tasks/{task['id']}", {"deliver_to": b.name})
+        await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": b.name})
         await task_when(a, task, lambda found: b.name in holders(found) and not found["delivering"], "it is delivered")
         await catch_up(a, web)
 

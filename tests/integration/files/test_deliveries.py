@@ -150,7 +150,7 @@ async def test_delivery_says_that_its_source_is_away_and_continues(cluster: Clus
     async with mounted(a.downloads):
         await ask(b, "PATCH", f"/tasks/{task['id']}", {"deliver_to": b.name})
         await task_when(b, task, is_explained, "the task says what it waits for")
-    await stored_on(task, b)
+    await stored_on(task, a, b)
     assert (content_of(b.downloads / "hidden"), web.served["/hidden"]) == (b"content", 7)
 
 

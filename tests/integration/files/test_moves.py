@@ -70,7 +70,7 @@ async def test_edited_and_added_files_stay(cluster: Cluster, web: Origin, action
     (album / "added").write_bytes(b"cover")
     mine = {"added": b"cover", "edited": edit(album / "edited")}
     if action == "move":
-        await ask(a, "PATCH", f"/tasks/{task['id']}", {"deliver_to": a.name})
+        await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": a.name, "from": c.name})
     else:
         await ask(a, "DELETE", f"/tasks/{task['id']}?data=true")
     await gone(album / "untouched")

@@ -102,7 +102,7 @@ async def test_deleting_with_data_keeps_file_edited_with_its_time(cluster: Clust
 
 
 @pytest.mark.parametrize(("size", "keep_time"), [(SMALL, False), (SMALL, True), (LARGE, True)])
-async def test_delivery_to_edited_copy_brings_intact_file_first(
+async def test_move_to_edited_copy_brings_intact_file_first(
     cluster: Cluster, web: Origin, size: int, keep_time: bool
 ) -> None:
     _, b, c = cluster.nodes
@@ -112,7 +112,7 @@ async def test_delivery_to_edited_copy_brings_intact_file_first(
     await copy(task, b, c)
     edited = edit(c.downloads / folder / "f.bin", keep_time=keep_time)
 
-    await ask(b, "PATCH", f"/tasks/{task['id']}", {"deliver_to": c.name})
+    await ask(b, "POST", f"/tasks/{task['id']}/move", {"node": c.name, "from": b.name})
     await gone(b.downloads / folder / "f.bin")
     assert user_files(c.downloads / folder) == {"f.bin": edited, "f.1.bin": web.body(url)}
     assert await read(b, f"/tasks/{task['id']}/files/1") == (200, web.body(url))

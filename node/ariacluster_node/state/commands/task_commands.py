@@ -34,6 +34,8 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
 
     This is set for the tasks that users add.
     """
+    is_target_implied: bool = False
+    """Whether no user has named the group's `deliver_to`. The group may then complete without that node, on other keepers."""
 
 
 class SetFileInfo(msgspec.Struct, frozen=True, tag="set_file_info"):

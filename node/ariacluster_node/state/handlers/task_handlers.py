@@ -112,7 +112,7 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
         size=_known_size(spec),
         source=source,
         not_before=0 if command.paused else _not_before(spec.not_before, at),
-        delivery_due=bool(spec.deliver_to),
+        delivery_due=bool(spec.deliver_to) and not command.is_target_implied,
         request_hash=command.request_hash,
         created_at=at,
         updated_at=at,
