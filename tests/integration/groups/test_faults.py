@@ -225,7 +225,7 @@ async def test_interrupted_group_keeps_its_files_and_resumes_the_large_one(
 async def test_another_keeper_takes_over_with_what_it_has_followed(cluster: Cluster, source: Source) -> None:
     a, b, c = cluster.nodes
     source.held["059.bin"] = 0
-    group = await source.add(a, copies="all")
+    group = await source.add(a, copies="all", deliver_to=None)
     await source.arrives(b, without={"059.bin"})
     await source.arrives(c, without={"059.bin"})
     await a.kill()
