@@ -139,7 +139,7 @@ class Verification(Watch):
     def is_done(self, task: TaskResource) -> bool:
         if task is self._before[task.id] or any(copy.verifying and copy.online for copy in _copies(task)):
             return False
-        has_findings = not task.partial and any(self._finding(task, copy) for copy in _copies(task))
+        has_findings = not _unfinished_copies(task) and any(self._finding(task, copy) for copy in _copies(task))
         return not (has_findings and any(not transfer.reason for transfer in task.transfers))
 
     def changes(self, seen: list[TaskResource]) -> list[TaskResource]:
@@ -284,4 +284,9 @@ def _summary(reports: Sequence[Report]) -> str:
 
 
 def _copies(task: TaskResource) -> list[LocationResource]:
-    return [*task.locations, *task.damaged, *task.partial]
+    return [*task.locations, *task.damaged, *_unfinished_copies(task)]
+
+
+def _unfinished_copies(task: TaskResource) -> list[LocationResource]:
+    """Return the copies of a folder that is not downloaded yet. Later, a partial copy only waits for its deletion."""
+    return [] if task.result else task.partial
