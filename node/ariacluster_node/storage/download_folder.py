@@ -56,6 +56,8 @@ _WITH_ADVICE: dict[int | None, str] = {
     errno.EDQUOT: "storage.disk_full",
     errno.EFBIG: "storage.too_large",
     errno.EIO: "storage.disk_failed",
+    errno.ENOTCONN: "storage.disk_failed",
+    errno.ESTALE: "storage.disk_failed",
 }
 """The messages that name a remedy for a system error, by error number."""
 
