@@ -199,7 +199,9 @@ class Disks:
             wish = self.wishes[task_id]
             self._note(f"publishes {folder.name}/{name} of {task_id}")
             self.on_event()
-            if name in folder.files:
+            old = folder.files.get(name)
+            # A file that the user has asked to delete may be replaced before the node gets to delete it.
+            if old and (old.is_edited or not old.task or not self.wishes[old.task].is_deleted):
                 self._fail(f"a file was overwritten: {folder.name}/{name}")
             if wish.original(content) not in wish.files.values():
                 self._fail(f"wrong bytes were published: {folder.name}/{name} of {task_id}")
