@@ -220,6 +220,7 @@ class Wiring:
             self.home_networks.run,
             self.attention.run,
             self.hub_catalog.run,
+            self.adapters.stored_files.watch_disks,
         ]
 
     def cluster_services(self) -> list[Service]:

@@ -145,7 +145,6 @@ class FolderReconciler:
             async with asyncio.TaskGroup() as group:
                 for loop in (
                     self._watch_folder,
-                    self._watch_disks,
                     self._audit,
                     self.removals.run,
                     self.removals.run_slow,
@@ -320,13 +319,6 @@ class FolderReconciler:
             self._arrivals.forget_old()
             with suppress(AriaClusterError):
                 await self.fetcher.clear_solved_errors()
-            await asyncio.sleep(until_next(INTERVAL_S))
-
-    async def _watch_disks(self) -> None:
-        """Measure the further disks until cancelled. They have their own loop, because a network share may hang."""
-        while True:
-            with suppress(AriaClusterError):
-                await self._files.measure_disks()
             await asyncio.sleep(until_next(INTERVAL_S))
 
     def retry_now(self) -> None:

@@ -49,6 +49,10 @@ from ariacluster_node.storage.safe_paths import (
 )
 from ariacluster_node.storage.superseded_files import SupersededFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
+from ariacluster_node.system.concurrency import until_next
+
+MEASURE_INTERVAL_S = 2.0
+"""Seconds between two measurements of the further disks, and so the longest time until a new mount is noticed."""
 
 ROWS_PER_SAMPLE = 100
 """How many files are checked at a time to find out whether a removed group has any left. Usually, the first one exists."""
@@ -104,6 +108,13 @@ class StoredFiles(CheckedFiles):
                 wanted = self._folder.staging_for(dir) / task_id
             current = self._folder.work_folder(task_id) if os.path.lexists(current) else wanted
         return current, wanted
+
+    async def watch_disks(self) -> None:
+        """Keep `disks` up to date until cancelled. That is a service of its own, because a network share may hang."""
+        while True:
+            with suppress(Unavailable):
+                await self.measure_disks()
+            await asyncio.sleep(until_next(MEASURE_INTERVAL_S))
 
     async def measure_disks(self) -> None:
         """Update `disks`. Raises `Unavailable`."""
