@@ -13,7 +13,7 @@ from typing import Any
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Task
+from ariacluster.domain.task import Task, TaskState
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.commands import Undrain
@@ -38,6 +38,7 @@ DOWNLOADS = {
 """By link. They share names and contents."""
 
 REQUESTS = {"add": 2, "edit": 2, "copy": 3, "move": 4, "verify": 1, "retry": 2, "cancel": 1, "remove": 1, "read": 3}
+REQUESTS |= {"remove_copy": 2}
 CHANGES = {"change_file": 2, "delete_file": 3, "move_file": 1, "link_file": 1, "create_file": 1, "unmount": 1}
 FAULTS = {"kill": 1, "crash": 3, "reinstall": 0.5, "lose": 0.3, "expel": 0.3, "cut": 1, "lag": 1, "mute": 1}
 FAULTS |= {"slow": 2, "hang": 0.2, "disk_error": 1, "damage": 1, "drain": 0.5}
@@ -141,6 +142,19 @@ class Steps:
         self._disks.wishes[task.id].moved_to.add(target.name)
         what = f"moves {task.id} from {source and source.name} to {target.name}"
         self._ask(what, lambda node: node.task_actions.move(task.id, target, source))
+
+    def remove_copy(self) -> None:
+        task, members = self._task(), self._cluster.truth.members.values()
+        holder = self._rng.choice([one for one in members if task.copy_in(one.folder)])
+        self._note_removal(task, holder.name)
+        what = f"removes the copy of {task.id} on {holder.name}"
+        self._ask(what, lambda node: node.task_actions.remove_copy(task.id, holder))
+
+    def _note_removal(self, task: Task, _name: str) -> None:
+        """A removal may lower the task's `copies`, and its files may then complete it in any other folder."""
+        wish = self._disks.wishes[task.id]
+        wish.copies += [1] if any(wish.copies) else []
+        wish.moved_to.update(self._cluster.machines if task.state is not TaskState.COMPLETED else ())
 
     def verify(self) -> None:
         self._act("verify", self._task())

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from ariacluster.domain.causes import details_of, http_status_in
 from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.path_patterns import group_selector
-from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster_node.state.file_locations import folders_of
 from tests.file_simulation.cluster import Cluster
@@ -121,7 +121,7 @@ class GroupChecks:
     def _keepers(self, group: Task) -> set[Folder]:
         """Return those that the user has asked for, and those that the table claims."""
         members = {member.folder for member in self._cluster.truth.members.values()}
-        copies = [copy for copy in group.copies if copy.folder in members]
+        copies = [copy for copy in group.copies if copy.folder in members and copy.state is not CopyState.WANTED]
         claimed = [copy for copy in copies if copy.is_keeper] or copies
         return self._disks.keepers(group.id) | {self._markers[copy.folder] for copy in claimed}
 

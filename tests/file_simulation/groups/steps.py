@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from random import Random
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import CopyState, TaskState
+from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from tests.file_simulation.cluster import Cluster, Node, answered
@@ -18,7 +18,7 @@ from .disks import GroupDisks
 
 REQUESTS = {"add": 2, "sync": 3, "update": 3, "exclude": 0.5, "edit": 1, "copy": 2, "move": 3, "verify": 1}
 REQUESTS |= {"pause": 1, "resume": 2, "retry": 2, "cancel": 1, "remove": 1, "read": 1, "interrupted_update": 3}
-REQUESTS |= {"add_without_keeper": 1}
+REQUESTS |= {"add_without_keeper": 1, "remove_copy": 2}
 CHANGES = {"commit": 2, "spoil": 1, "change_file": 1.5, "delete_file": 2, "create_file": 0.5, "unmount": 1}
 CHANGES |= {"roll_back": 0.5, "supply_model": 0.5}
 
@@ -113,6 +113,9 @@ class GroupSteps(Steps):
         self._disks.released[group.id].add(self._cluster.machines[source.name].folder)
         what = f"moves {group.id} from {source.name} to {target.name}"
         self._ask(what, lambda node: node.task_actions.move(group.id, target, source))
+
+    def _note_removal(self, task: Task, name: str) -> None:
+        self._disks.released[task.id].add(self._cluster.machines[name].folder)
 
     def pause(self) -> None:
         self._act("pause", self._task())
