@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from ariacluster.domain.file_names import STAGING
-from ariacluster.domain.task import CopyState, Task, TaskState
+from ariacluster.domain.task import Copy, CopyState, Task, TaskState
 
 from .cluster import Cluster, Machine
 from .disks import Folder
@@ -64,7 +64,7 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
             is_intact = copy.state is CopyState.STORED and cluster.disks.had_all(folder, task.id, 0)
             if not (is_intact or copy.is_temporary):  # a crash may have interrupted its deletion
                 yield f"the untouched copy in {folder.name} is not intact"
-        if folder and copy.state is CopyState.STORED and copy.error and not copy.job:
+        if folder and copy.state is CopyState.STORED and copy.error and not (copy.job or _is_doubted(copy)):
             yield f"an old error is left in {folder.name}"
     stored = [copy for copy in task.copies if copy.state is CopyState.STORED and copy.folder in folders]
     intact = [copy for copy in stored if folders[copy.folder].has_all(task.id, wish)]
@@ -79,11 +79,17 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
     ):
         yield "a job does not end"
     wanted = len(folders) if task.spec.copies == "all" else int(task.spec.copies or 1)
-    if len(intact) > wanted and not any(copy.job for copy in task.copies):
-        yield from (f"the temporary copy in {folders[one.folder].name} is left" for one in intact if one.is_temporary)
+    if sum(copy.is_keeper for copy in intact) >= wanted and not any(copy.job for copy in task.copies):
+        left = (copy for copy in intact if copy.is_temporary and not _is_doubted(copy))
+        yield from (f"the temporary copy in {folders[copy.folder].name} is left" for copy in left)
     possible = len(folders.keys() - {copy.folder for copy in task.copies if copy.left_out})
     if len(intact) < min(possible, wanted):
         yield "copies are lacking"
+
+
+def _is_doubted(copy: Copy) -> bool:
+    """Return whether a temporary copy stays and says why: its attributes have changed before it had digests."""
+    return copy.is_temporary and bool(copy.damage) and copy.error.startswith("copy.doubted")
 
 
 def _is_target(task: Task, machine: Machine) -> bool:

@@ -473,7 +473,8 @@ class FolderReconciler:
         if task.result is None:
             return
         known = {head.id for head in await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))}
-        if copy is None and task.result.manifest in known:
+        is_unlisted = copy is None or (copy.state is CopyState.WANTED and not copy.is_keeper)
+        if is_unlisted and task.result.manifest in known:
             await self._files.finish_publishing(task.result.manifest)
             await self.fetcher.check(task)
         elif copy and is_responsible and copy.state is not CopyState.WANTED:

@@ -343,9 +343,12 @@ class ProvenDeletion:
             await self._replica.change(RecordIncident(kind, self._replica.node_id, shorten(detail, MAX_MESSAGE_CHARS)))
 
     def _provers(self, task: Task) -> list[str]:
-        """Return the keepers that can prove their copies now, the best first. A temporary copy is no proof: it may go, too."""
+        """Return the keepers that can prove their copies now, the best first.
+
+        A temporary copy is no proof, because it may go, too. Neither is a copy whose bytes are still being verified.
+        """
         stored = stored_folders(task, self._folders())
-        return [copy.folder for copy in task.copies if copy.folder in stored]
+        return [copy.folder for copy in task.copies if copy.folder in stored and not copy.verify]
 
     def _folders(self) -> Folders:
         return folders_of(self._replica.state.members)

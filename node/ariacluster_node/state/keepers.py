@@ -208,10 +208,12 @@ def with_keepers_of_download(task: Task, folder: str, folders: Folders, at: int)
 
 
 def with_found_copy(task: Task, copy: Copy, at: int) -> Task:
-    """Return the task with a copy that it didn't list, but that a node has found in its folder. That folder is a keeper."""
+    """Return the task with a copy that it didn't list, but that a node has found in its folder. The files stay there."""
     if task.is_group:
         # The folder may have outdated files, so it gets the job of comparing them with the result.
         return with_job(with_copy(task, replace(copy, state=CopyState.PARTIAL), at), copy.folder, CopyJob.USER, at)
+    if copy.state is CopyState.DAMAGED:
+        return with_copy(task, copy, at)  # A canceled transfer has left some of the files, which stay in transit.
     return with_copy(task, replace(copy, role=CopyRole.KEEPER, arrived_at=at), at)
 
 

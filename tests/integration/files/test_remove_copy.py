@@ -51,6 +51,18 @@ async def test_folder_stays_away_after_a_sync_and_changed_files_stay(cluster: Cl
     assert user_files(b.downloads / "pair") == {"edited": edited}
 
 
+async def test_copy_stays_if_the_other_one_has_rotted(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    task = await download(a, web.put("/rotted", b"content"))
+    await steps.copy(task, a, b)
+    await steps.rot(b, task, b.downloads / "rotted")
+
+    ran = await cli(a, "rm", "rotted", "--from", a.name)
+
+    assert ran.code == 1 and f"still on {a.name}" in ran.err + ran.out, ran
+    assert content_of(a.downloads / "rotted") == b"content"
+
+
 async def test_two_removals_at_once_leave_one_copy(cluster: Cluster, web: Origin) -> None:
     a, b, _ = cluster.nodes
     task = await download(a, web.put("/twice", b"content"))

@@ -250,6 +250,9 @@ def _release_copy(state: ClusterState, task: Task, command: ReleaseCopy, at: int
     if isinstance(task.spec.copies, int):
         # The user wants to free space, so no other folder is to get a copy instead.
         task = replace(task, spec=replace(task.spec, copies=min(task.spec.copies, len(others))))
+    # As in a move, the keepers read all their bytes first, because a disk can corrupt files silently.
+    for other in others:
+        task = keepers.with_copy(task, replace(other, verify=other.state in (CopyState.STORED, CopyState.AWAY)), at)
     state.put(_after_delivery(keepers.without_copy(task, copy, folders, at), folders, at))
     return None
 
