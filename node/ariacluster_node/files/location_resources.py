@@ -31,6 +31,7 @@ from ariacluster_node.state.file_locations import (
     senders_of,
     size_of,
     stored_bytes,
+    target_folders,
 )
 from ariacluster_node.state.handlers.file_handlers import has_failed, needs_download
 
@@ -243,8 +244,8 @@ class LocationResources:
         if transfers:
             blocked = max(transfers, key=lambda transfer: transfer.reachable)
             return message("copy.waiting", node=blocked.node.name, reason=_reason_of(blocked))
-        if is_delivering:
-            return message("file_error.no_target", node=self._state.name_of(task.spec.deliver_to or ""))
+        if is_delivering and not target_folders(task, self._folders) and task.spec.deliver_to:
+            return message("file_error.no_target", node=self._state.name_of(task.spec.deliver_to))
         return "copy.too_few" if copy_placement.lacks_copies(task, self._folders) else ""
 
     def _progress(self, task: Task, member: Member) -> Progress | None:
