@@ -1012,10 +1012,10 @@ async def test_task_reassigned_during_round_is_not_started(site: FakeSite) -> No
     node, other = await site.up("ab")
     open_folder = node.storage.open
 
-    async def slow(task_id: str, *, discard_existing: bool) -> Path:
+    async def slow(task_id: str, *, discard_existing: bool, dir: str = "") -> Path:
         if task_id == A:
             await site.commit(Move(A, 2, other.me.id, ""), Move(B, 2, other.me.id, ""))
-        return await open_folder(task_id, discard_existing=discard_existing)
+        return await open_folder(task_id, discard_existing=discard_existing, dir=dir)
 
     node.storage.open = slow  # type: ignore[method-assign]
     async with working(node):
