@@ -41,6 +41,7 @@ from ariacluster_node.state.file_locations import (
     copies_with_files,
     folders_of,
     folders_with_files,
+    is_awaited,
     is_wanted_in,
     other_keepers,
     short_hash,
@@ -233,6 +234,10 @@ def _without_copy(task: Task, cluster: ClusterState, me: str) -> Task:
 def _replaces(change: LocalChange, own: Task, known: Task, cluster: ClusterState, me: str) -> bool:
     """Return whether the local version of a task can take the place of the cluster's as a whole."""
     if task_hash(known) != task_hash(change.base) or _stops_only_here(own, known, cluster, me):
+        return False
+    # The node has completed the group without the keepers that it couldn't reach. The cluster waits for those that it can.
+    has_completed = own.state is TaskState.COMPLETED and own.result != change.base.result
+    if own.is_group and has_completed and is_awaited(own, folders_of(cluster.members)):
         return False
     # A node that has taken over a delivery has discarded the task's result. The cluster keeps it, and can still deliver it.
     return own.result == change.base.result or not _is_delivery(change.base, cluster, me)

@@ -209,6 +209,8 @@ def test_group_is_completed_without_the_keepers_that_are_lost() -> None:
     alone.lose()
     assert alone.state.tasks["t"].state is TaskState.COMPLETED
     alone.hand_over()
+    # The cluster can reach them.
+    assert cluster.task.state is TaskState.DELIVERING
     assert cluster.settle() == "abcd"
 
 
