@@ -112,8 +112,12 @@ def _expected_folders(task: Task, folders: Folders, stored: set[str], paths: Del
 
 
 def _first_targets(task: Task, folders: Folders) -> set[str]:
-    """Return the targets without which the task can't complete. They count for `copies` even while they are away."""
-    return set() if task.state is TaskState.COMPLETED else set(due_targets(task, folders))
+    """Return the targets without which the task can't complete, if they count for `copies` even while they are away.
+
+    Once the task is downloaded, they do so only if a temporary copy stands in for them.
+    """
+    lacks_stand_in = task.result is not None and stored_keepers(task).issuperset(reachable_copies(task, folders))
+    return set() if task.state is TaskState.COMPLETED or lacks_stand_in else set(due_targets(task, folders))
 
 
 def _is_stranded(task: Task, folders: Folders) -> bool:
@@ -193,7 +197,8 @@ def _for_rule(
     candidates = [folder for folder in candidates if folder not in blocked]
     if _first_targets(task, folders) - _coming(task, folders):
         # While a target is away, the copy in transit stands in for it, so a further folder must get the next copy.
-        candidates = [folder for folder in candidates if folder not in temporary]
+        # Until that copy exists, any folder may become the downloader.
+        candidates = [folder for folder in candidates if folder not in temporary] if temporary else []
     candidates = [
         folder
         for folder in candidates

@@ -98,6 +98,14 @@ def test_copy_in_lost_folder_is_replaced(loss: MarkLost) -> None:
     assert not lacks_copies(cluster.task, cluster.folders)
 
 
+def test_target_that_is_lost_during_the_delivery_is_replaced() -> None:
+    cluster = CopyCluster("abc")
+    cluster.download(deliver_to="b", copies=2)
+    assert cluster.jobs() == "ab"
+    cluster.apply(MarkLost("b", since=1))
+    assert (cluster.settle(), cluster.task.state) == ("ac", TaskState.DELIVERING)
+
+
 def test_copy_goes_to_node_with_room() -> None:
     cluster = CopyCluster("abcd")
     cluster.download(copies=3)
