@@ -473,7 +473,9 @@ class FolderReconciler:
         if task.result is None:
             return
         known = {head.id for head in await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))}
-        is_unlisted = copy is None or (copy.state is CopyState.WANTED and not copy.is_keeper)
+        # A keeper reports its files when it does its job, but that job rests while the task is canceled.
+        will_report = copy and copy.is_keeper and task.state not in INACTIVE
+        is_unlisted = copy is None or (copy.state is CopyState.WANTED and not will_report)
         if is_unlisted and task.result.manifest in known:
             await self._files.finish_publishing(task.result.manifest)
             await self.fetcher.check(task)
