@@ -141,12 +141,12 @@ class ProvenDeletion:
                 await delete_dropped_files(self._files, task, await self._read_page(task.listing, index))
         # A proof is valid for a minute, so each page of a group gets its own.
         pages = await self._files.pages(task.id) if task.is_group else [ALL_NUMBERS]
+        if copy.error:
+            # The last try may have failed on a later page. Without this, each retry would add log entries for the earlier ones.
+            for numbers in pages[1:]:
+                await self._proof_of_page(task, others, numbers, arrivals)
         for numbers in pages:
-            own = await self._contents(task.result.manifest, numbers)
-            if doubted := next((file for file in own.values() if file.is_doubted), None):
-                # A file that may have been edited is never deleted. Stop here, so that the cluster still counts this copy.
-                raise Conflict("copy.doubted", name=doubted.path)
-            kept, proof = await self._proof(task, others, own, arrivals)
+            kept, proof = await self._proof_of_page(task, others, numbers, arrivals)
             try:
                 await self._replica.change(DropCopy(task.id, copy.folder, kept))
             # The task was removed meanwhile. As in `drop_removed`, delete only if all proving copies have just arrived.
@@ -223,6 +223,17 @@ class ProvenDeletion:
             raise self._files.unknown()
         if findings.faults:
             raise next(iter(findings.faults.values()))
+
+    async def _proof_of_page(
+        self, task: Task, folders: Sequence[str], numbers: range, arrivals: Mapping[str, float]
+    ) -> tuple[tuple[str, ...], Proof]:
+        """Return the result of `_proof` for the files of this folder's copy that have these numbers."""
+        assert task.result is not None
+        own = await self._contents(task.result.manifest, numbers)
+        if doubted := next((file for file in own.values() if file.is_doubted), None):
+            # A file that may have been edited is never deleted. Stop here, so that the cluster still counts this copy.
+            raise Conflict("copy.doubted", name=doubted.path)
+        return await self._proof(task, folders, own, arrivals)
 
     async def _proof(
         self,

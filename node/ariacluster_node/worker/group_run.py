@@ -22,7 +22,7 @@ from ariacluster_node.files import model_folder
 from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
-from ariacluster_node.state.file_locations import folders_of, keeping_folders
+from ariacluster_node.state.file_locations import folders_of, occupied_folders
 from ariacluster_node.storage.check_results import kept_files
 from ariacluster_node.storage.disk_account import NoRoom
 from ariacluster_node.storage.group_parts import as_removed, with_error
@@ -111,7 +111,7 @@ class GroupRun:
         self._part_errors: dict[int, tuple[ManifestFile, str]] = {}
         """The files that were given up, by number, each with its manifest row and its error. The next batch records them."""
         self._edited: set[int] = set()
-        """The numbers of the files that the user has edited here, and that are fetched only for the other keepers."""
+        """The numbers of the files that the user has edited here, and that are fetched only for the other copies."""
         self._dropped: set[int] = set()
         """For a model: the numbers of the manifest rows whose files have left the group."""
         self._paths_in_error: list[str] = []
@@ -340,7 +340,7 @@ class GroupRun:
             await self._files.change_rows(self._transfer.head, dropped, as_removed)
         found.kept += (files[number] for number in findings.kept if number in wanted)
         edited, lacking = findings.edited, {}
-        fetches_edited = found is self._present and self._has_other_keepers()
+        fetches_edited = found is self._present and self._has_other_copies()
         for number, entry in wanted.items():
             row, fault = files.get(number), faults.get(number)
             if row is None or not row.is_for(entry):
@@ -356,10 +356,11 @@ class GroupRun:
                 found.add(row)
         return lacking, {number for number, row in files.items() if row.error}
 
-    def _has_other_keepers(self) -> bool:
+    def _has_other_copies(self) -> bool:
+        """Return whether another folder needs this one to have the downloaded bytes: to fetch them, or to delete its own."""
         state = self._replica.state
-        keepers = keeping_folders(state.tasks.get(self._group.id, self._group), folders_of(state.members))
-        return any(folder != self._files.folder for folder in keepers)
+        others = folders_of(state.members).keys() - {self._files.folder}
+        return not others.isdisjoint(occupied_folders(state.tasks.get(self._group.id, self._group)))
 
     async def _download(self, number: int, entry: Entry, *, has_failed: bool) -> None:
         """Download one file, and add the file or its error to the next batch. Raises errors that concern the whole node."""
@@ -376,7 +377,7 @@ class GroupRun:
         except GatewayError as error:
             if error.kind is FailureKind.NODE and error.code != retry.FILE_SYSTEM_LIMIT:
                 raise
-            # An edited file is fetched only for other keepers, and they report it themselves if they lack it.
+            # An edited file is fetched only for other copies, and they report it themselves if they lack it.
             if number not in self._edited:
                 self._give_up(number, entry, error)
         else:

@@ -1,0 +1,87 @@
+"""Exact series of events that random rounds seldom find."""
+
+import asyncio
+
+from ariacluster.domain.task import CopyState, Task, TaskState
+from ariacluster.protocol.groups import SyncRequest
+
+from .cases.rounds import CaseRound, User
+from .cases.table import FILE, FOLDER, NODES, Case
+from .cluster import Machine, answered
+from .disks import Folder
+from .origin import MODEL
+
+
+class Story(CaseRound):
+    """Three nodes, of which `a` downloads. A subclass tells what happens."""
+
+    def __init__(self, kind: str) -> None:
+        super().__init__(Case("", [], []), kind, "a")
+
+    async def _play(self) -> None:
+        cluster = self._cluster
+        for name, folder in zip(NODES, self._disks.folders, strict=True):
+            cluster.machines[name] = Machine(cluster, name, folder, {"name": name})
+        for machine in cluster.machines.values():
+            machine.start()
+        await asyncio.sleep(2)
+        self._user = User(cluster, self._kind, "a")
+        await self._tell(*self._disks.folders[:2])
+
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        raise NotImplementedError
+
+    async def _do(self, steps: str) -> None:
+        for step in steps.split(";"):
+            await self._take_step(self._user, step)
+
+    @property
+    def _task(self) -> Task:
+        [task] = self._cluster.truth.tasks.values()
+        return task
+
+
+class CanceledAfterCrash(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._user.run("add --deliver-to b")
+        while not b.files:
+            await self._disks.on_event.wait(1)
+        self._cluster.machines["b"].kill()
+        await self._do("cancel")
+        assert (self._task.state, self._task.copies[1].state) == (TaskState.CANCELED, CopyState.WANTED)
+        await self._do("wake b")
+        await self._settle()
+        assert [copy.state for copy in self._task.copies] == [CopyState.STORED, CopyState.STORED]
+        await self._do("retry")
+        await self._expect("completed on b", quiet_s=1)
+
+
+def test_keeper_reports_the_files_that_it_has_published_just_before_a_crash_and_a_cancel() -> None:
+    CanceledAfterCrash(FILE).play()
+
+
+class EditedOnTheOnlyKeeper(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        self._origin.change(["doc/0", "doc/1", "q2"])
+        await self._do("add --deliver-to a; copy b; sleep b; rm --from b")
+        self._origin.change(["q2"])
+        await self._sync()
+        self._disks.take(a, path := f"{MODEL}/q2")
+        (a.root / path).write_bytes(b"edited")
+        await self._do("wake b")
+        # The first page has been deleted, and the retries for the second one add nothing to the log.
+        await self._settle()
+        assert path in b.files
+        await self._sync()
+        await self._settle()
+        assert (b.files, (a.root / path).read_bytes()) == ({}, b"edited")
+
+    async def _sync(self) -> None:
+        node = self._cluster.machines["a"].node
+        assert node
+        await answered(node, node.groups.sync(self._task.id, SyncRequest(replace=True, force=True)))
+        await self._wait_until_quiet(1)
+
+
+def test_old_copy_waits_quietly_for_the_original_of_an_edited_file_which_a_sync_fetches() -> None:
+    EditedOnTheOnlyKeeper(FOLDER).play()
