@@ -49,7 +49,9 @@ def when_verified(cluster: Cluster) -> Iterator[str]:
             listed = [file.path for file in task.files_in(copy)] if copy and copy.state is not CopyState.WANTED else []
             own = {path: file for path, file in folder.files.items() if file.task == task.id}
             is_intact = [path in own and own[path].content for path in listed] == list(wish.files.values())
-            if copy and is_intact != (copy.state is CopyState.STORED):
+            # A file that the user has put back stays missing if another task has taken its path in the meantime.
+            has_lost_path = is_intact and any(folder.last_owners[path] != task.id for path in listed)
+            if copy and is_intact != (copy.state is CopyState.STORED) and not has_lost_path:
                 yield f"the copy in {folder.name} is not {copy.state}: {task}"
             # Files of an attempt that has lost stay until there is proof.
             if is_stored and (unlisted := [path for path in own if path not in listed and not own[path].may_stay]):

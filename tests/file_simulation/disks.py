@@ -82,6 +82,8 @@ class Folder:
     def __init__(self, root: Path) -> None:
         self.root, self.name = root, root.name
         self.files: dict[str, File] = {}
+        self.last_owners: dict[str, str] = {}
+        """The task that has last published a file at each path, even if that file is gone."""
         self.away: str | None = None
         (root / USB).mkdir(parents=True)
 
@@ -125,6 +127,8 @@ class Disks:
         self.on_event = WakeEvent()
         """Called at the moments after which a step may do the most harm."""
         self._copied: Counter[tuple[str, str, bytes]] = Counter()
+        self._half_published: set[str] = set()
+        """The staged files that have been linked to their targets, and have yet to be unlinked."""
         self._proofs: list[tuple[Folder, str, float, float]] = []
         self._taken: list[tuple[Folder, File, float]] = []
         self._note, self._fail = note, fail
@@ -146,7 +150,9 @@ class Disks:
                 result = None if name == "fsync" else call(*args, **options)
                 if name == "unlink":
                     above = options.get("dir_fd")
-                    self._on_deleted(Path(os.readlink(f"/proc/self/fd/{above}") if above else "", args[0]))
+                    path = Path(os.readlink(f"/proc/self/fd/{above}") if above else "", args[0])
+                    self._half_published.discard(str(path))
+                    self._on_deleted(path)
                 elif name in ("link", "rename", "replace"):
                     self._on_moved(os.fspath(args[0]), Path(args[1]))
                 return result
@@ -206,8 +212,12 @@ class Disks:
             if wish.original(content) not in wish.files.values():
                 self._fail(f"wrong bytes were published: {folder.name}/{name} of {task_id}")
             folder.files[name] = File(content, task_id, time.time(), is_download := "/copies/" not in source)
+            folder.last_owners[name] = task_id
             self.arrivals[key := (folder.name, task_id, wish.original(content))] += 1
-            self._copied[key] += not is_download
+            # If the user takes a file away after a crash between its link and its unlink, no node can tell that it was there.
+            self._copied[key] += not (is_download or source in self._half_published)
+            if os.path.lexists(source):
+                self._half_published.add(source)
             wish.downloads[content] += is_download
             if self._copied[key] > wish.most_arrivals(folder):
                 self._fail(f"a file has returned: {folder.name}/{name} of {task_id}")

@@ -12,10 +12,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.task import FINAL, CopyState, Task, TaskState
 from ariacluster_node.state.commands import Proposal, Remove, ReportCopy
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage import download_folder
+from ariacluster_node.worker.staging_index import RESCAN_INTERVAL_S
 from tests.support.models.state_changes import illegal_changes
 
 from . import checks
@@ -89,6 +91,9 @@ class Round(Timeline):
     async def _play(self) -> None:
         cluster = self._cluster
         await self._play_and_heal(steps := Steps(cluster, self._rng, self.note, self.fail))
+        # Only the worker's next scan finds the files that a task has left on a second disk while that was not mounted.
+        if any(any(folder.root.glob(f"{USB}/{STAGING}/*/{'?' * 16}/*")) for folder in self._disks.folders):
+            await asyncio.sleep(RESCAN_INTERVAL_S)
         for problem in checks.when_settled(cluster):
             self.fail(problem)
         await steps.verify_all()

@@ -8,6 +8,7 @@ from ariacluster.domain.path_patterns import group_selector
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster_node.state.file_locations import folders_of
+from ariacluster_node.storage.interface import ORIGINALS
 from tests.file_simulation.cluster import Cluster
 from tests.file_simulation.disks import Folder
 from tests.file_simulation.origin import MODEL
@@ -140,7 +141,16 @@ class GroupChecks:
         untouched = [path for path in entries if (folder, path) not in self._disks.touched_at]
         if self._is_shared(folder):
             return [path for path in untouched if path not in folder.files]
-        return [path for path in untouched if not self._origin.is_right(path, entries[path], _content(folder, path))]
+        contents = ((path, self._offered(group, folder, path)) for path in untouched)
+        return [path for path, content in contents if not self._origin.is_right(path, entries[path], content)]
+
+    def _offered(self, group: Task, folder: Folder, path: str) -> bytes | None:
+        """Return the content of the group's file. It waits in `ORIGINALS` if the old one may have been edited."""
+        reports = (copy.kept for copy in group.copies if self._markers[copy.folder] is folder)
+        is_reported = any(kept and path in kept.paths for kept in reports)
+        is_doubted = is_reported and path in folder.files and folder.files[path].may_stay
+        displaced = f"{ORIGINALS}/{group.id}/{path}"
+        return _content(folder, displaced if is_doubted and displaced in folder.files else path)
 
     def _is_shared(self, folder: Folder) -> bool:
         """Return whether two groups have been in the folder. One may have borrowed a file that the other replaces."""
@@ -155,7 +165,7 @@ class GroupChecks:
         for path in self._origin.entries(group):
             silent = (one for one in keepers if not self._reports_older(group, one, path))
             untouched = (one for one in silent if (one, path) not in self._disks.touched_at)
-            if len({_content(folder, path) for folder in untouched if not self._is_shared(folder)}) > 1:
+            if len({self._offered(group, folder, path) for folder in untouched if not self._is_shared(folder)}) > 1:
                 yield f"{group.id} {when} its keepers have two versions of {path}"
 
     def _reports_older(self, group: Task, folder: Folder, path: str) -> bool:

@@ -5,10 +5,12 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from random import Random
 
+from ariacluster.domain.causes import http_status_in
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
+from ariacluster_node.state.file_locations import folders_of
 from tests.file_simulation.cluster import Cluster, Node, answered
 from tests.file_simulation.disks import BLOCK_BYTES, Folder
 from tests.file_simulation.origin import INDEX, MODEL, SIZES, link_of
@@ -213,6 +215,23 @@ class GroupSteps(Steps):
                 await answered(node, node.groups.sync(group.id, SyncRequest(replace=True, force=True)))
             if group.state is TaskState.PAUSED:
                 await answered(node, node.task_actions.run_action("resume", group.id))
+
+    async def give_up_lost_files(self) -> bool:
+        """Exclude the files that the source has deleted and a lost node may have, as the group's error advises.
+
+        A group waits for such a file, because the node may only be asleep. Return whether there were any.
+        """
+        truth, has_excluded = self._cluster.truth, False
+        lost = {folder_id for folder_id, folder in folders_of(truth.members).items() if folder.is_lost}
+        for group in list(truth.tasks.values()):
+            paths = (path.removeprefix(f"{INDEX}/") for path in self._origin.entries(group))
+            gone = [path for path in paths if path not in self._origin.versions]
+            has_failed = group.state is TaskState.FAILED and http_status_in(group.reason) == 404
+            if has_failed and gone and not group.is_model and any(map(group.copy_in, lost)):
+                self._note(f"the user gives up {gone} of {group.id}")
+                await answered(node := self._node(), node.groups.sync(group.id, SyncRequest(exclude=gone, force=True)))
+                has_excluded = True
+        return has_excluded
 
     async def delete_all(self) -> None:
         for group_id in list(self._cluster.truth.tasks):
