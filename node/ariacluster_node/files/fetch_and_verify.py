@@ -390,8 +390,10 @@ class CopyFetcher:
                 await into.finish(files)
                 return known
         source = PeerSource(self._peers, lambda: self._locate(task_id), lambda: self._upstream(task_id))
+        task = self._current(task_id)
+        are_all_damaged = task.result is not None and not reachable_copies(task, self._folders())
         transfer = self.transfers[task_id] = Transfer(
-            source, into, throttles=[self._bandwidth.throttle], slots=self._slots
+            source, into, throttles=[self._bandwidth.throttle], slots=self._slots, may_lack_files=are_all_damaged
         )
         try:
             with self._bandwidth.used_by(transfer):

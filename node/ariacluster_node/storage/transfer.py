@@ -121,7 +121,8 @@ class Transfer:
     """Fetches the files of `source` into `incoming`, and verifies each block.
 
     `slots` limits the concurrent transfers. A transfer holds a slot only while it can fill the link: not for a few bytes,
-    and not while it waits for a running download, a speed limit or a slow node.
+    and not while it waits for a running download, a speed limit or a slow node. If the source `may_lack_files`, nothing is
+    read ahead until the first piece has arrived, so that endless retries for a lost file cause no traffic.
     """
 
     def __init__(
@@ -131,6 +132,7 @@ class Transfer:
         *,
         throttles: Sequence[Throttle] = (),
         slots: asyncio.Semaphore | None = None,
+        may_lack_files: bool = False,
     ) -> None:
         self.total = 0
         """The bytes of all wanted files."""
@@ -142,6 +144,7 @@ class Transfer:
         self._incoming = incoming
         self._throttles = throttles
         self._slots = slots
+        self._reads_ahead = not may_lack_files
         self._files: dict[int, _Arriving] = {}
         self._written = asyncio.Condition()
         self._received = SpeedMeter()
@@ -245,6 +248,7 @@ class Transfer:
                     await slot.aclose()
                 await self._incoming.write(number, offset, data := await reading)
                 flight.popleft()
+                self._reads_ahead = True
                 self._files[number].length = offset + len(data)
                 async with self._written:
                     self._written.notify_all()
@@ -265,6 +269,8 @@ class Transfer:
 
     def _window(self) -> int:
         """Return how many pieces should be under way at the current speed."""
+        if not self._reads_ahead:
+            return 1
         since = loop_time() - READ_AHEAD_S
         latest = islice(reversed(self._received.counts), MAX_PIECES_IN_FLIGHT)
         return max(PIECES_IN_FLIGHT, sum(length for at, length in latest if at > since) // PIECE_BYTES)

@@ -76,6 +76,19 @@ async def test_transfer_resumes_from_another_source(tmp_path: Path) -> None:
     assert files_in(tmp_path) == {"1": DATA} and second.sent == len(DATA) - 5 * MIB
 
 
+async def test_source_that_may_lack_files_sends_nothing_beyond_a_missing_one(tmp_path: Path) -> None:
+    class Damaged(Sender):
+        async def read(self, number: int, offset: int, length: int) -> bytes:
+            if number == 1:
+                await asyncio.sleep(0)
+                raise Unavailable("The file is missing.")
+            return await super().read(number, offset, length)
+
+    with pytest.raises(Unavailable, match="is missing"):
+        await Transfer(sender := Damaged(b"1", b"2"), IncomingFiles(tmp_path), may_lack_files=True).run()
+    assert sender.sent == 0
+
+
 async def test_leftovers_of_other_files_are_replaced_however_many(tmp_path: Path) -> None:
     write(tmp_path, {str(number): b"stale"[:number] for number in range(1, 9)})
     await Transfer(Sender(*[b"new"] * 8), IncomingFiles(tmp_path)).run()
