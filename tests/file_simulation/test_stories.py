@@ -1,9 +1,13 @@
 """Exact series of events that random rounds seldom find."""
 
 import asyncio
+import errno
+from pathlib import Path
+from unittest.mock import patch
 
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.groups import SyncRequest
+from ariacluster_node.storage.download_folder import DownloadFolder
 
 from .cases.rounds import CaseRound, User
 from .cases.table import FILE, FOLDER, NODES, Case
@@ -58,6 +62,25 @@ class CanceledAfterCrash(Story):
 
 def test_keeper_reports_the_files_that_it_has_published_just_before_a_crash_and_a_cancel() -> None:
     CanceledAfterCrash(FILE).play()
+
+
+class FailedStaging(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        def create_data(folder: DownloadFolder, task_id: str, staging: Path) -> Path:
+            if folder.root == a.root:
+                raise OSError(errno.EIO, "Input/output error")
+            return original(folder, task_id, staging)
+
+        original = DownloadFolder.create_data
+        with patch.object(DownloadFolder, "create_data", create_data):
+            await self._do("add --deliver-to b")
+            await self._settle()
+        assert b.files
+        assert not list(a.root.glob(f"**/{self._task.id}"))
+
+
+def test_staging_folder_that_could_not_be_prepared_is_deleted_at_once() -> None:
+    FailedStaging(FILE).play()
 
 
 class EditedOnTheOnlyKeeper(Story):

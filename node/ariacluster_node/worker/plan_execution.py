@@ -184,6 +184,8 @@ class ActionRunner:
         faulty = refused and not await self._health.check_folder()
         for (task, _), folder in zip(mine, folders, strict=True):
             if isinstance(folder, Unavailable):
+                # A part of the staging folder may have been created.
+                self._staging.invalidate()
                 outcomes[task.id] = folder if faulty else [attempt_failed(task, IO_ERROR, folder.message)]
                 continue
             self._staging.entries[task.id] = StagingFolder(None)
