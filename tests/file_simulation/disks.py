@@ -10,6 +10,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -129,6 +130,8 @@ class Disks:
         self._copied: Counter[tuple[str, str, bytes]] = Counter()
         self._half_published: set[str] = set()
         """The staged files that have been linked to their targets, and have yet to be unlinked."""
+        self._unlinked: list[tuple[Folder, File, float]] = []
+        """The published files that have lost a staged hard link, which changes their fingerprints, with the time."""
         self._proofs: list[tuple[Folder, str, float, float]] = []
         self._taken: list[tuple[Folder, File, float]] = []
         self._note, self._fail = note, fail
@@ -147,10 +150,11 @@ class Disks:
                 except BaseException:
                     self._on_interrupted()
                     raise
+                path = _path_of(args[0], options.get("dir_fd")) if name == "unlink" else None
+                if path and STAGING in path.parts:
+                    self._before_staged_unlink(path)
                 result = None if name == "fsync" else call(*args, **options)
-                if name == "unlink":
-                    above = options.get("dir_fd")
-                    path = Path(os.readlink(f"/proc/self/fd/{above}") if above else "", args[0])
+                if path:
                     self._half_published.discard(str(path))
                     self._on_deleted(path)
                 elif name in ("link", "rename", "replace"):
@@ -197,6 +201,15 @@ class Disks:
         for file in (file for folder in self.folders for file in folder.files.values()):
             if file.arrived_at == time.time() and sum(map(len, self.wishes[file.task].files.values())) > BLOCK_BYTES:
                 file.may_stay |= file.is_download
+        for folder, file, at in self._unlinked:
+            file.may_stay |= at == time.time() and not folder.has_digests(file.task, file.content)
+
+    def _before_staged_unlink(self, staged: Path) -> None:
+        for folder in (folder for folder in self.folders if folder.root in staged.parents):
+            for path, file in folder.files.items():
+                with suppress(OSError):
+                    if file.is_download and file.task in staged.parts and staged.samefile(folder.root / path):
+                        self._unlinked.append((folder, file, time.time()))
 
     def _on_moved(self, source: str, target: Path) -> None:
         for path in _visible_files(target) if self._place_of(target) else ():
@@ -253,6 +266,10 @@ def wait_for_new_ctime(path: Path) -> None:
     """The kernel's clock is the real one, and may tick only every few milliseconds."""
     while time.clock_gettime_ns(time.CLOCK_REALTIME) < path.stat().st_ctime_ns + 11_000_000:
         time.sleep(0.001)
+
+
+def _path_of(name: str, dir_fd: int | None) -> Path:
+    return Path(os.readlink(f"/proc/self/fd/{dir_fd}") if dir_fd else "", name)
 
 
 def _visible_files(path: Path) -> Iterator[Path]:
