@@ -136,8 +136,9 @@ MUTATIONS = {
     ),
     "sleeping-keeper": Mutation(
         keepers.reopened,
-        "copy.folder in keeping or copy.is_keeper",
-        "copy.folder in keeping and folders[copy.folder].takes_files",
+        "keeping = ",
+        "task = with_copies(task, [c if folders[c.folder].takes_files else _dismissed(c) for c in task.copies], at)"
+        "; keeping = ",
         "a keeper has lost files",
         "sl add_group:a wait add_group:b wait suspend:b update:a wait",
     ),

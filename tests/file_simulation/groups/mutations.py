@@ -16,8 +16,8 @@ from tests.file_simulation.mutations import Mutation
 MUTATIONS = {
     "keepers-stay": Mutation(
         keepers.reopened,
-        "copy.folder in keeping or copy.is_keeper",
-        "copy.folder in keeping[-1:]",
+        "keeping = ",
+        "task = with_copies(task, [*map(_dismissed, task.copies[:-1]), *task.copies[-1:]], at); keeping = ",
         "a keeper has lost a file",
         "add rest add rest",
     ),
