@@ -255,7 +255,7 @@ class ProvenDeletion:
             outdated = {copy.folder for copy in task.copies if copy.kept and copy.kept.has_older}
             if folders and outdated.issuperset(folders):
                 raise Conflict("copy.only_newer", id=task.id)
-        needed = needed or proofs_needed(task)
+        needed = needed or proofs_needed(task, self._files.folder)
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")
         contents, fingerprints = _digests_of(own), set[str]()

@@ -232,12 +232,14 @@ def may_drop(task: Task, folder: str, kept: Collection[str]) -> bool:
         return False
     if task.spec.copies == ALL and not copy.left_out:
         return False  # This folder is about to become a keeper.
-    return stored_keepers(task) >= set(kept) and len(set(kept)) >= proofs_needed(task)
+    return stored_keepers(task) >= set(kept) and len(set(kept)) >= proofs_needed(task, folder)
 
 
-def proofs_needed(task: Task) -> int:
-    """Return how many keepers must prove their copies before a temporary one is deleted."""
-    return max(1, task.spec.copies) if isinstance(task.spec.copies, int) else 1
+def proofs_needed(task: Task, folder: str) -> int:
+    """Return how many keepers must prove their copies before the temporary one in `folder` is deleted."""
+    # A user who removes a copy needs the space now, and shouldn't wait for a keeper that is asleep.
+    is_removed = any(copy.left_out for copy in task.copies if copy.folder == folder)
+    return max(1, task.spec.copies) if isinstance(task.spec.copies, int) and not is_removed else 1
 
 
 def differing_paths(result: Result, paths: Sequence[str]) -> dict[int, str] | None:

@@ -37,15 +37,11 @@ class NodeSelector(NamedTuple):
     def fits(self, task: Task) -> bool:
         """Return whether the task is on this node.
 
-        A single task is on every node that keeps a copy, and on the node that downloads it until its files have been
-        delivered or moved from there. A group is on the node that runs it, and on its keepers.
+        A task is on every node whose folder may have files of it, even temporary ones. If no folder has any, it is on the node
+        of its last attempt.
         """
-        if task.is_group:
-            return task.assigned_to == self.id or self.keeps(task)
-        for copy in task.copies:
-            if copy.folder == self.folder and copy.state is not CopyState.WANTED and copy.is_keeper:
-                return True
-        return folder == self.folder if (folder := moved_to(task)) else task.node == self.id
+        holders = [copy.folder for copy in task.copies if copy.state is not CopyState.WANTED]
+        return self.folder in holders if holders else task.node == self.id
 
     def keeps(self, group: Task) -> bool:
         """Return whether this node's folder has a permanent copy of the group, even an incomplete one."""

@@ -25,8 +25,6 @@ from ariacluster_node.state.file_locations import copy_hash, folders_of
 
 Members = Mapping[str, Member]
 
-STOPPED = (TaskState.FAILED, TaskState.CANCELED)
-
 
 def named(spec: TaskSpec, members: Iterable[Member]) -> list[Member]:
     return [member for member in members if spec.deliver_to in ("all", member.id, member.name)]
@@ -129,8 +127,10 @@ def expected_refusal(command: Command, task: Task | None, members: Members) -> s
         case DropCopy(_, folder, kept):
             stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED and copy.is_keeper}
             own = task.copy_in(folder)
-            if task.spec.copies == "all":
-                is_enough = bool(kept and own and own.left_out)
+            if own and own.left_out:
+                is_enough = bool(kept)
+            elif task.spec.copies == "all":
+                is_enough = False
             else:
                 is_enough = len(set(kept)) >= int(task.spec.copies or 1)
             is_temporary = own is not None and own.role is not CopyRole.KEEPER
@@ -145,10 +145,7 @@ def expected_refusal(command: Command, task: Task | None, members: Members) -> s
             code, allowed = "invalid_transition", task.delivery_due or has_jobs
         case Edit(_, spec):
             options = spec.options if task.seeding else task.spec.options
-            if (
-                task.state in STOPPED
-                or replace(task.spec, options=options, deliver_to=spec.deliver_to, copies=spec.copies) != spec
-            ):
+            if replace(task.spec, options=options, deliver_to=spec.deliver_to, copies=spec.copies) != spec:
                 return "invalid_transition"
             allowed = spec == task.spec or command.expected_hash == spec_hash(task.spec)
     return None if allowed else code

@@ -658,16 +658,24 @@ def expected_refusal(
             allowed = row.state in {TaskState.FAILED, TaskState.CANCELED, *DOWNLOADED}
         case Relink():
             allowed = unfinished or row.state in {TaskState.PAUSED, TaskState.FAILED}
-        case Edit() if row.state not in FINAL and row.spec != command.spec:
+        case Edit() if row.state in FINAL and not _changes_only_delivery(row.spec, command.spec):
+            allowed = False
+        case Edit() if row.spec != command.spec:
             stale = command.expected_hash != spec_hash(row.spec) or command.spec.urls != row.spec.urls
             return "conflict" if stale else None
-        case Edit() | SetQueuePosition():
+        case Edit():
+            allowed = True
+        case SetQueuePosition():
             allowed = row.state not in FINAL and row.result is None
         case Cancel():
             allowed = unfinished or row.state in (TaskState.PAUSED, TaskState.DELIVERING)
         case Remove() | SetCheckpoint() | SetFileInfo():
             allowed = True
     return None if allowed else "invalid_transition"
+
+
+def _changes_only_delivery(old: TaskSpec, new: TaskSpec) -> bool:
+    return msgspec.structs.replace(old, deliver_to=new.deliver_to, copies=new.copies) == new
 
 
 def _without_sender(change: Change, proposal: Proposal) -> Change:

@@ -266,7 +266,7 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
         requests = [copy for copy in task.copies if _is_later_request(task, copy, folders)]
     else:
         return False
-    canceled = replace(task, delivery_due=False) if _was_completed(task) else task
+    canceled = replace(task, delivery_due=False) if _was_completed(task, folders) else task
     for copy in requests:
         canceled = keepers.with_copy(canceled, keepers.without_job(copy), at)
     if canceled == task:
@@ -275,20 +275,25 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
     return True
 
 
-def _was_completed(task: Task) -> bool:
+def _was_completed(task: Task, folders: Folders) -> bool:
     """Return whether the task is completed, or is a group that is delivering again only because it has got a new target."""
+    if task.state is TaskState.COMPLETED:
+        return True
     # With `copies`, the files may have reached other keepers before the first target.
-    has_new_target = task.delivery_due and not task.spec.copies and any(copy.arrived_at for copy in task.copies)
-    return task.state is TaskState.COMPLETED or (task.is_group and has_new_target)
+    had_arrived = not task.spec.copies and any(copy.arrived_at for copy in task.copies)
+    is_target_awaited = any(folders[folder].takes_files for folder in due_targets(task, folders))
+    return task.is_group and had_arrived and is_target_awaited
 
 
 def _is_later_request(task: Task, copy: Copy, folders: Folders) -> bool:
     """Return whether a folder waits for the files because of a later request: a copy, a move, or the same link added again."""
     if copy.job is CopyJob.USER:
         return True
-    is_new_keeper = copy.job is CopyJob.DELIVERY and not copy.arrived_at and is_awaited_in(copy, folders)
-    is_first_target = copy.folder in target_folders(task, folders) and not _was_completed(task)
-    return is_new_keeper and not is_first_target and any(other.arrived_at for other in task.copies)
+    if copy.job is not CopyJob.DELIVERY or copy.arrived_at:
+        return False
+    if copy.folder in target_folders(task, folders):
+        return _was_completed(task, folders)
+    return is_awaited_in(copy, folders) and any(other.arrived_at for other in task.copies)
 
 
 def _cancel_copy(state: ClusterState, task: Task, command: CancelCopy, at: int) -> Outcome:

@@ -491,15 +491,13 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
 
 
 def _may_edit_finished(task: Task, new: TaskSpec) -> bool:
-    """Return whether an edit is allowed for a downloaded task.
+    """Return whether an edit is allowed for a task whose download has ended.
 
     It may change only the delivery, the options for seeding, and limits that no longer matter.
     """
     old = task.spec
     # A new proxy could read the tracker passkeys in the task's torrent.
     is_safe = not (task.torrent and task.torrent.has_secrets) or credential_detection.has_same_route(old, new)
-    if task.state not in DOWNLOADED:
-        return False
     if task.seeding:
         is_allowed = have_same_files(old.options, new.options)
     else:
