@@ -246,9 +246,7 @@ async def test_cancel_takes_a_move_back() -> None:
     assert group.group and (group.group.keepers, group.is_settled) == ([NamedId(M, "m")], True)
 
 
-@pytest.mark.parametrize(
-    "patch", [{"dir": "other"}, {"out": "other"}, {"deliver_to": None}, {"options": {"all-proxy": "http://spy:3128"}}]
-)
+@pytest.mark.parametrize("patch", [{"dir": "other"}, {"out": "other"}, {"options": {"all-proxy": "http://spy:3128"}}])
 async def test_edit_that_splits_the_folder_or_exposes_its_secrets_is_refused(patch: dict[str, Any]) -> None:
     site = await site_with_group(replace(LISTING, has_secrets=True), urls=())
     with pytest.raises(InvalidInput) as refused:

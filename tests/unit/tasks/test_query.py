@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput
-from ariacluster.domain.task import CopyJob, FileEntry, Result
+from ariacluster.domain.task import CopyJob, CopyState, FileEntry, Result
 from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.routes import SORTS
@@ -103,10 +103,12 @@ async def test_delivered_task_is_listed_under_its_target(site: FakeSite, listing
     assert [await found(listing, node="m"), await found(listing, sort="node")] == ["5", "510234"]
     assert [(await found(listing, sort=sort))[0] for sort in ("-active", "-progress")] == ["5", "5"]
     await site.commit(report(site.leader().task(new), N, arrived=True))
-    assert [await found(listing, node=node) for node in "mn"] == ["", "15"]
+    assert [await found(listing, node=node) for node in "mn"] == ["5", "15"], "its files still take space on m"
     assert await found(listing, sort="node") == "150234"
     await site.commit(Unregister(N))
     assert await found(listing, sort="node") == "510234", "the temporary copy is the only one"
+    await site.commit(report(site.leader().task(new), M, CopyState.WANTED))
+    assert await found(listing, node="m") == ""
 
 
 async def test_search_follows_state(site: FakeSite, listing: TaskQuery) -> None:
