@@ -2,7 +2,7 @@
 
 The mount point of an unmounted disk is an ordinary folder, where downloads would fill the root disk. So the folder
 has a marker, `.ariacluster/folder/ID`, and each node that uses it stores this id in its data folder. A further disk below it
-gets a marker with its first download, and the folder records that in `.ariacluster/disks`.
+gets a marker as soon as it has one of the folder's files, and the folder records that in `.ariacluster/disks`.
 
 A download runs on the disk that gets its files. Its staging folder on the download folder's own disk then only names that disk,
 so that the download is still known while the disk is not mounted.
@@ -28,6 +28,7 @@ from ariacluster.domain.file_names import FOLDER_MARKER, STAGING
 from ariacluster.host.files import is_in_use, is_read_only, replace, sync_path
 from ariacluster.host.paths import stored_path, valid_path
 from ariacluster.messages import message
+from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, write_durably
 from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.system.disk_reserve import is_disk_full
@@ -62,6 +63,12 @@ _WITH_ADVICE: dict[int | None, str] = {
 """The messages that name a remedy for a system error, by error number."""
 
 _DISKS = f"{STAGING}/disks"
+_MOUNT_POINTS = f"{STAGING}/mount-points"
+"""Copies of the records in `_DISKS`, which stay when a user gives up a disk, until a file is published in its mount point.
+
+They show that the missing files were on that disk, so a new disk at the same place replaces it and hides nothing.
+"""
+
 _DISK_NOTE = "disk"
 """The file in a task's staging folder with the path of the further disk on which the task is downloaded."""
 
@@ -185,7 +192,8 @@ class DownloadFolder:
 
     def has_other_nodes(self) -> bool:
         """Return whether another node has used the folder. Each one creates its staging folder first."""
-        return bool(set(os.listdir(self.staging.parent)) - {self.staging.name, "folder", "disks", "manifests"})
+        known = {self.staging.name, "folder", "disks", "mount-points", "manifests"}
+        return bool(set(os.listdir(self.staging.parent)) - known)
 
     def make_staging(self) -> None:
         """Create this node's staging folder, and the marker of a new download folder."""
@@ -231,13 +239,13 @@ class DownloadFolder:
         """Check that the disk of `dir` is mounted, and return the folder for its marker, relative to the download folder.
 
         The result is empty for the download folder's own disk. Raises `Unavailable` if the disk is not mounted. Unless
-        `may_be_new` is set, it also does so for an unknown disk, which may be mounted over the expected files.
+        `may_be_new` is set, it also does so for an unknown disk that may be mounted over the expected files.
         """
         self.require_marker()
         real = Path(os.path.realpath(self.root / valid_path(dir))) if dir and "\0" not in dir else None
         if real is None or not real.is_relative_to(inside := self.root.resolve()):
             return ""
-        known, top, is_new, above = self._disks(), "", False, inside
+        known, last_known, top, is_new, above = self._disks(), "", "", False, inside
         for part in real.relative_to(inside).parts:
             here = above / part
             place = stored_path(here, inside)
@@ -246,20 +254,45 @@ class DownloadFolder:
                     raise Unavailable(
                         "storage.disk_away", folder=self.root / place, path=self.root / _DISKS / markers[0]
                     )
-                top, is_new = place, False
+                last_known, top, is_new = place, place, False
             elif here.is_dir() and (_is_other_disk(above, here) or (is_new and not os.access(above, os.W_OK))):
                 top, is_new = place, True  # The top of a disk often belongs to root, so use a writable folder below.
             above = here
-        if is_new and not may_be_new:
+        if is_new and not (may_be_new or self._given_up(dir, last_known)):
             raise Unavailable("storage.disk_covered", folder=self.root / top)
         return top
+
+    def before_publishing(self, dir: str) -> None:
+        """Check the disk of `dir` like `check_disk`, and note that a disk which is mounted there later would hide files."""
+        for marker in self._given_up(dir, self.check_disk(dir)):
+            remove(self.root / _MOUNT_POINTS / marker)
+
+    def _given_up(self, dir: str, disk: str) -> list[str]:
+        """Return the marker ids of the former disks that had `dir`, and were mounted below the disk at the path `disk`."""
+        return [
+            marker
+            for place, markers in self._disks(_MOUNT_POINTS).items()
+            if f"{dir}/".startswith(f"{place}/") and len(place) > len(disk)
+            for marker in markers
+        ]
 
     def add_disk(self, place: str) -> None:
         """Give the further disk at the relative path `place` a marker and record it, unless it is known already."""
         if place and place not in self._disks():
             self.make_shared(self.root / place / STAGING)
-            self.make_shared(self.root / _DISKS)
-            write_durably(self.root / _DISKS / _make_marker(self.root / place), os.fsencode(place))
+            marker = _make_marker(self.root / place)
+            for records in (self.root / _MOUNT_POINTS, self.root / _DISKS):
+                self.make_shared(records)
+                write_durably(records / marker, os.fsencode(place))
+
+    def add_disks_with_files(self, files_below: Callable[[str], Iterable[ManifestFile]]) -> None:
+        """Add the unknown disks onto which a user has moved files. `files_below` returns the rows to look for in a folder."""
+        for place in self._mounted().difference(self._disks()):
+            for file in files_below(place):
+                with suppress(OSError, ValueError, Unavailable):
+                    if os.lstat(self.root / file.path).st_size == file.size:
+                        self.add_disk(self.check_disk(file.path.rpartition("/")[0]))
+                        break
 
     def staging_for(self, dir: str) -> Path:
         """Return this node's staging folder on the disk of `dir`, so that files can be renamed from there into `dir`.
@@ -286,10 +319,8 @@ class DownloadFolder:
         Each comes with the message that says why it can't be used now, or with an empty string.
         """
         inside = self.root.resolve()
-        mounts = (Path(mount.mountpoint) for mount in psutil.disk_partitions(all=True))
-        mounted = {stored_path(mount, inside) for mount in mounts if inside in mount.parents}
         disks = {}
-        for place in sorted(mounted.union(self._disks())):
+        for place in sorted(self._mounted().union(self._disks())):
             try:
                 with as_unavailable("storage.cannot_read"):
                     self.check_disk(place)
@@ -300,12 +331,18 @@ class DownloadFolder:
                 disks[place] = error.message
         return disks
 
-    def _disks(self) -> dict[str, list[str]]:
+    def _mounted(self) -> set[str]:
+        """Return the relative paths below the download folder at which something is mounted."""
+        inside = self.root.resolve()
+        mounts = (Path(mount.mountpoint) for mount in psutil.disk_partitions(all=True))
+        return {stored_path(mount, inside) for mount in mounts if inside in mount.parents}
+
+    def _disks(self, records: str = _DISKS) -> dict[str, list[str]]:
         """Return the marker ids of the further disks, by their path below the download folder."""
         disks: dict[str, list[str]] = {}
         with suppress(FileNotFoundError):
-            for marker in filter(_ID.fullmatch, os.listdir(self.root / _DISKS)):
-                place = os.fsdecode((self.root / _DISKS / marker).read_bytes())
+            for marker in filter(_ID.fullmatch, os.listdir(self.root / records)):
+                place = os.fsdecode((self.root / records / marker).read_bytes())
                 if not {"", ".."} & set(place.split("/")) and valid_path(place) == place:
                     disks.setdefault(place, []).append(marker)
         return disks

@@ -335,6 +335,15 @@ class Manifests:
         rows = self._query(query, key, f"{key}\x01", head.id) or self._query(query, f"{key}/", f"{key}0", head.id)
         return _decode_file(rows[0][0]) if rows else None
 
+    def sample_below(self, dir: str) -> list[ManifestFile]:
+        """Return up to 100 rows whose files lie in the folder `dir`. They are random, so that repeated calls reach all."""
+        inside = "(path >= ? AND path < ?)"  # See `row_at` for the range.
+        rowids = f"SELECT rowid FROM files WHERE ({inside} OR {inside}) AND claim ORDER BY random() LIMIT 100"
+        bounds = (f"{key}{end}" for key in (dir, dir.lower()) for end in "/0")
+        return [
+            _decode_file(data) for (data,) in self._query(f"SELECT data FROM files WHERE rowid IN ({rowids})", *bounds)
+        ]
+
     def note(self, manifest_id: str, number: int, seen: ManifestFile, **findings: Any) -> None:
         """Change fields of a row in this node's index, but not in the journal. Do nothing if the row is no longer as `seen`."""
         query = "UPDATE files SET data = ? WHERE id = ? AND number = ? AND data = ?"

@@ -184,7 +184,7 @@ class Publisher:
 
         The folders that must be synced afterwards are added to `changed`.
         """
-        self._folder.check_disk(dir)
+        self._folder.before_publishing(dir)
         made = missing_folders(self._root, dir)  # This also rejects a symlink that has appeared since the plan.
         for path in made:
             (self._root / path).mkdir(exist_ok=True)

@@ -117,9 +117,10 @@ class StoredFiles(CheckedFiles):
             await asyncio.sleep(until_next(MEASURE_INTERVAL_S))
 
     async def measure_disks(self) -> None:
-        """Update `disks`. Raises `Unavailable`."""
+        """Update `disks`, and give a marker to new disks that have files of this folder. Raises `Unavailable`."""
 
         def measure() -> dict[str, Disk]:
+            self._folder.add_disks_with_files(self._manifests.sample_below)
             return {
                 place: Disk(problem=problem) if problem else self.account.describe(self._root / place)
                 for place, problem in self._folder.further_disks().items()

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -189,6 +190,44 @@ async def test_unmounted_disk_is_away_and_nothing_is_written_in_its_place(nodes:
 async def test_files_under_a_new_mount_are_away(folders: LocalDownloadStorage, disk: Disk) -> None:
     disk.unmount()
     manifest = await download(folders, {"film": b"1"}, dir="usb")
+    write(disk.content, {"film": b"another"})
+    disk.mount()
+    await folders.files.measure_disks()
+    assert await faults(folders, manifest) == {1: Unavailable}
+    disk.unmount()
+    assert await faults(folders, manifest) == {}, "a disk without the node's files is not missed"
+
+
+async def test_disk_that_files_were_moved_to_is_away_when_unmounted(folders: LocalDownloadStorage, disk: Disk) -> None:
+    disk.unmount()
+    manifest = await download(folders, {"film": b"1"}, dir="usb/new")
+    shutil.move(disk.place / "new", disk.content)
+    disk.mount()
+    await folders.files.measure_disks()
+    disk.unmount()
+    assert await faults(folders, manifest) == {1: Unavailable}
+
+
+def give_up(root: Path, disk: Disk) -> None:
+    """Unmount and empty the disk, and delete its record as the error advises."""
+    disk.unmount()
+    for path in (*disk.content.iterdir(), *(root / ".ariacluster/disks").iterdir()):
+        remove(path)
+
+
+async def test_files_of_a_replaced_disk_are_lost(nodes: Nodes, root: Path, disk: Disk) -> None:
+    manifest = await download(nodes.start(root), {"film": b"1"}, dir="usb/new")
+    give_up(root, disk)
+    await download(folders := nodes.start(root), {"song": b"2"}, B, "usb2")
+    assert await faults(folders, manifest) == {1: NotFound}
+    disk.mount()
+    assert await faults(folders, manifest) == {1: NotFound}
+
+
+async def test_files_in_a_former_mount_point_are_away_under_a_new_disk(nodes: Nodes, root: Path, disk: Disk) -> None:
+    await download(folders := nodes.start(root), {"film": b"1"}, dir="usb")
+    give_up(root, disk)
+    manifest = await download(folders, {"song": b"2"}, B, "usb/new")
     disk.mount()
     assert await faults(folders, manifest) == {1: Unavailable}
 
