@@ -51,8 +51,8 @@ MUTATIONS = {
         "not may_drop(task, command.folder, command.kept)",
         "False",
         "too few copies|the last copy was deleted",
-        "add rest move arrival slow move move move rest",
-        seed=11,
+        "add rest move_twice wait",
+        seed=3,
     ),
     "digests": Mutation(
         CheckedFiles._compare,

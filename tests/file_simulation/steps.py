@@ -143,6 +143,27 @@ class Steps:
         what = f"moves {task.id} from {source and source.name} to {target.name}"
         self._ask(what, lambda node: node.task_actions.move(task.id, target, source))
 
+    async def move_twice(self) -> None:
+        """Move a copy away from a slow node, ask for it there again, and move the new copy on to another keeper.
+
+        The slow node's request to delete its copy is outdated by then. This step is only for scripts.
+        """
+        task = self._task()
+        members = {member.folder: member for member in self._cluster.truth.members.values()}
+        keepers = [members[copy.folder] for copy in task.copies if copy.is_keeper]
+        first, last = keepers[0], keepers[1]
+        between = self._rng.choice([member for member in members.values() if not task.copy_in(member.folder)])
+        self._disks.wishes[task.id].requests["*"] += 3
+        what = f"moves {task.id} from {first.name} to {between.name}"
+        self._ask(what, lambda node: node.task_actions.move(task.id, between, first))
+        await self.arrival()
+        self._slow_down([one.node for one in self._machines() if one.node and one.id == first.id])
+        await asyncio.sleep(1)
+        self._ask(f"copies {task.id} to {first.name}", lambda node: node.task_actions.copy(task.id, first))
+        await asyncio.sleep(0.2)
+        what = f"moves {task.id} from {between.name} to {last.name}"
+        self._ask(what, lambda node: node.task_actions.move(task.id, last, between))
+
     def remove_copy(self) -> None:
         task, members = self._task(), self._cluster.truth.members.values()
         holder = self._rng.choice([one for one in members if task.copy_in(one.folder)])
@@ -304,8 +325,9 @@ class Steps:
         self._for_a_while(f"{node} gets no answers to its proposals", lambda: self._cluster.mute.discard(node))
 
     def slow(self) -> None:
-        nodes = self._rng.choice(([self._victim()], [one.node for one in self._machines() if one.node]))
+        self._slow_down(self._rng.choice(([self._victim()], [one.node for one in self._machines() if one.node])))
 
+    def _slow_down(self, nodes: list[Node]) -> None:
         def set_slow(is_slow: bool) -> None:
             for node in nodes:
                 node.process.is_slow = is_slow
