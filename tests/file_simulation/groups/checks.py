@@ -38,7 +38,8 @@ class GroupChecks:
         self._dropped |= {(group.id, path) for path in self._listed.get(group.id, set()) - paths}
         self._listed[group.id] = paths
         # A folder that has dropped its copy no longer knows the files that had left the group.
-        for folder in set(self._disks.folders) - {self._markers[copy.folder] for copy in group.copies}:
+        holders = {self._markers[copy.folder] for copy in group.copies if copy.state is not CopyState.WANTED}
+        for folder in set(self._disks.folders) - holders:
             for path, file in folder.files.items():
                 file.may_stay |= (file.task, usual_path(path)) in self._dropped
 
