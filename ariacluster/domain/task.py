@@ -481,11 +481,11 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def accepts_moved_files(self) -> bool:
-        """Whether the task is a subscription: a group with a schedule, and without `copies` that would restore its files.
+        """Whether the task is a subscription: a group with a schedule, and without several `copies` to keep up.
 
         A file that a user takes from a keeper is then not lost, and only a user's request brings it back.
         """
-        return self.spec.sync_schedule is not None and not self.spec.copies
+        return self.spec.sync_schedule is not None and self.spec.copies in (None, 1)
 
     @property
     def is_model(self) -> bool:

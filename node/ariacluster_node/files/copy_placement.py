@@ -181,7 +181,8 @@ def _for_rule(
     """
     damaged = {copy.folder for copy in task.copies if copy.state is CopyState.DAMAGED}
     # Damaged copies that have lost different files can repair each other.
-    may_add_up = len(damaged) > 1 and task.result is not None and task.result.file_count > 1
+    has_several = task.result is not None and task.result.file_count > 1
+    may_add_up = len(damaged) > 1 and has_several and not task.accepts_moved_files
     is_unfinished = task.state is not TaskState.COMPLETED
     has_source = is_unfinished or bool(reachable_copies(task, folders))
     if not task.spec.copies or not (has_source or may_add_up):
@@ -229,6 +230,8 @@ def lacks_copies(task: Task, folders: Folders) -> bool:
     asleep counts as having a copy, because it keeps its files or can get them when it wakes.
     """
     if task.result is None or task.is_dry_run or not task.spec.copies or task.state in INACTIVE:
+        return False
+    if task.accepts_moved_files:
         return False
     asleep = {
         name for name, folder in folders.items() if not folder.takes_files and folder.members[0].absence == "asleep"

@@ -96,3 +96,12 @@ async def test_keeper_that_has_missed_a_sync_gets_only_the_new_file(cluster: Clu
     assert (task["attention"], task["group"]["file_count"]) == (None, 2)
     assert content(place(laptop, folder)) == {"2.mp3": "2", "3.mp3": "3"}
     assert content(place(nas, folder)) == content(folder.path)
+
+
+async def test_single_copy_restores_no_moved_file(cluster: Cluster, folder: Folder) -> None:
+    nas, *_ = cluster.nodes
+    task = await subscribe(nas, folder)
+    await ask(nas, "PATCH", f"/tasks/{task['id']}", {"copies": 1})
+    (place(nas, folder) / "1.mp3").unlink()
+    assert (await check(nas, task))["attention"] is None
+    assert content(place(nas, folder)) == {"2.mp3": "2"}
