@@ -68,6 +68,7 @@ from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.hub_choice import HubChoice
+from ariacluster_node.groups.moved_files import drop_moved_files
 from ariacluster_node.groups.standalone_merge import merge_listings
 from ariacluster_node.groups.sync_timer import SyncTimer
 from ariacluster_node.links.call_backs import CallBacks
@@ -489,6 +490,7 @@ class Wiring:
         self.submissions = Submissions(
             replica, local_node, clock, self.credentials, self.documents, self.task_files.refresh, localhost_permits
         )
+        downloaded = DownloadedFiles(replica, self.listings, self.task_files)
         self.task_actions = task_actions = TaskActions(
             replica,
             node_status,
@@ -496,6 +498,7 @@ class Wiring:
             attention,
             clock,
             lambda group: why_unlinked(group, replica.state, self.hub_choice.default_hub),
+            lambda task, leaving: drop_moved_files(downloaded, clock, task, leaving),
         )
         task_index = TaskIndex(replica, node_status, clock)
         self.contents = TaskContents(self.documents, self.task_files)
@@ -509,7 +512,7 @@ class Wiring:
             task_actions=task_actions,
             lister=adapters.lister,
             listings=self.listings,
-            downloaded=DownloadedFiles(replica, self.listings, self.task_files),
+            downloaded=downloaded,
             origin_probe=adapters.origin_probe,
             clock=clock,
             localhost_permits=localhost_permits,

@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 
 import msgspec
@@ -94,8 +94,13 @@ class TaskActions:
         attention: AttentionIndex,
         clock: Clock,
         why_unlinked: Callable[[Task], str],
+        drop_moved_files: Callable[[Task, str], Awaitable[None]],
     ) -> None:
-        """`why_unlinked` returns a message if a model can't be linked into the Hugging Face cache, and else an empty string."""
+        """`why_unlinked` returns a message if a model can't be linked into the Hugging Face cache, and else an empty string.
+
+        `drop_moved_files` is awaited before a task's keepers change, with the folder that is to lose its copy, if any.
+        """
+        self._drop_moved_files = drop_moved_files
         self._why_unlinked = why_unlinked
         self._attention = attention
         self._replica = replica
@@ -109,6 +114,8 @@ class TaskActions:
         `login` is a new `user:password` for the link of a group.
         """
         task = self.find(task_id)
+        if patch.deliver_to and patch.deliver_to != task.spec.deliver_to and patch.copies in (msgspec.UNSET, None, 1):
+            await self._drop_moved_files(task, "")
         await self._submissions.edit(task.id, patch, login=login)
         edited = self.find(task.id)
         if patch.deliver_to and edited.spec.deliver_to == task.spec.deliver_to and edited.state is TaskState.COMPLETED:
@@ -180,6 +187,7 @@ class TaskActions:
         folders = folders_of(self._replica.state.members)
         if task.result and not any(copy.folder in folders for copy in task.copies):
             raise Conflict(holder_gone(self._replica.state, task))
+        await self._drop_moved_files(task, "")
         await self._replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
         return self.show(task.id)
 
@@ -189,6 +197,7 @@ class TaskActions:
         copy = task.copy_in(node.folder)
         if task.result and (copy is None or (copy.state is CopyState.WANTED and not copy.job)):
             raise Conflict("file_error.no_copy", name=name_of(task), node=node.name)
+        await self._drop_moved_files(task, node.folder)
         # A copy that the user has deleted by hand must not count as the one that stays.
         await self.refresh_copies([task.id])
         await self._replica.change(ReleaseCopy(task.id, node.folder))

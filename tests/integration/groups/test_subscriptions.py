@@ -105,3 +105,25 @@ async def test_single_copy_restores_no_moved_file(cluster: Cluster, folder: Fold
     (place(nas, folder) / "1.mp3").unlink()
     assert (await check(nas, task))["attention"] is None
     assert content(place(nas, folder)) == {"2.mp3": "2"}
+
+
+@pytest.mark.parametrize("action", ["copy", "move", "edit"])
+async def test_new_keeper_brings_no_moved_file_back(cluster: Cluster, folder: Folder, action: str) -> None:
+    nas, laptop, _ = cluster.nodes
+    task = await subscribe(nas, folder)
+    (place(nas, folder) / "1.mp3").unlink()
+    if action == "edit":
+        await ask(nas, "PATCH", f"/tasks/{task['id']}", {"deliver_to": laptop.name})
+    else:
+        await ask(nas, "POST", f"/tasks/{task['id']}/{action}", {"node": laptop.name})
+    await completed(nas, task)
+    assert content(place(laptop, folder)) == {"2.mp3": "2"}
+    assert sorted(folder.fetched) == ["1.mp3", "2.mp3"]
+
+
+async def test_copy_is_refused_if_all_files_were_moved(cluster: Cluster, folder: Folder) -> None:
+    nas, laptop, _ = cluster.nodes
+    task = await subscribe(nas, folder)
+    shutil.rmtree(place(nas, folder))
+    status, problem = await nas.call("POST", f"/tasks/{task['id']}/copy", {"node": laptop.name})
+    assert status == 409 and "ariacluster sync" in problem["detail"]
