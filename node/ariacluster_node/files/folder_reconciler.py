@@ -478,7 +478,9 @@ class FolderReconciler:
         is_unlisted = copy is None or (copy.state is CopyState.WANTED and not will_report)
         if is_unlisted and task.result.manifest in known:
             await self._files.finish_publishing(task.result.manifest)
-            await self.fetcher.check(task)
+            # Files that have stayed after the deletion of a group's copy are not a copy, see `forget_copy`.
+            if not task.is_group or (await self._files.survey(task.id)).files:
+                await self.fetcher.check(task)
         elif copy and is_responsible and copy.state is not CopyState.WANTED:
             if copy.state not in (CopyState.PARTIAL, CopyState.DROPPING):
                 findings = await self.fetcher.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)

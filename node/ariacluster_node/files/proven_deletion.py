@@ -155,10 +155,13 @@ class ProvenDeletion:
                     raise
             await self.delete(task.id, task.result.manifest, proof, numbers)
         if task.is_group:
-            await self._files.release(head_of(task, copy.folder), is_deleted=True)
-        await self._files.from_manifests(
-            lambda manifests: manifests.forget([task.result.manifest] if task.result else [])
-        )
+            head = head_of(task, copy.folder)
+            await self._files.release(head, is_deleted=True)
+            if left_over := await self._files.forget_copy(head):
+                await self.record(Kind.FILES_KEPT, left_over[0])
+        else:
+            manifest_id = task.result.manifest
+            await self._files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
         if (current := self._replica.state.tasks.get(task.id)) and (dropped := current.copy_in(copy.folder)):
             gone = replace(
                 unchanged_report(current, dropped),

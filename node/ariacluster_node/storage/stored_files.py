@@ -24,7 +24,7 @@ from ariacluster_node.storage.checked_files import CheckedFiles, read_in_thread
 from ariacluster_node.storage.disk_account import DiskAccount, allocated_bytes
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
 from ariacluster_node.storage.file_deletion import FileDeleter
-from ariacluster_node.storage.group_parts import Forecast, PartPublisher, digest_of_small, without_place
+from ariacluster_node.storage.group_parts import Forecast, PartPublisher, as_removed, digest_of_small, without_place
 from ariacluster_node.storage.group_paths import GroupPaths
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
@@ -411,6 +411,27 @@ class StoredFiles(CheckedFiles):
     async def release(self, head: Manifest, *, is_deleted: bool) -> None:
         """Pass a manifest's files to the groups that have borrowed them, before it is forgotten (`Manifests.hand_over`)."""
         await read_in_thread(lambda: self._manifests.hand_over(head, is_deleted=is_deleted))
+
+    async def forget_copy(self, group: Manifest) -> list[str]:
+        """Forget a group's deleted copy. Return the paths of the unchanged files that stay because they had left the group.
+
+        While any unchanged file stays, the manifest does too, with all rows `as_removed`. Removing the group with its
+        files then deletes these.
+        """
+
+        def staying(numbers: range) -> list[ManifestFile]:
+            rows = self._manifests.files_of(group.id, numbers, with_removed=True).values()
+            return [row for row in rows if row.claim and self._publisher.is_as_written(row)]
+
+        pages = await self.pages(group.id)
+        rows = [row for numbers in pages for row in await read_in_thread(staying, numbers)]
+        if not rows:
+            await self.from_manifests(lambda manifests: manifests.forget([group.id]))
+            return []
+        for numbers in pages:
+            listed = await read_in_thread(self._manifests.files_of, group.id, numbers)
+            await self.change_rows(group, listed.keys(), as_removed)
+        return [row.path for row in rows if not row.name]
 
     async def discard_originals(self, group_id: str) -> None:
         """Delete the displaced files that a removed group has in `ORIGINALS`."""

@@ -127,3 +127,28 @@ async def test_copy_is_refused_if_all_files_were_moved(cluster: Cluster, folder:
     shutil.rmtree(place(nas, folder))
     status, problem = await nas.call("POST", f"/tasks/{task['id']}/copy", {"node": laptop.name})
     assert status == 409 and "ariacluster sync" in problem["detail"]
+
+
+async def test_removed_copy_leaves_the_file_that_no_keeper_has(cluster: Cluster, folder: Folder) -> None:
+    nas, laptop, _ = cluster.nodes
+    task = await subscribe(nas, folder)
+    path = f"/tasks/{task['id']}"
+    await ask(nas, "POST", f"{path}/copy", {"node": laptop.name})
+    await completed(nas, task)
+    (place(nas, folder) / "1.mp3").unlink()
+    await ask(nas, "DELETE", f"{path}/copies/{laptop.name}")
+    await task_when(nas, task, lambda found: len(found["locations"]) == 1, "the laptop has deleted its copy")
+    assert f"{folder.path.name}/1.mp3" in str(await ask(nas, "GET", "/history?kind=files_kept"))
+
+    # The laptop looks at its folder again after a sync, and must not take the file for a copy.
+    folder.write({"3.mp3": "3"})
+    assert len((await check(nas, task))["locations"]) == 1
+    assert content(place(nas, folder)) == {"2.mp3": "2", "3.mp3": "3"}
+    assert content(place(laptop, folder)) == {"1.mp3": "1"}
+
+    await ask(nas, "DELETE", f"{path}?data=true")
+
+    async def is_deleted() -> bool:
+        return not place(laptop, folder).exists()
+
+    await until(is_deleted, "the laptop has deleted the last file")
