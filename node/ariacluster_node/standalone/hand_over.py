@@ -43,8 +43,8 @@ from ariacluster_node.state.file_locations import (
     folders_with_files,
     is_awaited,
     is_wanted_in,
-    other_keepers,
     short_hash,
+    surviving_keepers,
 )
 from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.merge_rules import from_stranger, paused_for_review, recency, task_hash
@@ -189,7 +189,7 @@ def _with_listing(own: Task, group: GroupSpec) -> Task:
 def _is_shared(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
     """Return whether the node `me` had a copy of the task in `base`, and other folders keep the task in the cluster, too."""
     folder = _folder_of(cluster, me)
-    return bool(base.copy_in(folder) and other_keepers(known, folder, folders_of(cluster.members)))
+    return bool(base.copy_in(folder) and surviving_keepers(known, folder, folders_of(cluster.members)))
 
 
 def _is_needed(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:

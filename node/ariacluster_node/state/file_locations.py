@@ -191,6 +191,13 @@ def other_keepers(task: Task, folder: str, folders: Folders) -> list[str]:
     return [copy.folder for copy in keepers_of(task, folders) if copy.folder != folder and copy.folder in occupied]
 
 
+def surviving_keepers(task: Task, folder: str, folders: Folders) -> list[str]:
+    """Return the other keepers for which the task stays when a node without a leader deletes its files in `folder`."""
+    # A file is delivered once, so it isn't downloaded again for a keeper from which it was taken away.
+    others = other_keepers(task, folder, folders)
+    return [other for other in others if task.is_group or other in folders_with_files(task)]
+
+
 def is_delivered(task: Task, folders: Folders) -> bool:
     """Return whether a downloaded task is complete: one keeper at least has got the files, and none is worth waiting for.
 

@@ -32,9 +32,9 @@ from ariacluster_node.state.file_locations import (
     folders_of,
     is_wanted_in,
     keeping_folders,
-    other_keepers,
     senders_of,
     size_of,
+    surviving_keepers,
 )
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.tasks.attention_index import AttentionIndex
@@ -165,7 +165,7 @@ def spared_keepers(replica: Replica, task: Task, folders: Folders) -> list[str]:
     """
     if not (replica.standalone and task.id in replica.committed.tasks and task.copy_in(replica.folder)):
         return []
-    return [folders[folder].node_for(task).name for folder in other_keepers(task, replica.folder, folders)]
+    return [folders[folder].node_for(task).name for folder in surviving_keepers(task, replica.folder, folders)]
 
 
 def _sync_schedule(group: Task, now: int) -> SyncScheduleResource | None:

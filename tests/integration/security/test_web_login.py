@@ -94,7 +94,7 @@ def bearer(token: str) -> Headers:
 def paths() -> list[str]:
     """A path for every route and page, and some that only look public."""
     found = [re.sub(r"\{.*?\}", "x", pattern) for pattern in route_patterns()]
-    assert {"/tasks/x", "/ui/uploads", "/_nicegui_ws/x", "/lock"} <= set(found)
+    assert {"/downloads/x", "/ui/uploads", "/_nicegui_ws/x", "/lock"} <= set(found)
     tricks = ["/login/", "//login", "/login/../ui/state", "/healthz%3F/x", f"{assets.STYLE_URL}/../js/index.js"]
     return [*found, *tricks, "/favicon.ico", "/unknown", f"{SOCKET}polling", f"{SOCKET}websocket"]
 

@@ -895,12 +895,12 @@ async def test_too_large_row_is_imported_without_history(world: World, arriving:
     there = arriving.replica.state.tasks
     assert list(there) == [T, U]
     assert there[U].spec == LONG
-    assert there[U].result == msgspec.structs.replace(RESULT, files=())
+    assert there[U].result == msgspec.structs.replace(RESULT, files=(), folder=BOB.folder)
 
 
 async def test_too_large_row_is_skipped(world: World, arriving: SiteNode) -> None:
     """A task's spec can fill a log entry, and the full task is even larger."""
-    spec = TaskSpec(urls=(f"http://origin/{'x' * (MAX_PROPOSAL_BYTES - 200)}",))
+    spec = TaskSpec(urls=(f"http://origin/{'x' * (MAX_PROPOSAL_BYTES - 220)}",))
     permanent = Fail(U, 1, FailureKind.LINK, 3, "It is gone. " * 30, 0.5)
     old = (Register(BOB), Submit(T, SPEC), Submit(U, spec), Assign(U, 1, BOB.id, ""), permanent, Submit(V, SPEC))
     [outcome] = await arriving.replica.propose([Submit("4" * 16, spec)])

@@ -133,7 +133,9 @@ async def test_task_is_downloaded_published_and_completed(site: FakeSite) -> Non
         )
         whole(node, A, "f")
         await until(lambda: node.status_of(A)() == "completed")
-        assert node.task(A).result == Result(total_bytes=5, file_count=1, files=(FileEntry("films/f", 5),))
+        assert node.task(A).result == Result(
+            total_bytes=5, file_count=1, files=(FileEntry("films/f", 5),), folder=node.me.folder
+        )
         await until(lambda: not node.storage.staging and not node.downloader.jobs)
     assert node.storage.published == {"films/f": b"12345"}
     assert node.worker.progress() == {}
