@@ -70,13 +70,14 @@ ANSWERS = {"ariacluster cluster lock": {r"\[y/N\]": "y"} | NEW_PASSWORD, "ariacl
 
 REFUSED = {
     r"node rm": "online",
+    r"rm debian.iso --from": "(last|no) copy",
     r"cluster recover": "nothing to recover",
     r"cluster home": "Only a laptop",
 }
 """Commands that a healthy cluster refuses, and the reason. `test_merge.py` and `test_away.py` use them where they apply."""
 
-NEEDS_SYSTEMD = r"ariacluster service|/etc/ariacluster|pipx|loginctl"
-"""Commands that install the service, which `integration/system/test_service.py` covers."""
+CHANGES_THE_SYSTEM = r"ariacluster service|/etc/ariacluster|pipx|loginctl|sudo mount"
+"""Commands that install the service or mount a disk, which the integration tests cover."""
 
 ABOUT_THE_LOCK = r"ariacluster (token|cluster (lock|unlock|password|invite))"
 """Commands that `test_security_guide` runs. The other examples are for an open cluster."""
@@ -88,7 +89,7 @@ ABOUT_THE_EXAMPLE = (
 """Commands that need the example task."""
 
 TASK_STATES = {
-    r"ariacluster (get|share|copy|verify)|--data": "completed",
+    r"ariacluster (get|share|copy|verify)|--data|rm .*--from": "completed",
     r"retry .*--keep": "page",
     r"ariacluster (retry|relink|login)": "failed",
     r"ariacluster resume": "paused",
@@ -299,7 +300,7 @@ async def test_getting_started(home: Home) -> None:
     terminal = await home.terminal(home.pi)
     await terminal.run("source .venv/bin/activate")
     for command in commands_of(page):
-        if not re.search(NEEDS_SYSTEMD, command):
+        if not re.search(CHANGES_THE_SYSTEM, command):
             await run_example(terminal, command, page)
     for folder in (home.nas.facts.files / "Media", home.pi.facts.files):
         assert (folder / "holiday.mkv").read_bytes() == CONTENT
@@ -343,7 +344,7 @@ async def test_guides(home: Home) -> None:
         if page == "docs/troubleshooting.md":
             await terminal.run("ariacluster add --watch https://example.org/failed.zip", 1)
         for command in commands_of(page):
-            if not re.search(NEEDS_SYSTEMD, command):
+            if not re.search(CHANGES_THE_SYSTEM, command):
                 await run_example(terminal, command, page)
 
     await pi_node.interrupt()
@@ -370,7 +371,7 @@ async def test_examples_of_the_reference(home: Home) -> None:
     (home.workstation.facts.files / "debian.torrent").write_bytes(torrent.data)
 
     for command in dict.fromkeys(command for page in REFERENCE_PAGES for command in commands_of(page)):
-        if re.search(f"{NEEDS_SYSTEMD}|{ABOUT_THE_LOCK}", command):
+        if re.search(f"{CHANGES_THE_SYSTEM}|{ABOUT_THE_LOCK}", command):
             continue
         if re.search(ABOUT_THE_EXAMPLE, command):
             await home.replace_tasks(look_up(TASK_STATES, command) or "downloading")

@@ -97,7 +97,7 @@ def add_to(app: typer.Typer) -> None:
     rm_examples = [
         "ariacluster rm debian.iso",
         "ariacluster rm debian.iso --data  # delete the file, too",
-        "ariacluster rm debian.iso --from laptop  # delete only that copy",
+        "ariacluster rm debian.iso --from nas  # delete only that copy",
         "ariacluster rm --status failed,canceled --yes",
     ]
     command(app, "rm", examples=rm_examples)(rm)

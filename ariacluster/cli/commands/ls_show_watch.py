@@ -36,7 +36,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster ls",
         "ariacluster ls --status failed,pending --sort -updated",
         "ariacluster ls --node nas --search debian",
-        "ariacluster ls --node laptop --sort -size  # the largest on that node",
+        "ariacluster ls --node nas --sort -size  # the largest on that node",
         "ariacluster ls --all -o ndjson | jq -r .url",
     ]
     command(app, "ls", examples=ls_examples)(ls)

@@ -170,6 +170,7 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
     node = site.other
     shared = URL((await node.post(f"/tasks/{site.task}/share", {"file": 1}))[1]["url"])
     good = {"id": site.task, "index": "1", "token": shared.parts[2], "name": "a", "digest": "0" * 64}
+    good["node"] = node.name
     requests: list[Request] = []
     for path, operations in (await node.get(routes.OPENAPI))[1]["paths"].items():
         for method, operation in operations.items():
