@@ -43,14 +43,20 @@ class RetryDelays:
         delay = self._delays.setdefault(task_id, _Delay())
         seconds = delay.backoff.next_delay()
         delay.until = loop_time() + seconds
-        # A timer may fire slightly early, and the task would then still count as waiting.
-        asyncio.get_running_loop().call_later(seconds + 0.01, self._enqueue, [task_id])
+        asyncio.get_running_loop().call_later(seconds, self._end, task_id, delay.until)
         if not isinstance(error, AriaClusterError):
             log.error("work for a task failed", task=task_id, work="copy", again_in=seconds, exc_info=error)
         elif is_first_failure:
             log.info("copy postponed", task=task_id, reason=error.detail)
         else:
             log.debug("copy postponed", task=task_id, reason=error.detail)
+
+    def _end(self, task_id: str, until: float) -> None:
+        """End the task's delay, unless it has got a later one, and enqueue the task."""
+        # A timer may fire early by the clock's resolution, which is 16 ms on Windows. The task must not count as waiting then.
+        if (delay := self._delays.get(task_id)) and delay.until == until:
+            delay.until = 0.0
+        self._enqueue([task_id])
 
     def reset(self, task_id: str) -> None:
         """Forget the failures of a task, so that it may be tried at once."""
