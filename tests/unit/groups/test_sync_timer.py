@@ -186,7 +186,7 @@ async def test_copies_restore_a_moved_file(home: Home, is_dropped: bool) -> None
     if is_dropped:
         await home.wait(DAY)
         await home.download()
-    await home.node.task_actions.edit("d", TaskPatch(copies=1))
+    await home.node.task_actions.edit("d", TaskPatch(copies=2))
     await home.wait(DAY)
     assert (await home.files(), home.group.state) == ({"x", "y"}, TaskState.PENDING)
 
