@@ -93,7 +93,8 @@ class HubCatalog:
                 known = await self._commit_for_file(commits, known, name.path)
             if known:
                 return known
-        return await asyncio.shield(lookup)
+        await asyncio.wait([lookup])
+        return lookup.result()
 
     async def _commit_for_file(self, commits: list[Commit], latest: Commit | None, path: str) -> Commit | None:
         """Choose the commit for serving the file at `path` without the hub: the first of `commits` whose file a group lists.

@@ -136,7 +136,9 @@ async def finish(work: Awaitable[T]) -> T:
     """
     future = asyncio.ensure_future(work)
     try:
-        return await asyncio.shield(future)
+        # From Python 3.14 on, `asyncio.shield` would log an error that the work raises after the cancellation.
+        await asyncio.wait([future])
+        return future.result()
     except asyncio.CancelledError:
         await asyncio.gather(future, return_exceptions=True)
         raise

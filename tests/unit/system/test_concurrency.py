@@ -2,7 +2,7 @@ import asyncio
 
 import pytest
 
-from ariacluster_node.system.concurrency import WakeEvent
+from ariacluster_node.system.concurrency import WakeEvent, finish
 
 
 async def test_several_calls_wake_the_loop_once() -> None:
@@ -48,3 +48,21 @@ async def test_idle_loop_reacts_at_once(monkeypatch: pytest.MonkeyPatch) -> None
     asyncio.get_running_loop().call_later(0.02, wake)
     await wake.wait(60, at_least=0.01)
     assert not pauses
+
+
+async def test_work_that_fails_after_a_cancellation_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    may_end = asyncio.Event()
+
+    async def work() -> None:
+        await may_end.wait()
+        raise FileNotFoundError
+
+    caller = asyncio.create_task(finish(work()))
+    await asyncio.sleep(0)
+    caller.cancel()
+    await asyncio.sleep(0)
+    assert not caller.done()
+    may_end.set()
+    with pytest.raises(asyncio.CancelledError):
+        await caller
+    assert not caplog.records
