@@ -253,19 +253,33 @@ def with_arrival(task: Task, copy: Copy, folders: Folders, at: int) -> Task:
 def reopened(task: Task, folders: Folders, at: int) -> Task:
     """Return the task without its result, ready to be downloaded again. Every keeper has the job of getting the next result."""
     keeping = [] if task.delivery_due else keeping_folders(task, folders)
-    copies = []
-    for copy in task.copies:
-        state = CopyState.WANTED if copy.state is CopyState.WANTED and not copy.job else _incomplete_state(task)
-        reset = Copy(folder=copy.folder, role=copy.role, state=state, arrived_at=copy.arrived_at)
-        if copy.folder in keeping or copy.is_keeper:
-            job = copy.job if copy.job and not copy.arrived_at else CopyJob.DELIVERY
-            reset = replace(reset, role=CopyRole.KEEPER, state=_incomplete_state(task), job=job, replaces=copy.replaces)
-            reset = replace(reset, damage=copy.damage if copy.state is CopyState.DAMAGED else "", kept=copy.kept)
-            reset = replace(reset, is_requested=copy.is_requested, awaits_successor=copy.awaits_successor)
-        else:
-            reset = replace(reset, left_out=copy.left_out)
-        copies.append(reset)
+    copies = (
+        _reopened_keeper(task, copy) if copy.is_keeper or copy.folder in keeping else _reopened_temporary(task, copy)
+        for copy in task.copies
+    )
     return with_copies(replace(task, result=None), copies, at)
+
+
+def _reopened_keeper(task: Task, copy: Copy) -> Copy:
+    """Return the copy as a keeper that waits for the next result. It remembers what users have asked for or changed."""
+    return Copy(
+        folder=copy.folder,
+        role=CopyRole.KEEPER,
+        state=_incomplete_state(task),
+        job=copy.job if copy.job and not copy.arrived_at else CopyJob.DELIVERY,
+        arrived_at=copy.arrived_at,
+        replaces=copy.replaces,
+        damage=copy.damage if copy.state is CopyState.DAMAGED else "",
+        kept=copy.kept,
+        is_requested=copy.is_requested,
+        awaits_successor=copy.awaits_successor,
+    )
+
+
+def _reopened_temporary(task: Task, copy: Copy) -> Copy:
+    """Return a copy that is not a keeper as an incomplete one."""
+    state = CopyState.WANTED if copy.state is CopyState.WANTED else _incomplete_state(task)
+    return Copy(folder=copy.folder, role=copy.role, state=state, arrived_at=copy.arrived_at, left_out=copy.left_out)
 
 
 # -- dismissing keepers -------------------------------------------------------------------------------------------
