@@ -517,9 +517,11 @@ class ClusterMerge:
     @property
     def destination(self) -> str:
         """The id of the cluster that this node is moving to; empty if it stays."""
-        if self._target is None or not self._target.done():
-            return ""
-        return self._target.result().cluster_id
+        if self._target is not None and self._target.done():
+            return self._target.result().cluster_id
+        # The node notices a committed merge only at its next check.
+        successor = self._replica.state.successor
+        return successor.cluster_id if successor else ""
 
     async def _present_members(self) -> tuple[Member, ...]:
         """Return the other members that answer right now.

@@ -391,6 +391,14 @@ async def test_successor_without_proof_is_not_followed(
     await ended(wait_for_merge)
 
 
+async def test_destination_is_known_as_soon_as_the_merge_is_committed(world: World) -> None:
+    """`ariacluster join` relies on it if the node has begun the same merge by itself."""
+    own = await world.node("a", ALONE)
+    assert own.cluster_merge.destination == ""
+    await own.replica.change(MergeInto(Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={})))
+    assert own.cluster_merge.destination == GROWN
+
+
 async def test_proof_covers_several_clusters(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """The cluster was recovered twice while this node was down."""
     heir = await world.node("h", THIRD, left=ALONE)
