@@ -1,6 +1,8 @@
 """Finished files on real nodes: download, save to a node and delete; a delivery, a damaged copy, an offline node."""
 
 import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -8,7 +10,7 @@ from playwright.async_api import expect
 
 from tests.integration.files.steps import add, ask, edit, stored_on, user_files
 from tests.support import nodes
-from tests.support.browser import chromium, visiting
+from tests.support.browser import Watched, chromium, visiting
 from tests.support.demo import webapp
 from tests.support.processes import until
 from tests.support.servers import origin
@@ -18,14 +20,21 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
 FILES = {"film.mkv": 2_000_000, "clip.mp4": 1_000, "disk.iso": 3_000_000}
 
 
-async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
+@asynccontextmanager
+async def visited_cluster(tmp_path: Path, size: int) -> AsyncIterator[tuple[origin.Origin, nodes.Cluster, Watched]]:
+    """Run an origin server, `size` nodes, and a browser that visits the web app of the first node."""
     async with (
         origin.serving() as web,
-        nodes.cluster(tmp_path / "nodes", 2) as cluster,
+        nodes.cluster(tmp_path / "nodes", size) as cluster,
         webapp(tmp_path, f"http://{cluster.nodes[0].address}") as (url, _),
         chromium() as browser,
         visiting(browser, url) as watched,
     ):
+        yield web, cluster, watched
+
+
+async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
+    async with visited_cluster(tmp_path, 2) as (web, cluster, watched):
         first, second = cluster.nodes
         tasks = [{"url": web.url(f"/bytes/{size}/{name}"), "node": first.name} for name, size in FILES.items()]
         await cluster.finished([(await first.post("/tasks", task))[1]["id"] for task in tasks])
@@ -78,13 +87,7 @@ async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
 
 
 async def test_space_of_a_node_is_shown_and_freed(tmp_path: Path) -> None:
-    async with (
-        origin.serving() as web,
-        nodes.cluster(tmp_path / "nodes", 2) as cluster,
-        webapp(tmp_path, f"http://{cluster.nodes[0].address}") as (url, _),
-        chromium() as browser,
-        visiting(browser, url) as watched,
-    ):
+    async with visited_cluster(tmp_path, 2) as (web, cluster, watched):
         nas, laptop = cluster.nodes
         for name, size in FILES.items():
             await stored_on(await add(laptop, web.url(f"/bytes/{size}/{name}"), copies=2), nas, laptop)
@@ -115,13 +118,7 @@ async def test_space_of_a_node_is_shown_and_freed(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None:
-    async with (
-        origin.serving() as web,
-        nodes.cluster(tmp_path / "nodes", 3) as cluster,
-        webapp(tmp_path, f"http://{cluster.nodes[0].address}") as (url, _),
-        chromium() as browser,
-        visiting(browser, url) as watched,
-    ):
+    async with visited_cluster(tmp_path, 3) as (web, cluster, watched):
         first, nas, third = cluster.nodes
         page = await watched.open("/downloads?show=delivering")
         row, dialog = page.locator("[data-task]"), page.get_by_role("dialog")
