@@ -297,15 +297,19 @@ class ProvenDeletion:
                 proven[file.digests].add(file.fingerprint)
             return proven
         copy = task.copy_in(self._files.folder)
+        is_leaving = copy is not None and copy.role is CopyRole.LEAVING
         by_name = {row.name: row for row in own.values()}
         async for theirs in self._proven_rows(task, folder, own):
             if (row := by_name.get(theirs.file.name)) is None:
                 continue
             if theirs.fault:
                 raise Conflict(theirs.fault)
+            # The keeper shows other bytes under this name, perhaps damaged ones, and its hidden original goes with the group.
+            if is_leaving and theirs.file.is_displaced:
+                continue
             # A keeper's first download of a file is only replaced on request. So a move doesn't delete it in favor of a
             # later download with other bytes.
-            is_original = copy is not None and copy.role is CopyRole.LEAVING and row.precedes(theirs.file)
+            is_original = is_leaving and row.precedes(theirs.file)
             is_replaced = _supersedes(theirs.file, row) and not is_original
             proven[row.digests if is_replaced else theirs.file.digests].add(theirs.file.fingerprint)
         return proven
@@ -357,12 +361,13 @@ class ProvenDeletion:
             await self._replica.change(RecordIncident(kind, self._replica.node_id, shorten(detail, MAX_MESSAGE_CHARS)))
 
     def _provers(self, task: Task) -> list[str]:
-        """Return the keepers that can prove their copies now, the best first.
+        """Return the keepers that can prove their copies now. Those without edited files come first.
 
         A temporary copy is no proof, because it may go, too. Neither is a copy whose bytes are still being verified.
         """
         stored = stored_folders(task, self._folders())
-        return [copy.folder for copy in task.copies if copy.folder in stored and not copy.verify]
+        provers = (copy for copy in task.copies if copy.folder in stored and not copy.verify)
+        return [copy.folder for copy in sorted(provers, key=lambda copy: copy.kept is not None)]
 
     def _folders(self) -> Folders:
         return folders_of(self._replica.state.members)

@@ -313,7 +313,9 @@ async def test_move_to_a_keeper_with_an_edited_file_ends(cluster: Cluster, sourc
     await completed(a, await source.add(b))
     (source.on(b) / "large").write_bytes(b"x" * LARGE)
     await ask(a, "POST", f"/tasks/{group['id']}/move", {"node": b.name, "from": a.name})
-    await gone(source.on(a))
+    await task_when(a, group, lambda found: len(found["locations"]) == 1, "the move has ended")
+    # The node can't tell an edit from damage, so the last intact file that a user can see stays.
+    assert files_in(source.on(a)) == {"large": bytes(LARGE)}
     assert files_in(source.on(b)) == source.files | {"large": b"x" * LARGE}
     assert await read(a, f"/tasks/{group['id']}/files/{len(source.files)}") == (200, source.files["large"])
 
