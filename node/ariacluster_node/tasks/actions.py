@@ -250,7 +250,9 @@ class TaskActions:
         sentences = [f"Removed {shown.name} from the list."]
         if task.data_node and not task.is_group:
             sentences.append("Its partial download is deleted.")
-        places = [f"{place.node.name}:{place.path}" for place in shown.locations or shown.partial]
+        holders = shown.locations or shown.partial
+        staying = [place for place in holders if not place.temporary] or holders
+        places = [f"{place.node.name}:{place.path}" for place in staying]
         if places and not data and (task.result or task.attempt):
             files = "files" if task.result else "finished files"
             # This sentence has no period, because a user who copies the path would copy the period with it.
