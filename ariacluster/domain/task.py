@@ -488,6 +488,13 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return self.spec.sync_schedule is not None and self.spec.copies in (None, 1)
 
     @property
+    def is_being_restored(self) -> bool:
+        """Whether a user has asked for the missing files of a subscription, and a keeper has yet to get them."""
+        return any(
+            copy.is_keeper and 0 < copy.arrived_at < self.last_sync_check.restore_asked_at for copy in self.copies
+        )
+
+    @property
     def is_model(self) -> bool:
         """Whether the task is a group whose source has commits, and that a user has added: a model or a data set."""
         return self.spec.group is not None and bool(self.spec.group.revision) and not self.is_for_hub_mirror

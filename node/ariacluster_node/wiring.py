@@ -68,7 +68,7 @@ from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.hub_choice import HubChoice
-from ariacluster_node.groups.moved_files import drop_moved_files
+from ariacluster_node.groups.moved_files import MovedFiles
 from ariacluster_node.groups.standalone_merge import merge_listings
 from ariacluster_node.groups.sync_timer import SyncTimer
 from ariacluster_node.links.call_backs import CallBacks
@@ -422,6 +422,8 @@ class Wiring:
             settings.node_timeout,
             self.listings.page,
             self.hf_cache_reconciler.before_report,
+            # `moved_files` is created later, because it depends on the reconciler.
+            lambda group: self.moved_files.before_fetch(group),
         )
         adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
         self.group_downloads = GroupDownloads(
@@ -491,6 +493,7 @@ class Wiring:
             replica, local_node, clock, self.credentials, self.documents, self.task_files.refresh, localhost_permits
         )
         downloaded = DownloadedFiles(replica, self.listings, self.task_files)
+        self.moved_files: MovedFiles = MovedFiles(downloaded, clock)
         self.task_actions = task_actions = TaskActions(
             replica,
             node_status,
@@ -498,7 +501,7 @@ class Wiring:
             attention,
             clock,
             lambda group: why_unlinked(group, replica.state, self.hub_choice.default_hub),
-            lambda task, leaving: drop_moved_files(downloaded, clock, task, leaving),
+            self.moved_files.before_keepers_change,
         )
         task_index = TaskIndex(replica, node_status, clock)
         self.contents = TaskContents(self.documents, self.task_files)

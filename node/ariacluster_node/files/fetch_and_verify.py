@@ -22,7 +22,7 @@ from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, reachable_copies
 from ariacluster_node.files.group_copy import GroupCopy, NeedsRun
 from ariacluster_node.files.group_space import ReadPage
-from ariacluster_node.files.group_transfer import BeforeReport, TransferContext
+from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport, TransferContext
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.files.proven_deletion import ProvenDeletion, current_task, unchanged_report
 from ariacluster_node.peers.status_report import Progress
@@ -83,6 +83,7 @@ class CopyFetcher:
         bandwidth: Bandwidth,
         read_page: ReadPage,
         before_report: BeforeReport | None = None,
+        before_fetch: BeforeFetch | None = None,
     ) -> None:
         self.transfers: dict[str, Transfer] = {}
         """The running transfers of tasks that are not groups, by task id."""
@@ -91,7 +92,9 @@ class CopyFetcher:
         self._peers = peers
         self._bandwidth = bandwidth
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
-        self.context = TransferContext(replica, files, peers, bandwidth, self._slots, read_page, before_report)
+        self.context = TransferContext(
+            replica, files, peers, bandwidth, self._slots, read_page, before_report, before_fetch
+        )
         self.deletion = ProvenDeletion(replica, files, peers, read_page, self._keep_copy)
         self._group_copies: dict[str, GroupCopy] = {}
         self._verified: dict[str, int] = {}
@@ -301,6 +304,8 @@ class CopyFetcher:
                     kind = NotReady if cause_of(error.message) is Cause.SENDER_FAILED else Unavailable
                     raise kind(error.message) from None
             return
+        if self.context.before_fetch:
+            await self.context.before_fetch(task)
         if copy.state not in INCOMPLETE:
             # Read the bytes: another copy may be deleted in favor of this one, and a disk can corrupt files silently.
             depth = Depth.FULL if copy.job is CopyJob.USER else Depth.SURE
@@ -317,7 +322,7 @@ class CopyFetcher:
                 if task.result is None or not await group_copy.match_result():
                     return
                 findings = await self._files.survey(task.id, Depth.SURE)
-            if not group_copy.losses(findings):
+            if not findings.losses:
                 current = self._current(task.id)
                 if current.result and current.attempt == task.attempt:
                     log.info("copy arrived", task=task.id)

@@ -21,7 +21,7 @@ from ariacluster_node.files.background_hasher import BackgroundHasher
 from ariacluster_node.files.copy_placement import may_fetch
 from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.files.group_space import ReadPage
-from ariacluster_node.files.group_transfer import BeforeReport
+from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport
 from ariacluster_node.files.mount_watch import MountWatch
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
 from ariacluster_node.files.proven_deletion import ARRIVAL_S
@@ -104,8 +104,9 @@ class FolderReconciler:
         node_timeout: float,
         read_page: ReadPage,
         before_report: BeforeReport | None = None,
+        before_fetch: BeforeFetch | None = None,
     ) -> None:
-        self.fetcher = CopyFetcher(replica, files, peers, bandwidth, read_page, before_report)
+        self.fetcher = CopyFetcher(replica, files, peers, bandwidth, read_page, before_report, before_fetch)
         self._replica = replica
         self._files = files
         self._clock = clock

@@ -8,7 +8,7 @@ from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import ASSIGNED, CopyJob, Task, TaskState
+from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster_node.files import model_folder
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.peers.status_report import Progress
@@ -169,35 +169,20 @@ class GroupCopy:
             await self._files.change_rows(self.transfer.head, extra, as_removed)
         return True
 
-    def losses(self, own: Findings) -> set[int]:
-        """Return the numbers of the files that this folder has had, and must get again.
-
-        A keeper of a subscription that has missed a sync gets only the new files, and not those that the user has moved away.
-        The sync could not ask it for those. Its copy then counts as damaged, as if they had been moved a moment later.
-        """
-        group = self._group
-        copy = group.copy_in(self._files.folder)
-        is_catching_up = group.state is TaskState.COMPLETED and copy is not None and copy.job is CopyJob.DELIVERY
-        if is_catching_up and group.accepts_moved_files:
-            return {number for number, fault in own.losses.items() if cause_of(fault.message) is not Cause.FILE_MISSING}
-        return set(own.losses)
-
     async def _match_page(
         self, senders: Senders, theirs: dict[int, ManifestFile], own: Findings
     ) -> dict[int, AriaClusterError]:
         """Compare one page of the senders' files with this folder's, and fetch what differs. Return errors by file number."""
         offers, relabeled = {}, {}
         errors: dict[int, AriaClusterError] = {}
-        edited, moved_away = own.edited, own.losses.keys() - self.losses(own)
+        edited = own.edited
         for number, file in theirs.items():
             row, fault, offer = own.files.get(number), own.faults.get(number), Offer(number, file)
             if row is None or not row.path or row.name != file.name:
                 offers[number] = offer
             elif isinstance(fault, Unavailable) and row.changed_at == file.changed_at:
                 errors[number] = fault  # The file's disk is away, so fetching it would not help.
-            elif (
-                number in edited and row.changed_at == file.changed_at and row.size == file.size
-            ) or number in moved_away:
+            elif number in edited and row.changed_at == file.changed_at and row.size == file.size:
                 self._present_bytes += file.size
             elif fault:
                 offers[number] = offer

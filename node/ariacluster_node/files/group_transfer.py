@@ -53,6 +53,9 @@ BeforeReport = Callable[[Task, bool], Awaitable[None]]
 It gets the group, and whether this folder has all its files.
 """
 
+BeforeFetch = Callable[[Task], Awaitable[None]]
+"""A hook that is awaited before this node downloads or copies a group. It raises `NotReady` if it has changed the group."""
+
 
 class Offer(NamedTuple):
     """A file of a group that other nodes can send."""
@@ -84,6 +87,7 @@ class TransferContext:
     """Limits how many transfers receive at a time."""
     read_page: ReadPage
     before_report: BeforeReport | None = None
+    before_fetch: BeforeFetch | None = None
 
 
 class _FileSource(PeerSource):

@@ -188,7 +188,14 @@ class Groups:
         spec = self.credentials.decrypt(group.spec)
         with closing(Draft(group.listing, self.clock.now())) as draft:
             plan = Plan(
-                id=group.id, known=group, spec=spec, draft=draft, replaces=request.replace, is_trusted=IS_TRUSTED.get()
+                id=group.id,
+                known=group,
+                spec=spec,
+                draft=draft,
+                replaces=request.replace,
+                is_trusted=IS_TRUSTED.get(),
+                # A user who excludes files wants fewer of them, and not the moved ones back.
+                drops_moved_files=group.accepts_moved_files and bool(request.exclude),
             )
             if spec.urls:
                 self._absorb_twins(plan, group)

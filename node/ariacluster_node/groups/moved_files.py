@@ -1,12 +1,15 @@
-"""Let the files that a user has moved away leave a subscription before its keepers change (`Task.accepts_moved_files`)."""
+"""Let the files that a user has moved away leave a subscription between two checks (`Task.accepts_moved_files`).
+
+Otherwise these files would be fetched again, and no copy would be complete enough to replace another.
+"""
 
 import asyncio
-from contextlib import closing
+from contextlib import closing, suppress
 
 from msgspec.structs import replace
 
 from ariacluster.domain.causes import Cause, cause_of
-from ariacluster.domain.errors import Conflict
+from ariacluster.domain.errors import AriaClusterError, Conflict, NotReady
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.domain.task_spec import spec_hash
 from ariacluster.timing import loop_time
@@ -24,39 +27,70 @@ POLL_S = 0.1
 """Seconds between two looks at that run."""
 
 
-async def drop_moved_files(downloaded: DownloadedFiles, clock: Clock, task: Task, leaving: str) -> None:
-    """Drop the entries of moved files as the next scheduled check would, but without asking the server.
+class MovedFiles:
+    """Drops the entries of moved files as the next scheduled check would, but without asking the server."""
 
-    Otherwise a new keeper would have these files downloaded again, and no copy would be complete enough to replace another.
-    Nothing happens if only the folder `leaving` lacks files. Raises `Conflict` if no copy is complete, or can become so.
-    """
-    if not task.accepts_moved_files or task.state is not TaskState.COMPLETED:
-        return
-    replica = downloaded.replica
-    await downloaded.task_files.refresh(task)
-    await replica.try_sync()
-    group, folders = replica.state.tasks.get(task.id), folders_of(replica.state.members)
-    if group is None or group.spec.group is None or group.state is not TaskState.COMPLETED:
-        return
-    staying = (copy for copy in keepers_of(group, folders) if copy.folder != leaving)
-    if not any(cause_of(copy.damage) is Cause.FILE_MISSING for copy in staying):
-        return
-    old = group.spec.group.listing
-    with closing(Draft(old, clock.now())) as draft:
-        async for page in downloaded.pages(group):
-            async for file in in_turns(page):
-                entry = replace(file.entry, is_dropped=True, is_moved_away=True) if file.is_moved_away else file.entry
-                draft.append(entry, is_changed=entry != file.entry)
-        # A group must keep at least one file, and a keeper that is off can't tell which ones it lacks.
-        if draft.files.count in (0, old.file_count):
-            if copies_with_files(group, folders):
-                return
-            raise Conflict("sync.moved_away", id=group.id, name=name_of(group))
-        listing = replace(await draft.store(downloaded.listings), skipped=old.skipped)
-    spec = replace(group.spec, group=replace(group.spec.group, listing=listing))
-    await replica.change(Sync(group.id, spec, spec_hash(group.spec), is_scheduled=True))
-    deadline = loop_time() + RUN_WAIT_S
-    while (current := replica.state.tasks.get(group.id)) and loop_time() < deadline:
-        if current.state in FINAL:
+    def __init__(self, downloaded: DownloadedFiles, clock: Clock) -> None:
+        self._downloaded = downloaded
+        self._replica = downloaded.replica
+        self._clock = clock
+
+    async def before_fetch(self, group: Task) -> None:
+        """Drop the files before this node downloads or copies the group, unless a user has asked to restore them.
+
+        A user may have deleted them to make room, or on a keeper that was asleep. Raises `NotReady` if files were dropped,
+        because the group then starts again.
+        """
+        if not group.accepts_moved_files or group.is_being_restored:
             return
-        await asyncio.sleep(POLL_S)
+        has_dropped = False
+        # Without a leader, it is better to fetch too many files than none.
+        with suppress(AriaClusterError):
+            has_dropped = await self._drop(group)
+        if has_dropped:
+            raise NotReady("file_error.outdated")
+
+    async def before_keepers_change(self, task: Task, leaving: str) -> None:
+        """Drop the files of a completed subscription, and wait until it is completed again.
+
+        Nothing happens if only the folder `leaving` lacks files. Raises `Conflict` if no copy is complete, or can become so.
+        """
+        if not task.accepts_moved_files or task.state is not TaskState.COMPLETED:
+            return
+        replica = self._replica
+        await self._downloaded.task_files.refresh(task)
+        await replica.try_sync()
+        group, folders = replica.state.tasks.get(task.id), folders_of(replica.state.members)
+        if group is None or group.state is not TaskState.COMPLETED:
+            return
+        staying = (copy for copy in keepers_of(group, folders) if copy.folder != leaving)
+        if not any(cause_of(copy.damage) is Cause.FILE_MISSING for copy in staying):
+            return
+        if not await self._drop(group):
+            if not copies_with_files(group, folders):
+                raise Conflict("sync.moved_away", id=group.id, name=name_of(group))
+            return
+        deadline = loop_time() + RUN_WAIT_S
+        while (current := replica.state.tasks.get(group.id)) and loop_time() < deadline:
+            if current.state in FINAL:
+                return
+            await asyncio.sleep(POLL_S)
+
+    async def _drop(self, group: Task) -> bool:
+        """Run the group again without the files that its keepers report as moved. Return False if nothing can be dropped."""
+        assert group.spec.group is not None
+        old = group.spec.group.listing
+        with closing(Draft(old, self._clock.now())) as draft:
+            async for page in self._downloaded.pages(group):
+                async for file in in_turns(page):
+                    entry = (
+                        replace(file.entry, is_dropped=True, is_moved_away=True) if file.is_moved_away else file.entry
+                    )
+                    draft.append(entry, is_changed=entry != file.entry)
+            # A group must keep at least one file.
+            if draft.files.count in (0, old.file_count):
+                return False
+            listing = replace(await draft.store(self._downloaded.listings), skipped=old.skipped)
+        spec = replace(group.spec, group=replace(group.spec.group, listing=listing))
+        await self._replica.change(Sync(group.id, spec, spec_hash(group.spec), is_scheduled=True, only_drops=True))
+        return True

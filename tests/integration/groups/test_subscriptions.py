@@ -121,6 +121,49 @@ async def test_new_keeper_brings_no_moved_file_back(cluster: Cluster, folder: Fo
     assert sorted(folder.fetched) == ["1.mp3", "2.mp3"]
 
 
+async def test_copy_from_a_sleeping_keeper_brings_no_moved_file_back(cluster: Cluster, folder: Folder) -> None:
+    nas, laptop, _ = cluster.nodes
+    task = await subscribe(laptop, folder)
+    await laptop.stop()
+    (place(laptop, folder) / "1.mp3").unlink()
+    await ask(nas, "POST", f"/tasks/{task['id']}/copy", {"node": nas.name})
+    await restart(cluster, laptop)
+    await task_when(nas, task, lambda found: len(found["locations"]) == 2, "both nodes have the folder")
+    assert content(place(nas, folder)) == content(place(laptop, folder)) == {"2.mp3": "2"}
+    assert sorted(folder.fetched) == ["1.mp3", "2.mp3"]
+
+
+async def test_file_that_is_deleted_while_a_sync_waits_stays_away(cluster: Cluster, folder: Folder) -> None:
+    """Users do that if the sync waits for room."""
+    nas, *_ = cluster.nodes
+    task = await subscribe(nas, folder, node=nas.name)
+    await ask(nas, "POST", f"/nodes/{nas.name}/drain")
+    try:
+        folder.write({"3.mp3": "3"})
+        await ask(nas, "PATCH", f"/tasks/{task['id']}", {"sync_every": 1})
+        await task_when(nas, task, lambda found: found["status"] == "pending", "the sync waits")
+        await ask(nas, "PATCH", f"/tasks/{task['id']}", {"sync_every": DAY})
+        (place(nas, folder) / "1.mp3").unlink()
+    finally:
+        await ask(nas, "POST", f"/nodes/{nas.name}/undrain")
+    await completed(nas, task)
+    assert content(place(nas, folder)) == {"2.mp3": "2", "3.mp3": "3"}
+
+
+@pytest.mark.parametrize("action", ["sync", "retry", "exclude"])
+async def test_only_a_request_for_it_restores_a_moved_file(cluster: Cluster, folder: Folder, action: str) -> None:
+    nas, _, desktop = cluster.nodes
+    task = await subscribe(nas, folder, node=desktop.name)
+    (place(nas, folder) / "1.mp3").unlink()
+    await verify(nas, task)
+    if action == "retry":
+        await ask(nas, "POST", f"/tasks/{task['id']}/retry")
+    else:
+        await ask(nas, "POST", f"/groups/{task['id']}/sync", {"exclude": ["3.mp3"]} if action == "exclude" else {})
+    await completed(nas, task)
+    assert (place(nas, folder) / "1.mp3").exists() == (action != "exclude")
+
+
 async def test_copy_is_refused_if_all_files_were_moved(cluster: Cluster, folder: Folder) -> None:
     nas, laptop, _ = cluster.nodes
     task = await subscribe(nas, folder)

@@ -310,6 +310,8 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     """Whether the sync comes from the group's schedule and not from a user. It is refused if the schedule no longer applies."""
     only_adds: bool = False
     """Whether the new listing only adds files. A running attempt then continues, and fetches the new files, too."""
+    only_drops: bool = False
+    """For a scheduled sync: whether it only drops the files that a user has moved away. It may then interrupt a run."""
 
 
 class RecordSyncCheck(msgspec.Struct, frozen=True, tag="record_sync_check"):

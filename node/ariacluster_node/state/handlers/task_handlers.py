@@ -352,7 +352,8 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
             task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts(task, command.spec)
         )
     if task.is_group and _lacks_files(task, folders_of(state.members)):
-        return _run_again(state, task, at)
+        # The retry of an unfinished group only resumes its sync.
+        return _run_again(state, _with_restore_request(task, at) if task.state is TaskState.COMPLETED else task, at)
     if task.state in DOWNLOADED and file_handlers.needs_download(task, folders_of(state.members)):
         return state.transition(without_files(state, task, at), "redownload", at, **_reset_attempts(task, task.spec))
     if task.result is not None:
@@ -393,8 +394,8 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     if spec_hash(old) != command.expected_hash or not _is_same_group(old, new):
         return Refusal("conflict", "group.changed")
     if not command.is_scheduled:
-        task = _without_sync_problem(task)
-    elif task.state not in SYNCED_ON_SCHEDULE or (state.lock and trust.needs_review(task, state.members)):
+        task = _with_restore_request(_without_sync_problem(task), at)
+    elif not _takes_scheduled_sync(state, task, command):
         return Refusal("conflict", "group.changed")
     if command.only_adds and new.group and task.assigned_to and not _must_restart(state, task, new):
         state.put(msgspec.structs.replace(task, spec=new, size=max(0, new.group.listing.total_bytes)))
@@ -408,8 +409,28 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
         if absorbed_id != task.id and (absorbed := state.tasks.get(absorbed_id)) and _is_same_group(absorbed.spec, new):
             task = keepers.with_keepers(task, keeping_folders(absorbed, folders), at)
             state.drop(absorbed)
-    _run_again(state, keepers.with_request(task, named_folders(command.deliver_to, folders), at), at)
+    if not command.only_drops:
+        task = keepers.with_request(task, named_folders(command.deliver_to, folders), at)
+    _run_again(state, task, at)
     return state.transition(state.tasks[task.id], "pause", at, reason=pause_reason, not_before=0) if is_paused else None
+
+
+def _takes_scheduled_sync(state: ClusterState, group: Task, command: Sync) -> bool:
+    """Return whether the group may be synced without a user's request."""
+    if state.lock and trust.needs_review(group, state.members):
+        return False
+    if command.only_drops:
+        return group.state not in (TaskState.PAUSED, TaskState.CANCELED)
+    return group.state in SYNCED_ON_SCHEDULE
+
+
+def _with_restore_request(group: Task, at: int) -> Task:
+    """Return the group with a note that a user wants its missing files back. Only a subscription needs that note."""
+    if not group.accepts_moved_files:
+        return group
+    return msgspec.structs.replace(
+        group, sync_check=msgspec.structs.replace(group.last_sync_check, restore_asked_at=at)
+    )
 
 
 def _record_sync_check(state: ClusterState, task: Task, command: RecordSyncCheck, at: int) -> Outcome:
