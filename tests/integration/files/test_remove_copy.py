@@ -63,6 +63,21 @@ async def test_copy_stays_if_the_other_one_has_rotted(cluster: Cluster, web: Ori
     assert content_of(a.downloads / "rotted") == b"content"
 
 
+async def test_file_of_a_folder_stays_if_the_other_one_is_damaged(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    urls = [web.put(f"/{name}", name.encode()) for name in ("intact", "truncated")]
+    assert (await cli(a, "add", *urls, "--as-folder", "album", "--deliver-to", a.name, "--watch")).code == 0
+    [task] = await ask(a, "GET", "/tasks?name=album")
+    await steps.copy(task, a, b)
+    (b.downloads / "album/truncated").write_bytes(b"")
+
+    assert (await cli(a, "rm", "album", "--from", a.name)).code == 1
+
+    await steps.gone(a.downloads / "album/intact")
+    await stored_on(task, b)
+    assert user_files(a.downloads / "album") == {"truncated": b"truncated"}
+
+
 async def test_two_removals_at_once_leave_one_copy(cluster: Cluster, web: Origin) -> None:
     a, b, _ = cluster.nodes
     task = await download(a, web.put("/twice", b"content"))

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition, NotFound, TaskNotFound, UnknownOutcome
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Copy, FailureKind, FileEntry, Result
+from ariacluster.domain.task import Copy, CopyRole, FailureKind, FileEntry, Result
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.requests import BulkRequest, RelinkRequest, TaskCreate, TaskFilter
 from ariacluster_node.peers.status_report import Progress, StatusReport
@@ -104,6 +104,9 @@ async def test_removal_says_what_becomes_of_the_files(site: FakeSite, node: Site
     )
     await site.commit(Complete(A, 1, result), Start(B, 1))
     [place] = node.task_actions.show(A).locations
+    leaving = Copy(folder=next(other for other in site.nodes.values() if other is not node).replica.folder)
+    copies = (*node.task(A).copies, replace(leaving, role=CopyRole.LEAVING, arrived_at=1))
+    node.replica.state.put(replace(node.task(A), copies=copies))
     stays = f"Its files stay at {node.me.name}:{place.path}"
     assert await node.task_actions.remove(A) == f"Removed holiday.mkv from the list. {stays}"
     assert await node.task_actions.remove(B) == "Removed file.bin from the list. Its partial download is deleted."
