@@ -4,7 +4,6 @@ A proof is a fresh check of the other copy by its node, or the news that this co
 """
 
 import time
-from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -55,6 +54,15 @@ class _Arrivals(NamedTuple):
     """The task after its latest change. It may have been removed since."""
     times: dict[str, float]
     """When this node learned of each arrival (seconds since the epoch), by folder id."""
+
+
+class _ProvenFile(NamedTuple):
+    """A file that another node has just checked in its folder."""
+
+    digests: bytes
+    """The digests of the content that it allows this node to delete."""
+    fingerprint: str
+    is_displaced: bool = False
 
 
 class RecentArrivals:
@@ -253,7 +261,8 @@ class ProvenDeletion:
         Raises `Unavailable` if there are too few.
         """
         leaving = task.copy_in(self._files.folder)
-        if leaving and leaving.role is CopyRole.LEAVING:
+        is_leaving = leaving is not None and leaving.role is CopyRole.LEAVING
+        if is_leaving:
             # A keeper that shows older files has the newer ones only in `ORIGINALS`, which goes when the group is removed.
             outdated = {copy.folder for copy in task.copies if copy.kept and copy.kept.has_older}
             if folders and outdated.issuperset(folders):
@@ -262,6 +271,9 @@ class ProvenDeletion:
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")
         contents, fingerprints = _digests_of(own), set[str]()
+        # A displaced file goes with its group, and the file under its name may be damaged rather than edited. So a leaving
+        # copy keeps the contents that every keeper has only as displaced files.
+        only_displaced = set(contents) if is_leaving and not proven else set[bytes]()
         members = self._replica.state.members.values()
         cut_off = {member.folder for member in members if member.id in self._replica.no_path_to}
         for folder in sorted(folders, key=lambda folder: folder in cut_off):
@@ -272,11 +284,12 @@ class ProvenDeletion:
                     error = refusal
                     continue
                 proven[folder] = time.time()
-                contents &= theirs.keys()
-                fingerprints.update(*theirs.values())
+                contents &= {file.digests for file in theirs}
+                only_displaced -= {file.digests for file in theirs if not file.is_displaced}
+                fingerprints.update(file.fingerprint for file in theirs)
         if len(proven) < needed:
             raise Unavailable("copy.unproven", error=error.message)
-        return tuple(proven), Proof(contents, min(proven.values()) + PROOF_S, fingerprints)
+        return tuple(proven), Proof(contents - only_displaced, min(proven.values()) + PROOF_S, fingerprints)
 
     async def proven_inventory(self, task: Task, folder: str) -> Inventory:
         """Have the copy in another `folder` hashed and checked by its node, and return its files with all their digests."""
@@ -286,32 +299,25 @@ class ProvenDeletion:
         ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
         return await self._peers.fetch_inventory(nodes.node_for(task), ref)
 
-    async def _proven_files(self, task: Task, folder: str, own: Mapping[int, ManifestFile]) -> dict[bytes, set[str]]:
-        """Have the copy in `folder` checked, and return the contents that it allows this node to delete.
-
-        The result maps the digests of each such file to the fingerprints of the matching files in `folder`.
-        """
-        proven: dict[bytes, set[str]] = defaultdict(set)
+    async def _proven_files(self, task: Task, folder: str, own: Mapping[int, ManifestFile]) -> list[_ProvenFile]:
+        """Have the copy in `folder` checked, and return its files that may stand in for those of `own`."""
         if not task.is_group:
-            for file in (await self.proven_inventory(task, folder)).files:
-                proven[file.digests].add(file.fingerprint)
-            return proven
+            inventory = await self.proven_inventory(task, folder)
+            return [_ProvenFile(file.digests, file.fingerprint) for file in inventory.files]
+        proven = []
         copy = task.copy_in(self._files.folder)
-        is_leaving = copy is not None and copy.role is CopyRole.LEAVING
         by_name = {row.name: row for row in own.values()}
         async for theirs in self._proven_rows(task, folder, own):
             if (row := by_name.get(theirs.file.name)) is None:
                 continue
             if theirs.fault:
                 raise Conflict(theirs.fault)
-            # The keeper shows other bytes under this name, perhaps damaged ones, and its hidden original goes with the group.
-            if is_leaving and theirs.file.is_displaced:
-                continue
             # A keeper's first download of a file is only replaced on request. So a move doesn't delete it in favor of a
             # later download with other bytes.
-            is_original = is_leaving and row.precedes(theirs.file)
+            is_original = copy is not None and copy.role is CopyRole.LEAVING and row.precedes(theirs.file)
             is_replaced = _supersedes(theirs.file, row) and not is_original
-            proven[row.digests if is_replaced else theirs.file.digests].add(theirs.file.fingerprint)
+            digests = row.digests if is_replaced else theirs.file.digests
+            proven.append(_ProvenFile(digests, theirs.file.fingerprint, theirs.file.is_displaced))
         return proven
 
     async def _proven_rows(self, group: Task, folder: str, own: Mapping[int, ManifestFile]) -> AsyncIterator[FileRow]:
