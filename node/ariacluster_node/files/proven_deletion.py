@@ -272,8 +272,9 @@ class ProvenDeletion:
         error: AriaClusterError = NotReady("file_error.outdated")
         contents, fingerprints = _digests_of(own), set[str]()
         # A displaced file goes with its group, and the file under its name may be damaged rather than edited. So a leaving
-        # copy keeps the contents that every keeper has only as displaced files.
-        only_displaced = set(contents) if is_leaving and not proven else set[bytes]()
+        # copy keeps the visible files that every keeper has only as displaced ones.
+        visible = {file.digests for file in own.values() if not file.is_displaced}
+        only_displaced = visible if is_leaving and not proven else set[bytes]()
         members = self._replica.state.members.values()
         cut_off = {member.folder for member in members if member.id in self._replica.no_path_to}
         for folder in sorted(folders, key=lambda folder: folder in cut_off):

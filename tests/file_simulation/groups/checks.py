@@ -99,7 +99,8 @@ class GroupChecks:
             if len(keepers) < min(wanted, len(self._running()) - sum(copy.left_out for copy in copies)):
                 yield f"copies are lacking: {group}"
             for folder in self._running() - keepers if len(keepers) >= wanted else ():
-                if left := self._own_files(folder, group.id):
+                own = self._own_files(folder, group.id)
+                if left := [path for path in own if not all(_is_users(keeper, path) for keeper in keepers)]:
                     yield f"a temporary copy is left in {folder.name}: {left} of {group}"
 
     def when_deleted(self) -> Iterator[str]:
