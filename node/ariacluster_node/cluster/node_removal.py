@@ -260,6 +260,7 @@ def _with_tasks(
     folders = {member.folder for member in others}
     takes_folder_along = bool(removed.folder) and removed.folder not in folders
     lost: list[Task] = []
+    subscriptions: list[Task] = []
     deliveries = pinned = short_of_copies = 0
     for task in tasks:
         old, new = task.spec, redirection.spec(task)
@@ -271,11 +272,22 @@ def _with_tasks(
             lost.append(task)
         elif takes_folder_along and isinstance(old.copies, int) and old.copies > len(folders):
             short_of_copies += 1
-    plan = replace(plan, deliveries=deliveries, pinned=pinned, short_of_copies=short_of_copies)
-    if not lost:
-        return plan
-    names = [shorten(name_of(task), MAX_NAME_CHARS) for task in lost[:MAX_NAMED_COPIES]]
-    return replace(plan, lost=OnlyCopiesResource(count=len(lost), total_bytes=sum(map(size_of, lost)), names=names))
+        elif takes_folder_along and task.accepts_moved_files and removed.folder in occupied_folders(task):
+            # A file that is moved away on one keeper leaves the group, although the others still have it.
+            subscriptions.append(task)
+    only_copies = OnlyCopiesResource(count=len(lost), total_bytes=sum(map(size_of, lost)), names=_first_names(lost))
+    return replace(
+        plan,
+        lost=only_copies if lost else None,
+        subscriptions=_first_names(subscriptions),
+        deliveries=deliveries,
+        pinned=pinned,
+        short_of_copies=short_of_copies,
+    )
+
+
+def _first_names(tasks: list[Task]) -> list[str]:
+    return [shorten(name_of(task), MAX_NAME_CHARS) for task in tasks[:MAX_NAMED_COPIES]]
 
 
 def _is_only_in(task: Task, folder: str, other_folders: Collection[str]) -> bool:

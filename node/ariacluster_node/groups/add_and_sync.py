@@ -151,6 +151,8 @@ class Groups:
         async with lock, self._planned(request, by_owner) as plan:
             if not plan.selected.count:
                 raise InvalidInput("group.nothing_selected", total=plan.excluded_count, field="include")
+            if plan.known and plan.drops_moved_files and not plan.draft.files.count:
+                raise Conflict("sync.moved_away", id=plan.id, name=name_of(plan.known))
             await self._check_space(plan, request.defaults.force)
             new_keepers = self._names(self._new_keepers(plan)) if plan.known else []
             commit = self._commit_sync if plan.known else self._commit_new
@@ -269,6 +271,9 @@ class Groups:
             )
             if known:
                 self._merge_into_known(plan, known, request)
+                # Adding a subscription for another node is like copying it there, unless the request names files.
+                is_copy = bool(self._new_keepers(plan)) and not request.include
+                plan.drops_moved_files = known.accepts_moved_files and is_copy
             if request.text is None:
                 await self._plan_folder(plan, request, _group_of(requested), by_owner)
             else:
@@ -599,7 +604,8 @@ class Groups:
         stored = await self._stored(plan, replace(spec, group=plan.group, copies=spec.copies or plan.spec.copies))
         if must_run:
             twins = tuple(twin.id for twin in plan.twins)
-            await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused, twins))
+            sync = Sync(plan.id, stored, spec_hash(current.spec), target, paused, twins)
+            await self.replica.change(replace(sync, restores_files=plan.restores_files))
         elif stored != current.spec:
             await self.replica.change(Edit(plan.id, stored, spec_hash(current.spec)))
 

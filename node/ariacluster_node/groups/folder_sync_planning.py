@@ -106,6 +106,7 @@ class FolderPlanner:
                 entry = self._plan_listed_file(file, listed, differences.get(listed.path))
             else:
                 entry = self._plan_unlisted_file(file)
+            self._plan.restores_files |= file.is_moved_away and not (file.entry.is_dropped or entry.is_dropped)
             entry = replace(entry, is_moved_away=entry.is_dropped and file.is_moved_away)
             self._plan.draft.append(entry, is_changed=file.is_restored or entry != file.entry)
 

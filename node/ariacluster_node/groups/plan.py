@@ -210,6 +210,8 @@ class Plan:
     """Whether the request comes from an owner or `admin`."""
     drops_moved_files: bool = False
     """Whether the files that a user has moved away leave the group, instead of being downloaded again."""
+    restores_files: bool = False
+    """Whether a keeper has had such files, and must get them again."""
     local_servers: tuple[str, ...] = ()
     """The servers on this machine (`host:port`) that the group may use."""
     listing: Listing | None = None

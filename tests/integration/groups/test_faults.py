@@ -299,6 +299,11 @@ async def test_edited_file_without_an_original_fails_only_for_a_new_keeper(clust
     await completed(a, await source.add(a))
     await ask(a, "POST", f"/tasks/{group['id']}/copy", {"node": b.name})
     assert "001.bin was edited on the other nodes" in (await failed(a, group))["reason"]
+    await ask(a, "POST", f"/tasks/{group['id']}/cancel")
+    await completed(a, group)
+    await gone(source.on(b))
+    await ask(a, "POST", f"/tasks/{group['id']}/copy", {"node": b.name})
+    await failed(a, group)
     await ask(a, "POST", f"/groups/{group['id']}/sync", {"exclude": ["001.bin"]})
     await completed(a, group)
     assert files_in(source.on(a)) == source.files | {"001.bin": b"edited"}

@@ -96,6 +96,7 @@ async def test_keeper_that_has_missed_a_sync_gets_only_the_new_file(cluster: Clu
     assert (task["attention"], task["group"]["file_count"]) == (None, 2)
     assert content(place(laptop, folder)) == {"2.mp3": "2", "3.mp3": "3"}
     assert content(place(nas, folder)) == content(folder.path)
+    assert task["name"] in (await ask(nas, "GET", f"/nodes/{nas.name}/removal"))["subscriptions"]
 
 
 async def test_single_copy_restores_no_moved_file(cluster: Cluster, folder: Folder) -> None:
@@ -107,13 +108,15 @@ async def test_single_copy_restores_no_moved_file(cluster: Cluster, folder: Fold
     assert content(place(nas, folder)) == {"2.mp3": "2"}
 
 
-@pytest.mark.parametrize("action", ["copy", "move", "edit"])
+@pytest.mark.parametrize("action", ["copy", "move", "edit", "add"])
 async def test_new_keeper_brings_no_moved_file_back(cluster: Cluster, folder: Folder, action: str) -> None:
     nas, laptop, _ = cluster.nodes
     task = await subscribe(nas, folder)
     (place(nas, folder) / "1.mp3").unlink()
     if action == "edit":
         await ask(nas, "PATCH", f"/tasks/{task['id']}", {"deliver_to": laptop.name})
+    elif action == "add":
+        await ask(nas, "POST", "/groups", {"url": folder.url, "defaults": {"deliver_to": laptop.name}})
     else:
         await ask(nas, "POST", f"/tasks/{task['id']}/{action}", {"node": laptop.name})
     await completed(nas, task)
@@ -133,14 +136,18 @@ async def test_copy_from_a_sleeping_keeper_brings_no_moved_file_back(cluster: Cl
     assert sorted(folder.fetched) == ["1.mp3", "2.mp3"]
 
 
-async def test_file_that_is_deleted_while_a_sync_waits_stays_away(cluster: Cluster, folder: Folder) -> None:
+@pytest.mark.parametrize("is_by_hand", [False, True], ids=["scheduled", "by hand"])
+async def test_file_deleted_while_a_sync_waits_stays_away(cluster: Cluster, folder: Folder, is_by_hand: bool) -> None:
     """Users do that if the sync waits for room."""
     nas, *_ = cluster.nodes
     task = await subscribe(nas, folder, node=nas.name)
     await ask(nas, "POST", f"/nodes/{nas.name}/drain")
     try:
         folder.write({"3.mp3": "3"})
-        await ask(nas, "PATCH", f"/tasks/{task['id']}", {"sync_every": 1})
+        if is_by_hand:
+            await ask(nas, "POST", f"/groups/{task['id']}/sync", {})
+        else:
+            await ask(nas, "PATCH", f"/tasks/{task['id']}", {"sync_every": 1})
         await task_when(nas, task, lambda found: found["status"] == "pending", "the sync waits")
         await ask(nas, "PATCH", f"/tasks/{task['id']}", {"sync_every": DAY})
         (place(nas, folder) / "1.mp3").unlink()
@@ -170,6 +177,8 @@ async def test_copy_is_refused_if_all_files_were_moved(cluster: Cluster, folder:
     shutil.rmtree(place(nas, folder))
     status, problem = await nas.call("POST", f"/tasks/{task['id']}/copy", {"node": laptop.name})
     assert status == 409 and "ariacluster sync" in problem["detail"]
+    again = await nas.call("POST", "/groups", {"url": folder.url, "defaults": {"deliver_to": laptop.name}})
+    assert (again[0], again[1]["detail"]) == (status, problem["detail"])
 
 
 async def test_removed_copy_leaves_the_file_that_no_keeper_has(cluster: Cluster, folder: Folder) -> None:

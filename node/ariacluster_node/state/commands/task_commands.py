@@ -312,6 +312,8 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     """Whether the new listing only adds files. A running attempt then continues, and fetches the new files, too."""
     only_drops: bool = False
     """For a scheduled sync: whether it only drops the files that a user has moved away. It may then interrupt a run."""
+    restores_files: bool = False
+    """Whether a user has asked for files that were moved away from a keeper; see `Task.is_being_restored`."""
 
 
 class RecordSyncCheck(msgspec.Struct, frozen=True, tag="record_sync_check"):

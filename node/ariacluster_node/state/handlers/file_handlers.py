@@ -260,9 +260,10 @@ def _release_copy(state: ClusterState, task: Task, command: ReleaseCopy, at: int
 def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
     """Cancel the pending copies, moves and deliveries of a task that was completed before. Return False if there are none."""
     folders = folders_of(state.members)
+    has_failed_later = task.is_group and task.state is TaskState.FAILED and any(copy.arrived_at for copy in task.copies)
     if task.state is TaskState.COMPLETED:
         requests = [copy for copy in task.copies if copy.job >= CopyJob.USER]
-    elif task.state is TaskState.DELIVERING:
+    elif task.state is TaskState.DELIVERING or has_failed_later:
         requests = [copy for copy in task.copies if _is_later_request(task, copy, folders)]
     else:
         return False

@@ -394,7 +394,7 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     if spec_hash(old) != command.expected_hash or not _is_same_group(old, new):
         return Refusal("conflict", "group.changed")
     if not command.is_scheduled:
-        task = _with_restore_request(_without_sync_problem(task), at)
+        task = _without_sync_problem(task)
     elif not _takes_scheduled_sync(state, task, command):
         return Refusal("conflict", "group.changed")
     if command.only_adds and new.group and task.assigned_to and not _must_restart(state, task, new):
@@ -409,6 +409,8 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
         if absorbed_id != task.id and (absorbed := state.tasks.get(absorbed_id)) and _is_same_group(absorbed.spec, new):
             task = keepers.with_keepers(task, keeping_folders(absorbed, folders), at)
             state.drop(absorbed)
+    if command.restores_files:
+        task = _with_restore_request(task, at)
     if not command.only_drops:
         task = keepers.with_request(task, named_folders(command.deliver_to, folders), at)
     _run_again(state, task, at)
@@ -565,7 +567,8 @@ def _reset_attempts(task: Task, new: TaskSpec) -> dict[str, Any]:
 
 def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outcome:
     if file_handlers.cancel_copies(state, task, at):
-        return None
+        # A group may have failed only because of the canceled copy.
+        return _run_again(state, state.tasks[task.id], at) if task.state is TaskState.FAILED else None
     return state.transition(task, "cancel", at, seeding=Seeding.NONE, reason="", not_before=0, **NO_DATA)
 
 
