@@ -18,7 +18,7 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
     lost: OnlyCopiesResource | None = None
     """The finished downloads whose files no other node has."""
     subscriptions: list[str] = []
-    """The names of the first few further folders with a schedule of which only this node may still have older files."""
+    """The names of the first few folders with a schedule whose older files may exist only on this node."""
     settings: list[str] = []
     """The settings that name the node."""
     deliveries: int = 0

@@ -423,7 +423,7 @@ class Wiring:
             self.listings.page,
             self.hf_cache_reconciler.before_report,
             # `moved_files` is created later, because it depends on the reconciler.
-            lambda group: self.moved_files.before_fetch(group),
+            lambda group_id: self.moved_files.before_fetch(group_id),
         )
         adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
         self.group_downloads = GroupDownloads(

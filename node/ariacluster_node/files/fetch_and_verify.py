@@ -305,7 +305,7 @@ class CopyFetcher:
                     raise kind(error.message) from None
             return
         if self.context.before_fetch:
-            await self.context.before_fetch(task)
+            await self.context.before_fetch(task.id)
         if copy.state not in INCOMPLETE:
             # Read the bytes: another copy may be deleted in favor of this one, and a disk can corrupt files silently.
             depth = Depth.FULL if copy.job is CopyJob.USER else Depth.SURE

@@ -53,8 +53,11 @@ BeforeReport = Callable[[Task, bool], Awaitable[None]]
 It gets the group, and whether this folder has all its files.
 """
 
-BeforeFetch = Callable[[Task], Awaitable[None]]
-"""A hook that is awaited before this node downloads or copies a group. It raises `NotReady` if it has changed the group."""
+BeforeFetch = Callable[[str], Awaitable[None]]
+"""A hook that is awaited before this node downloads or copies a group.
+
+It gets the group's id, and raises `NotReady` if it has changed the group.
+"""
 
 
 class Offer(NamedTuple):

@@ -35,13 +35,14 @@ class MovedFiles:
         self._replica = downloaded.replica
         self._clock = clock
 
-    async def before_fetch(self, group: Task) -> None:
+    async def before_fetch(self, group_id: str) -> None:
         """Drop the files before this node downloads or copies the group, unless a user has asked to restore them.
 
         A user may have deleted them to make room, or on a keeper that was asleep. Raises `NotReady` if files were dropped,
         because the group then starts again.
         """
-        if not group.accepts_moved_files or group.is_being_restored:
+        group = self._replica.state.tasks.get(group_id)
+        if group is None or not group.accepts_moved_files or group.is_being_restored:
             return
         has_dropped = False
         # Without a leader, it is better to fetch too many files than none.
@@ -83,9 +84,9 @@ class MovedFiles:
         with closing(Draft(old, self._clock.now())) as draft:
             async for page in self._downloaded.pages(group):
                 async for file in in_turns(page):
-                    entry = (
-                        replace(file.entry, is_dropped=True, is_moved_away=True) if file.is_moved_away else file.entry
-                    )
+                    entry = file.entry
+                    if file.is_moved_away:
+                        entry = replace(entry, is_dropped=True, is_moved_away=True)
                     draft.append(entry, is_changed=entry != file.entry)
             # A group must keep at least one file.
             if draft.files.count in (0, old.file_count):

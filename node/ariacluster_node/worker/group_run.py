@@ -187,7 +187,7 @@ class GroupRun:
         One pass is not enough, because the user may delete the first files while the last ones are downloaded.
         """
         if self._context.before_fetch:
-            await self._context.before_fetch(self._group)
+            await self._context.before_fetch(self._group.id)
         await self._space.reserve(self._page)
         try:
             await model_folder.check_updatable(self._context, self._group)

@@ -38,7 +38,7 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
         yield made
 
 
-async def subscribe(nas: Node, folder: Folder, **defaults: str) -> Any:
+async def subscribe(nas: Node, folder: Folder, **defaults: object) -> Any:
     folder.write({"1.mp3": "1", "2.mp3": "2"})
     request = {"url": folder.url, "sync_every": DAY, "defaults": {"deliver_to": nas.name, **defaults}}
     return await completed(nas, (await ask(nas, "POST", "/groups", request))["task"])
@@ -140,7 +140,8 @@ async def test_copy_from_a_sleeping_keeper_brings_no_moved_file_back(cluster: Cl
 async def test_file_deleted_while_a_sync_waits_stays_away(cluster: Cluster, folder: Folder, is_by_hand: bool) -> None:
     """Users do that if the sync waits for room."""
     nas, *_ = cluster.nodes
-    task = await subscribe(nas, folder, node=nas.name)
+    # A run has the decrypted header, which must not get into its change of the group.
+    task = await subscribe(nas, folder, node=nas.name, headers=["Authorization: Bearer secret"])
     await ask(nas, "POST", f"/nodes/{nas.name}/drain")
     try:
         folder.write({"3.mp3": "3"})
