@@ -97,7 +97,9 @@ class EditedOnTheOnlyKeeper(Story):
         assert path in b.files
         await self._sync()
         await self._settle()
-        assert (b.files, (a.root / path).read_bytes()) == ({}, b"edited")
+        # The copy is gone, except for the last intact file that a user can see.
+        assert (list(b.files), (a.root / path).read_bytes()) == ([path], b"edited")
+        assert len(self._task.copies) == 1
 
     async def _sync(self) -> None:
         node = self._cluster.machines["a"].node
