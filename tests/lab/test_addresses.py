@@ -252,7 +252,11 @@ async def refused(host: Host, node: str, other: Host) -> None:
     """Check that the node exits and names the `other` host with its id, and the likely cause."""
     assert await host.ended(REFUSED_WITHIN) == 1
     text = (await host.log_text()).splitlines()[-1]
-    assert text.startswith(f"error: This node ({node}) is already running as {other.name} at {other.api}."), text
+    # The other nodes know that host by its IPv4 or its IPv6 address, whichever has answered them first.
+    addresses = (other.api, f"[{other.facts.ula}]:{other.api.rpartition(':')[2]}")
+    assert any(
+        text.startswith(f"error: This node ({node}) is already running as {other.name} at {at}.") for at in addresses
+    ), text
     assert "data folder copied" in text
 
 
