@@ -225,6 +225,8 @@ class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     """For a group: the user's differing files in the download folder in which the attempt has run."""
     folder: str = ""
     """The id of the download folder in which the attempt has run."""
+    home_bytes: int = 0
+    """The size of the files that came from a disk at home, and that no attempt of this task has fetched from a server."""
 
 
 class CopyState(StrEnum):
@@ -423,6 +425,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """The latest failed attempts, at most `MAX_FAILURES`."""
     result: Result | None = None
     seeding: Seeding = Seeding.NONE
+    origin_bytes: int = 0
+    """The bytes that all attempts and syncs have fetched from servers and torrent peers, as last recorded (`RecordUsage`)."""
     uploaded: int = 0
     """The uploaded bytes of a torrent, as last recorded. Status reports have the current number."""
     seeded_s: int = 0

@@ -332,6 +332,13 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes that are to get the files."""
     stored_bytes: int = 0
     """The bytes that all copies of the files take on the nodes' disks together, at most."""
+    internet_bytes: int = 0
+    """The bytes that servers and torrent peers have sent for the download, in all its attempts and syncs.
+
+    It is updated every ten seconds. Once there is a `result`, it is at least the size of the files without `home_bytes`.
+    """
+    home_bytes: int = 0
+    """Once there is a `result`: the size of the files that a disk at home had already, so that no server had to send them."""
     file_type: str | None = None
     delivering: bool = False
     """Whether files are on their way to a reachable node, for a delivery, a copy or a repair."""

@@ -389,6 +389,9 @@ def _state_facts(task: TaskResource, now: datetime) -> list[tuple[str, Text]]:
         facts.append(("partial file", Text(plain(task.data_node))))
     if task.status in ("downloading", "queued", "paused") or task.completed_bytes:
         facts.append(("progress", _progress_line(task)))
+    if task.result and task.result.file_count:
+        sources = f"{units.format_size(task.internet_bytes)} from the internet, {units.format_size(task.home_bytes)} from home"
+        facts.append(("received", Text(sources)))
     facts += _under_one_label("url", (Text(plain(url)) for url in task.urls[:1]))
     facts += _under_one_label("mirrors", (Text(plain(url)) for url in task.urls[1:]))
     return facts

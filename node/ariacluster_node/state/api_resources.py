@@ -35,6 +35,13 @@ _COPIED = set(TaskSpec.__struct_fields__) & set(TaskResource.__struct_fields__) 
 """The fields of a task spec that the API shows unchanged."""
 
 
+def _internet_bytes(task: Task) -> int:
+    """Return the bytes that servers have sent for a task. The count of a node that has died lacks its last seconds."""
+    if task.result is None or not task.result.file_count:
+        return task.origin_bytes
+    return max(task.origin_bytes, task.result.total_bytes - task.result.home_bytes)
+
+
 def task_resource(
     task: Task,
     progress: Progress | None,
@@ -74,6 +81,8 @@ def task_resource(
         progress=100.0 if task.result is not None else _percent(done, total),
         completed_bytes=done,
         total_bytes=total,
+        internet_bytes=_internet_bytes(task),
+        home_bytes=task.result.home_bytes if task.result else 0,
         verifying=checked is not None,
         verified_bytes=min(checked or 0, total),
         download_speed=speed if live and checked is None else 0,

@@ -24,6 +24,12 @@ from ariacluster_node.system.clock import Clock
 RECORD_INTERVAL_S = 10.0
 """Seconds between the log entries that record a node's traffic. A node that stops loses at most this much of its count."""
 
+MAX_RECORDED_TASKS = 16
+"""One log entry records the traffic of at most this many tasks, those with the most bytes.
+
+Thousands of small downloads would otherwise change once more after they have ended. They count with their size instead.
+"""
+
 
 class UsageMeter:
     """Counts this node's traffic with servers and torrent peers. Copies between nodes don't count.
@@ -42,6 +48,8 @@ class UsageMeter:
         """Bytes that are not recorded in the log yet."""
         self._by_tag: Counter[str] = Counter()
         """Downloaded bytes by task tag (`key=value`) that are not recorded in the log yet."""
+        self._by_task: Counter[str] = Counter()
+        """Downloaded bytes by task id that are not recorded in the log yet."""
         self._has_traffic = asyncio.Event()
         self._sample_bytes, self._sample_start, self._sample_has_finished = 0, self._seen_at, False
 
@@ -95,6 +103,7 @@ class UsageMeter:
         """Count bytes that this node has fetched for a task, which may run on another node."""
         if downloaded:
             self._downloaded += downloaded
+            self._by_task[task.id] += downloaded
             self._by_tag.update({f"{key}={value}": downloaded for key, value in task.spec.tags.items()})
             self._has_traffic.set()
 
@@ -136,7 +145,8 @@ class UsageMeter:
     async def record(self) -> None:
         """Add the counts to the cluster's statistics."""
         me = self._replica.state.members.get(self._replica.node_id)
-        downloaded, uploaded, by_tag = self._downloaded, self._uploaded, self._by_tag.copy()
+        downloaded, uploaded = self._downloaded, self._uploaded
+        by_tag, by_task = self._by_tag.copy(), self._by_task.copy()
         if me is None or not (downloaded or uploaded):
             return
         usage = DayUsage(
@@ -147,10 +157,11 @@ class UsageMeter:
         )
         # If the outcome is unknown, the bytes count as recorded: another try might count them twice.
         with suppress(UnknownOutcome):
-            await self._replica.change(RecordUsage(usage))
+            await self._replica.change(RecordUsage(usage, dict(by_task.most_common(MAX_RECORDED_TASKS))))
         self._downloaded -= downloaded
         self._uploaded -= uploaded
         self._by_tag -= by_tag
+        self._by_task -= by_task
 
     def _today(self) -> date:
         return local_time(self._clock.now(), self._replica.state.settings.time_zone).date()

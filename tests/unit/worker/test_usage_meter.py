@@ -11,7 +11,7 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state import log_codec, snapshot
-from ariacluster_node.state.commands import RecordUsage, Register, UpdateSettings
+from ariacluster_node.state.commands import RecordUsage, Register, Submit, UpdateSettings
 from ariacluster_node.state.traffic_usage import MAX_DAYS, MAX_NAMES
 from ariacluster_node.worker.usage_meter import billing_month
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode
@@ -48,6 +48,15 @@ async def test_cap_stops_the_nodes_of_one_uplink_until_the_next_month() -> None:
     assert [bool(node.usage.cap_problem()) for node in nodes] == [True, True, False]
     site.clock.advance(31 * DAY_S)
     assert not m.usage.cap_problem()
+
+
+async def test_task_counts_the_bytes_of_all_its_attempts() -> None:
+    site = FakeSite()
+    m, n = await site.up("mn")
+    await site.commit(Submit("t", SPEC))
+    await download(m, 100, 900)
+    await download(n, 1000)
+    assert n.replica.state.tasks["t"].origin_bytes == 1900
 
 
 async def test_statistics_are_bounded_and_survive_a_snapshot() -> None:

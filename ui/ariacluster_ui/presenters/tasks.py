@@ -126,6 +126,8 @@ def list_row(task: TaskResource) -> dict[str, Any]:
         "actions": allowed_actions(task),
         "updated": round(task.updated_at.timestamp()),
         "file_count": task.result.file_count if task.result else 0,
+        "internet_bytes": task.internet_bytes,
+        "home_bytes": task.home_bytes,
         "group": _group_row(task),
     }
 
@@ -166,6 +168,8 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "sync": _sync_row(task.group.sync) if task.group and task.group.sync else None,
         "files": [[file.path, file.length] for file in task.files],
         "file_count": task.result.file_count if task.result else 0,
+        "internet_bytes": task.internet_bytes,
+        "home_bytes": task.home_bytes,
         "group": _group_row(task),
         "failures": [
             {

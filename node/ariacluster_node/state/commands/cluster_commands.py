@@ -48,6 +48,8 @@ class RecordUsage(msgspec.Struct, frozen=True, tag="record_usage"):
     """Add the bytes that a node has transferred since its last report to the statistics."""
 
     usage: DayUsage
+    tasks: dict[str, int] = {}
+    """The downloaded bytes by task id."""
 
 
 class MarkNotified(msgspec.Struct, frozen=True, tag="mark_notified"):

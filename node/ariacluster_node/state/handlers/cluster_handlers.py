@@ -18,7 +18,7 @@ from ariacluster_node.state.commands import (
     Refusal,
     RewindDeadlines,
 )
-from ariacluster_node.state.traffic_usage import add_usage
+from ariacluster_node.state.traffic_usage import MAX_BYTES, add_usage
 
 MAX_SKEW_MS = 10_000
 """The clock difference between nodes that is tolerated. Reports take a moment, and no deadline needs to be more exact."""
@@ -38,6 +38,10 @@ def _record_incident(state: ClusterState, command: RecordIncident, _at: int) -> 
 
 def _record_usage(state: ClusterState, command: RecordUsage, _at: int) -> Outcome:
     state.usage = add_usage(state.usage, command.usage)
+    for task_id, count in command.tasks.items():
+        if task := state.tasks.get(task_id):
+            total = min(task.origin_bytes + max(0, count), MAX_BYTES)
+            state.put(msgspec.structs.replace(task, origin_bytes=total))
     return None
 
 

@@ -180,6 +180,11 @@ export default {
       ];
       const targets = task.deliver_to ? [targetName(task.deliver_to)] : task.keepers;
       if (targets.length) facts.unshift({ name: t("save_to.label"), text: targets.join(", ") });
+      if (task.file_count)
+        facts.push(
+          { name: t("task.from_internet"), text: format.size(task.internet_bytes) },
+          { name: t("task.from_home"), text: format.size(task.home_bytes), title: t("task.from_home_help") },
+        );
       if (task.source?.revision) facts.push({ name: t("folder.revision"), text: task.source.revision, mono: true });
       for (const name of ["include", "exclude"].filter((kind) => task.source?.[kind].length))
         facts.push({ name: t(`folder.patterns.${name}`), text: task.source[name].join(", "), mono: true });
