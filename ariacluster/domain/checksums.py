@@ -1,6 +1,7 @@
 """The kinds of checksums. A checksum is written as `KIND=DIGEST`, as in aria2."""
 
 import hashlib
+import re
 from typing import cast
 
 DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}
@@ -8,6 +9,13 @@ DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, 
 
 GIT_BLOB = "git-sha-1"
 """The kind of checksum that is a file's id in Git. It also covers a header with the file's size."""
+
+_IDENTIFYING = re.compile(rf"sha-256=[0-9a-f]{{64}}|{GIT_BLOB}=[0-9a-f]{{40}}")
+
+
+def identifies_content(checksum: str | None) -> bool:
+    """Return whether any file with this checksum may stand in for another. MD5 and plain SHA-1 have known collisions."""
+    return _IDENTIFYING.fullmatch(checksum or "") is not None
 
 
 def start_hash(checksum: str, size: int) -> "tuple[hashlib._Hash, str]":

@@ -57,6 +57,8 @@ from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender
+from ariacluster_node.files.cached_blobs import CachedBlobs
+from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.leader_loop import CopyLeaderLoop
 from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
@@ -228,6 +230,7 @@ class Wiring:
             self.home_networks.run,
             self.attention.run,
             self.hub_catalog.run,
+            self.content_lookup.run,
             self._watch_disks,
         ]
 
@@ -270,7 +273,9 @@ class Wiring:
         metrics_api.add_routes(app, self.counters, self.event_hub)
         files_api.add_routes(app, self.task_files, self.share_links)
         hub_mirror.add_routes(app, self.hub_mirror, self.hub_catalog)
-        peers.add_routes(app, self.documents, self.transfer_server, self.task_files, self.relay_server)
+        peers.add_routes(
+            app, self.documents, self.transfer_server, self.task_files, self.relay_server, self.content_lookup
+        )
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
         status_reader = StatusReader(self.services, lists, self.contents)
         secret = Secret(self.settings.rpc_secret, GuessLimit("rpc", self.adapters.data_folder, self.adapters.clock))
@@ -443,6 +448,16 @@ class Wiring:
             lambda group_id: self.moved_files.before_fetch(group_id),
         )
         adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
+        # The catalog and the worker are created later, because they depend on the lookup.
+        blobs = CachedBlobs(settings.hf_cache_folder, lambda kind, name: self.hub_catalog.is_public(kind, name))
+        self.content_lookup: ContentLookup = ContentLookup(
+            replica,
+            adapters.stored_files,
+            blobs,
+            adapters.peer_client,
+            self.node_status,
+            lambda checksums: (),
+        )
         self.group_downloads = GroupDownloads(
             adapters.downloader,
             adapters.small_files,
@@ -603,6 +618,7 @@ class Wiring:
         self.handoff_source = HandoffSource(replica, adapters.storage, lambda task_id: self.worker.writes(task_id))
         sources = {
             **dict.fromkeys((FilesKind.STORED, FilesKind.SUSPECT, FilesKind.PROVEN), self.folder_reconciler.source),
+            **dict.fromkeys((FilesKind.CONTENT, FilesKind.PROVEN_CONTENT), self.content_lookup.own_source),
             FilesKind.RUNNING: self.task_files.running_source,
             FilesKind.PARTIAL: self.handoff_source.source,
         }

@@ -25,7 +25,15 @@ from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import COMMAND_VERSION, Proposal
 from ariacluster_node.state.state_machine import ApplyResult, apply
-from ariacluster_node.storage.interface import BatchRequest, Inventory, Rows, RowsRequest, StagedFile
+from ariacluster_node.storage.interface import (
+    BatchRequest,
+    ContentAnswer,
+    ContentRequest,
+    Inventory,
+    Rows,
+    RowsRequest,
+    StagedFile,
+)
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.lifecycle import keep_running
 from ariacluster_node.wiring import Adapters, Wiring
@@ -287,6 +295,9 @@ class _Peers(FakePeerClient):
             return await node.task_files.own_rows(request)
 
         return await self._request(member.api_address, answer)
+
+    async def fetch_content(self, member: Member, request: ContentRequest) -> ContentAnswer:
+        return await self._request(member.api_address, lambda node: node.content_lookup.answer(request))
 
     async def fetch_batch(self, member: Member, request: BatchRequest) -> dict[int, bytes]:
         await self._cluster.wait_while_stalled(self._machine.name)

@@ -20,12 +20,13 @@ from ariacluster_node.api.server.client_limits import abort_connection, member_o
 from ariacluster_node.api.services import SERVICES
 from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
+from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.peer_transfers import TransferServer
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.links.messages import MAX_MESSAGE_BYTES
 from ariacluster_node.links.websocket import LinkWebSocket
 from ariacluster_node.peers.node_info import JoinRequest, NodeInfo
-from ariacluster_node.storage.interface import BatchRequest, RowsRequest
+from ariacluster_node.storage.interface import BatchRequest, ContentRequest, RowsRequest
 from ariacluster_node.system.concurrency import race
 from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.worker.relays import RelayServer, Write
@@ -47,6 +48,7 @@ CLOSE_TIMEOUT_S = 0.5
 PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP")
 """Headers that reverse proxies add, and nodes never send."""
 
+CONTENT = web.AppKey("content", ContentLookup)
 DOCUMENTS = web.AppKey("documents", Documents)
 RELAY = web.AppKey("relay", RelayServer)
 TASK_FILES = web.AppKey("checked_files", TaskFiles)
@@ -54,10 +56,16 @@ TRANSFERS = web.AppKey("transfers", TransferServer)
 
 
 def add_routes(
-    app: web.Application, documents: Documents, transfers: TransferServer, task_files: TaskFiles, relay: RelayServer
+    app: web.Application,
+    documents: Documents,
+    transfers: TransferServer,
+    task_files: TaskFiles,
+    relay: RelayServer,
+    content: ContentLookup,
 ) -> None:
     """Add the routes for requests between nodes to `app`, backed by these services."""
     app[DOCUMENTS], app[TRANSFERS], app[TASK_FILES], app[RELAY] = documents, transfers, task_files, relay
+    app[CONTENT] = content
     app.add_routes(routes)
 
 
@@ -233,6 +241,14 @@ async def send_rows(request: web.Request) -> web.Response:
     require_member(request)
     rows = await request.app[TASK_FILES].own_rows(await parse_body(request, RowsRequest))
     return web.Response(body=msgspec.msgpack.encode(rows), content_type="application/msgpack")
+
+
+@routes.post(paths.PEER_CONTENT)
+async def find_content(request: web.Request) -> web.Response:
+    """Tell a member which of the checksums in its request this node has, or is downloading."""
+    require_member(request)
+    answer = await request.app[CONTENT].answer(await parse_body(request, ContentRequest))
+    return web.Response(body=msgspec.msgpack.encode(answer), content_type="application/msgpack")
 
 
 @routes.post(paths.PEER_RELAY)

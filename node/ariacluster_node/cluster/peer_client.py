@@ -52,7 +52,16 @@ from ariacluster_node.links.websocket import LinkWebSocket
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
-from ariacluster_node.storage.interface import DIGEST_BYTES, MAX_BATCH_BYTES, BatchRequest, Inventory, Rows, RowsRequest
+from ariacluster_node.storage.interface import (
+    DIGEST_BYTES,
+    MAX_BATCH_BYTES,
+    BatchRequest,
+    ContentAnswer,
+    ContentRequest,
+    Inventory,
+    Rows,
+    RowsRequest,
+)
 from ariacluster_node.storage.transfer import time_factor
 from ariacluster_node.system.tcp import WakeThreshold, host_of
 
@@ -124,6 +133,10 @@ class FilesKind(StrEnum):
     """The files of a download that is running on the other node."""
     PARTIAL = "partial"
     """The partial download that an attempt on the asking node continues."""
+    CONTENT = "content"
+    """One file that the other node has offered for its checksum. `FilesRef.version` is its `Holding` in JSON."""
+    PROVEN_CONTENT = "proven-content"
+    """The same file, after the other node has compared it with that checksum."""
 
 
 class FilesRef(NamedTuple):
@@ -260,6 +273,9 @@ class PeerClient(Protocol):
 
     async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
         """Fetch a part of the manifest that the node has for a group; see `StoredFiles.rows`."""
+
+    async def fetch_content(self, member: Member, request: ContentRequest) -> ContentAnswer:
+        """Ask which of these checksums the node has, or is downloading; see `ContentLookup.answer`."""
 
     async def check_copy(self, member: Member, task_id: str) -> None:
         """Return once that node has checked its copy of the task, and reported what is wrong with it."""
@@ -480,7 +496,8 @@ class HttpPeerClient(PeerClient):
             raise _no_answer(member.name, error) from None
 
     async def fetch_inventory(self, member: Member, ref: FilesRef) -> Inventory:
-        timeout = DESCRIBE_TIMEOUT if ref.kind in (FilesKind.PARTIAL, FilesKind.PROVEN) else BLOCK_TIMEOUT
+        reads_files = ref.kind in (FilesKind.PARTIAL, FilesKind.PROVEN, FilesKind.PROVEN_CONTENT)
+        timeout = DESCRIBE_TIMEOUT if reads_files else BLOCK_TIMEOUT
         body = await self._get_files(member, routes.PEER_INVENTORY, ref, MAX_INVENTORY, timeout)
         try:
             return await asyncio.to_thread(decode_inventory, body)
@@ -529,6 +546,9 @@ class HttpPeerClient(PeerClient):
     async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
         timeout = DESCRIBE_TIMEOUT if request.proof_in else BLOCK_TIMEOUT
         return await self._query(member, routes.PEER_ROWS, request, Rows, timeout, MAX_INVENTORY)
+
+    async def fetch_content(self, member: Member, request: ContentRequest) -> ContentAnswer:
+        return await self._query(member, routes.PEER_CONTENT, request, ContentAnswer, BLOCK_TIMEOUT, MAX_INVENTORY)
 
     async def _query(
         self,

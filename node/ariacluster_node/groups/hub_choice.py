@@ -39,6 +39,13 @@ class HubChoice:
                 return address
         return DEFAULT_HUB
 
+    def trusted_address(self) -> str:
+        """Return `address`, but ignore the setting `hf_endpoint` if a stranger may have set it."""
+        if "hf_endpoint" not in unowned_settings(self.replica.state):
+            return self.address()
+        address = normalize_hub(self.default_hub)
+        return address if address and not self.is_own_hub_mirror(address) else DEFAULT_HUB
+
     def hub_mirror_headers(self) -> tuple[str, ...]:
         """Return the headers that the cluster's hub mirror sends to the hub: the setting `hf_token`, if it is safe to send."""
         state = self.replica.state

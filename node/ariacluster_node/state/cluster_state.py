@@ -553,7 +553,7 @@ def _share_empty_dicts(spec: TaskSpec) -> None:
             msgspec.structs.force_setattr(spec, name, EMPTY)
 
 
-def drop_oldest(known: dict[str, Any], kept: int) -> None:
+def drop_oldest(known: dict[Any, Any], kept: int) -> None:
     """Drop the oldest items in batches, keeping at least `kept`."""
     if len(known) >= kept + DROP_BATCH:
         for oldest in list(islice(known, DROP_BATCH)):

@@ -387,6 +387,7 @@ def with_version(row: ManifestFile, other: ManifestFile) -> ManifestFile:
         attempt=other.attempt,
         validator=other.validator,
         checksum=other.checksum,
+        is_public=row.is_public or other.is_public,
         error="",
     )
 

@@ -136,6 +136,8 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     """
     checksum: str = ""
     """The checksum that the download was verified with, as `TYPE=DIGEST`. It is used until the file has its `digests`."""
+    is_public: bool = False
+    """Whether the content is known to have come from its server without a secret, so that anybody could download it."""
     path: str = ""
     """The actual path below the download folder."""
     claim: int = 0
@@ -264,6 +266,52 @@ class BatchRequest(msgspec.Struct, frozen=True):
     numbers: Annotated[
         list[Annotated[int, msgspec.Meta(ge=1, le=MAX_ENTRIES)]], msgspec.Meta(max_length=MAX_BATCH_FILES)
     ]
+
+
+MAX_CHECKSUMS = 5_000
+"""The most checksums in a `ContentRequest`, so that it fits into the body of a request."""
+
+
+class ContentRequest(msgspec.Struct, frozen=True):
+    """The question which of these checksums a node has, or is downloading."""
+
+    checksums: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_CHECKSUMS)]
+
+
+class Holding(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A file that a node offers for a checksum: a row of a manifest, or a blob in its cache of Hugging Face."""
+
+    checksum: str
+    size: Annotated[int, msgspec.Meta(ge=0, le=1 << 50)]
+    fingerprint: str
+    manifest: str = ""
+    number: Annotated[int, msgspec.Meta(ge=1, le=MAX_ENTRIES)] = 1
+    repository: str = ""
+    """For a blob: the name of its repository's folder in the cache."""
+    is_proved: bool = False
+    """Whether a trusted download has verified the checksum, and the file is unchanged since."""
+    is_public: bool = True
+    """See `ManifestFile.is_public`."""
+
+
+class Arriving(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A running download that wants the content with this checksum."""
+
+    checksum: str
+    task: str
+    seq: int
+    """See `Task.seq`."""
+    uses_origin: bool
+    """Whether the download has turned to its server for this content, and so waits for no other download."""
+    progress: int
+    """A number that changes while the task gets on."""
+
+
+class ContentAnswer(msgspec.Struct, frozen=True):
+    """The answer to a `ContentRequest`."""
+
+    holdings: tuple[Holding, ...] = ()
+    arriving: tuple[Arriving, ...] = ()
 
 
 class Source(Protocol):

@@ -57,7 +57,7 @@ ROWS_PER_LINE = 1_000
 """When a journal is compacted, this many rows of a group are written in one line."""
 
 _ROWS_PER_STATEMENT = 1_000
-"""Rows that one SQL statement inserts. Each has seven values, and SQLite allows 32,766 in a statement."""
+"""Rows that one SQL statement inserts. Each has up to eight values, and SQLite allows 32,766 in a statement."""
 
 ALL_NUMBERS = range(1, 1 << 62)
 """A range of file numbers that selects all files of a manifest."""
@@ -70,9 +70,11 @@ CREATE TABLE IF NOT EXISTS manifests (
   id TEXT PRIMARY KEY, task TEXT, stamp INTEGER, writer TEXT, bytes INTEGER, whole_stamp INTEGER, data BLOB);
 CREATE INDEX IF NOT EXISTS by_task ON manifests (task);
 CREATE TABLE IF NOT EXISTS files (
-  id TEXT, number INTEGER, stamp INTEGER, path TEXT, claim INTEGER, unhashed_by TEXT, data BLOB, PRIMARY KEY (id, number));
+  id TEXT, number INTEGER, stamp INTEGER, path TEXT, claim INTEGER, unhashed_by TEXT, checksum TEXT, data BLOB,
+  PRIMARY KEY (id, number));
 CREATE INDEX IF NOT EXISTS unhashed ON files (id) WHERE unhashed_by != '';
 CREATE INDEX IF NOT EXISTS by_path ON files (path);
+CREATE INDEX IF NOT EXISTS by_checksum ON files (checksum) WHERE checksum != '';
 """
 
 
@@ -262,6 +264,22 @@ class Manifests:
         """Return the heads of the groups that were removed without their files, which a later group may inherit."""
         rows = self._query("SELECT task, data FROM manifests WHERE id = task")
         return [_decode_head(data) for task_id, data in rows if self.fate_of(task_id) is Fate.GONE]
+
+    def with_checksums(self, checksums: Iterable[str]) -> dict[str, list[int]]:
+        """Return the numbers of the rows that have one of these checksums and claim a path, by the id of their manifest."""
+        query = (
+            "SELECT id, number FROM files INDEXED BY by_checksum "
+            "WHERE checksum != '' AND checksum IN (SELECT value FROM json_each(?)) AND claim"
+        )
+        found: dict[str, list[int]] = {}
+        for manifest_id, number in self._query(query, _as_json(checksums)):
+            found.setdefault(manifest_id, []).append(number)
+        return found
+
+    def fate_of_manifest(self, manifest_id: str) -> Fate:
+        """Return the fate of a manifest's task. That of a retired or unknown manifest is gone."""
+        rows = self._query("SELECT task FROM manifests WHERE id = ? AND task != ''", manifest_id)
+        return self.fate_of(rows[0][0]) if rows else Fate.GONE
 
     def unhashed(self) -> list[tuple[str, str]]:
         """Return task id and manifest id of the manifests in which this node has recorded files that lack digests."""
@@ -469,7 +487,7 @@ class Manifests:
     @property
     def _index(self) -> Path:
         """The path of the index. Another version in its name makes the node build it again from the journals."""
-        return self._data_folder / f"files-v2-{self._marker}.sqlite"
+        return self._data_folder / f"files-v3-{self._marker}.sqlite"
 
     def _connect(self) -> sqlite3.Connection:
         if (marker := self._folder.require_marker()) != self._marker:
@@ -592,13 +610,16 @@ class Manifests:
         for number, file in manifest.numbered_files:
             path = file.path.lower() if manifest.ignores_case else file.path
             unhashed_by = writer if needs_digests and not file.is_hashed else ""
-            rows.append((manifest.id, number, manifest.stamp, path, file.claim, unhashed_by, _encode(file)))
+            rows.append(
+                (manifest.id, number, manifest.stamp, path, file.claim, unhashed_by, file.checksum, _encode(file))
+            )
         for start in range(0, len(rows), _ROWS_PER_STATEMENT):
             self._insert("files", "id = column1 AND number = column2", rows[start : start + _ROWS_PER_STATEMENT])
 
     def _insert(self, table: str, same_key: str, rows: Sequence[tuple[object, ...]]) -> None:
-        """Insert or replace rows of seven columns, unless the table has their key with the same or a later stamp."""
-        values = ", ".join(["(?, ?, ?, ?, ?, ?, ?)"] * len(rows))
+        """Insert or replace rows, unless the table has their key with the same or a later stamp."""
+        placeholders = ", ".join("?" * len(rows[0]))
+        values = ", ".join([f"({placeholders})"] * len(rows))
         is_known = f"EXISTS (SELECT 1 FROM {table} WHERE {same_key} AND stamp >= column3)"
         self._query(
             f"REPLACE INTO {table} SELECT * FROM (VALUES {values}) WHERE NOT {is_known}", *chain.from_iterable(rows)

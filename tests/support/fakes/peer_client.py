@@ -20,7 +20,7 @@ from ariacluster_node.cluster.peer_messages import (
 )
 from ariacluster_node.links.table import LinkSocket
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
-from ariacluster_node.storage.interface import BatchRequest, Inventory, Rows, RowsRequest
+from ariacluster_node.storage.interface import BatchRequest, ContentAnswer, ContentRequest, Inventory, Rows, RowsRequest
 from ariacluster_node.tasks.file_pages import FileQuery
 from ariacluster_node.worker.status_reporting import LeaderStream
 
@@ -120,6 +120,9 @@ class FakePeerClient:
 
     async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
         return await (await self._call("fetch_rows", member.api_address)).task_files.own_rows(request)
+
+    async def fetch_content(self, member: Member, request: ContentRequest) -> ContentAnswer:
+        return await (await self._call("fetch_content", member.api_address)).content_lookup.answer(request)
 
     async def check_copy(self, member: Member, task_id: str) -> None:
         await (await self._call("check_copy", member.api_address)).task_files.check_copy(task_id)

@@ -1,0 +1,95 @@
+"""Find files in this node's cache of Hugging Face, which other programs have downloaded.
+
+A file there is `KIND--ORG--NAME/blobs/DIGEST`. The cache also has what the user has fetched with a login, so only the blobs of
+public repositories are offered. Links are never followed: those of this node lead to downloads, which have their own rules.
+"""
+
+import asyncio
+import os
+import re
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import closing, suppress
+from math import inf
+from pathlib import Path
+
+from ariacluster.domain.errors import AriaClusterError, NotFound
+from ariacluster.host.files import fstat
+from ariacluster.timing import loop_time
+from ariacluster_node.storage.interface import Holding
+from ariacluster_node.storage.open_files import LocalFile
+from ariacluster_node.storage.safe_paths import fingerprint_of, open_regular
+from ariacluster_node.system.shared_calls import SharedCalls
+
+HUB_WAIT_S = 1.5
+"""Seconds that a search waits for the hub. The answer that comes later counts for the next search."""
+
+REFUSAL_S = 60.0
+"""Seconds until the hub is asked again about a repository that it has not called public. It may just have been unreachable."""
+
+_REPOSITORY = re.compile(r"(?:models|datasets|spaces)--\w[\w.-]*", re.ASCII)
+"""Matches the name of a repository's folder: its kind, and its id with `--` for `/`."""
+
+
+class CachedBlobs:
+    """The blobs in the folder `cache`; none if that is None.
+
+    `is_public` gets the kind and the id of a repository, and asks the hub whether anybody may download it.
+    """
+
+    def __init__(self, cache: Path | None, is_public: Callable[[str, str], Awaitable[bool]]) -> None:
+        self.questions = SharedCalls[str, None]()
+        """The running requests to the hub, by the name of the repository's folder."""
+        self._cache = cache
+        self._is_public = is_public
+        self._public: set[str] = set()
+        self._refused_until: dict[str, float] = {}
+
+    async def find(self, checksums: Collection[str]) -> list[Holding]:
+        """Return the blobs of public repositories that are named after one of these checksums."""
+        if self._cache is None:
+            return []
+        blobs = await asyncio.to_thread(_scan, self._cache, checksums)
+        unknown = {blob.repository for blob in blobs} - self._public
+        if due := [name for name in unknown if self._refused_until.get(name, -inf) < loop_time()]:
+            await asyncio.wait([self.questions.start(name, self._ask_hub) for name in due], timeout=HUB_WAIT_S)
+        return [blob for blob in blobs if blob.repository in self._public]
+
+    def open(self, blob: Holding) -> LocalFile:
+        """Open a blob that `find` has returned. Raises `NotFound` if it has changed since, and `OSError`. Blocking."""
+        if self._cache is None or blob.repository not in self._public:
+            raise NotFound("peer.no_file")
+        file = _open(self._cache, blob.repository, blob.checksum)
+        if fingerprint_of(fstat(file.descriptor)) != blob.fingerprint:
+            file.close()
+            raise NotFound("peer.no_file")
+        return file
+
+    async def _ask_hub(self, repository: str) -> None:
+        kind, _, name = repository.partition("--")
+        if await self._is_public(kind, name.replace("--", "/")):
+            self._public.add(repository)
+        else:
+            self._refused_until[repository] = loop_time() + REFUSAL_S
+
+
+def _scan(cache: Path, checksums: Collection[str]) -> list[Holding]:
+    by_digest = {checksum.partition("=")[2]: checksum for checksum in checksums}
+    blobs = []
+    for repository in filter(_REPOSITORY.fullmatch, _names_in(cache)):
+        for digest in by_digest.keys() & _names_in(cache / repository / "blobs"):
+            checksum = by_digest[digest]
+            with suppress(OSError, AriaClusterError), closing(_open(cache, repository, checksum)) as file:
+                status = fstat(file.descriptor)
+                blobs.append(Holding(checksum, status.st_size, fingerprint_of(status), repository=repository))
+    return blobs
+
+
+def _names_in(folder: Path) -> list[str]:
+    try:
+        return os.listdir(folder)
+    except OSError:
+        return []
+
+
+def _open(cache: Path, repository: str, checksum: str) -> LocalFile:
+    return LocalFile(open_regular(cache, f"{repository}/blobs/{checksum.partition('=')[2]}"))

@@ -1,0 +1,331 @@
+"""Find content by its checksum on the disks at home, and read it, whichever download or program has put it there.
+
+A checksum is no permission. A node offers the files of listed downloads, which everybody who may add a download or use the hub
+mirror may read anyway. Of other files, it offers only those that anybody could download.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable
+from contextlib import aclosing, closing, suppress
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from ariacluster.domain.checksums import identifies_content, start_hash
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound
+from ariacluster.domain.member import Member
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
+from ariacluster_node.files.cached_blobs import CachedBlobs
+from ariacluster_node.files.peer_transfers import PeerSource
+from ariacluster_node.state import trust
+from ariacluster_node.state.cluster_state import drop_oldest
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.checked_files import read_in_thread
+from ariacluster_node.storage.interface import (
+    BLOCK_BYTES,
+    MAX_CHECKSUMS,
+    Arriving,
+    ContentAnswer,
+    ContentRequest,
+    Holding,
+    Inventory,
+    Source,
+)
+from ariacluster_node.storage.manifests import Fate, Manifests
+from ariacluster_node.storage.open_files import LocalFile
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.storage.transfer import PIECE_BYTES, block_digests, whole_file
+from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.system.shared_calls import SharedCalls
+
+T = TypeVar("T")
+
+MIN_WAIT_S, MAX_WAIT_S = 2.0, 12.0
+"""Seconds that a search waits for a node. A disk that has spun down needs about ten, which only pays for a large download."""
+
+BYTES_PER_WAIT_S = 100_000_000
+"""A search waits one more second for each so many bytes that it may save."""
+
+MAX_HOLDINGS = 3
+"""The most files that a node offers from its download folder for one checksum."""
+
+MAX_VERDICTS = 10_000
+"""The most files of which a node remembers whether they have their checksum."""
+
+
+class Holder(NamedTuple):
+    """A node, and a file there that should have the wanted content."""
+
+    member: Member
+    holding: Holding
+
+    @property
+    def size(self) -> int:
+        """The size of the file in bytes."""
+        return self.holding.size
+
+
+class Found(NamedTuple):
+    """The result of a search, by checksum. A checksum without a result has no entry."""
+
+    holders: dict[str, list[Holder]]
+    """The finished files, those of this node first."""
+    arriving: dict[str, list[Arriving]]
+    """The running downloads that will bring the content."""
+
+
+class ContentLookup:
+    """Asks this node and all reachable ones for content, and answers their requests."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        files: StoredFiles,
+        blobs: CachedBlobs,
+        peers: PeerClient,
+        node_status: NodeStatuses,
+        arriving: Callable[[Collection[str]], Iterable[Arriving]],
+    ) -> None:
+        """`arriving` returns this node's running downloads of these checksums."""
+        self._replica = replica
+        self._files = files
+        self._blobs = blobs
+        self._peers = peers
+        self._node_status = node_status
+        self._arriving = arriving
+        self._requests = SharedCalls[tuple[str, ContentRequest], ContentAnswer]()
+        self._overdue: dict[str, asyncio.Task[ContentAnswer]] = {}
+        """By node id: a request that a search has given up. The node is not asked again until that has ended."""
+        self._proofs = SharedCalls[Holding, None]()
+        self._verdicts: dict[Holding, bool] = {}
+        """Whether the files of this node that it has hashed have their checksum."""
+
+    async def run(self) -> None:
+        """Wait until cancelled, and then stop the work that has outlived its callers."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.gather(self._requests.stop(), self._proofs.stop(), self._blobs.questions.stop())
+
+    # -- ask ------------------------------------------------------------------------------------------------------
+
+    async def find(self, checksums: Iterable[str], size: int = 0) -> Found:
+        """Return where these checksums are at home. Nodes that fail or hang count as having nothing.
+
+        `size` is the bytes of the wanted content, if known. It decides how long the search waits for a node.
+        """
+        found = Found({}, {})
+        wanted = tuple(dict.fromkeys(filter(identifies_content, checksums)))
+        wait_s = min(MIN_WAIT_S + size / BYTES_PER_WAIT_S, MAX_WAIT_S)
+        for start in range(0, len(wanted), MAX_CHECKSUMS):
+            request = ContentRequest(wanted[start : start + MAX_CHECKSUMS])
+            for member, answer in await self._ask_all(request, wait_s):
+                async for holding in in_turns(answer.holdings):
+                    found.holders.setdefault(holding.checksum, []).append(Holder(member, holding))
+                for arriving in answer.arriving:
+                    found.arriving.setdefault(arriving.checksum, []).append(arriving)
+        return found
+
+    async def _ask_all(self, request: ContentRequest, wait_s: float) -> list[tuple[Member, ContentAnswer]]:
+        self._overdue = {node: call for node, call in self._overdue.items() if not call.done()}
+        members = [member for member in self._replica.state.members.values() if self._may_ask(member.id)]
+        members.sort(key=lambda member: member.id != self._replica.node_id)
+        calls = [self._requests.start((member.id, request), self._ask) for member in members]
+        if calls:
+            await asyncio.wait(calls, timeout=wait_s)
+        answers = []
+        for member, call in zip(members, calls, strict=True):
+            if not call.done():
+                self._overdue[member.id] = call
+            elif not call.cancelled():
+                answers.append((member, call.result()))
+        return answers
+
+    def _may_ask(self, node: str) -> bool:
+        is_reachable = node == self._replica.node_id or self._node_status.is_reachable(node)
+        return is_reachable and node not in self._overdue
+
+    async def _ask(self, question: tuple[str, ContentRequest]) -> ContentAnswer:
+        node, request = question
+        with suppress(AriaClusterError):
+            if node == self._replica.node_id:
+                return await self.answer(request)
+            if member := self._replica.state.members.get(node):
+                return await self._peers.fetch_content(member, request)
+        return ContentAnswer()
+
+    def source(self, holder: Holder) -> Source:
+        """Return a `Source` whose file 1 is the holder's. Its bytes may not have the checksum."""
+        if holder.member.id == self._replica.node_id:
+            return _HeldFile(holder.size, lambda: self._open(holder.holding))
+        return PeerSource(self._peers, lambda: (_ref_of(holder, FilesKind.CONTENT), [holder.member]))
+
+    async def read(self, holder: Holder, span: range) -> AsyncGenerator[bytes, None]:
+        """Yield these bytes of a holder's file. Raises `AriaClusterError`, after which the caller may try another holder.
+
+        If no trusted download has proved the content, the whole file is hashed on its way, and its last piece comes only if it
+        has the checksum. For a part of such a file, the holder first hashes all of it, once.
+        """
+        holding = holder.holding
+        must_hash = not holding.is_proved and len(span) == holding.size
+        if not (holding.is_proved or must_hash):
+            await self._ask_for_proof(holder)
+        hashed, expected = start_hash(holding.checksum, holding.size)
+        missing = len(span)
+        async with aclosing(_pieces(self.source(holder), span)) as pieces:
+            async for piece in pieces:
+                missing -= len(piece)
+                if must_hash:
+                    await asyncio.to_thread(hashed.update, piece)
+                if must_hash and not missing and hashed.hexdigest() != expected:
+                    # The holder then finds the damage itself, and no longer offers the file.
+                    await self._ask_for_proof(holder)
+                    raise Conflict("failure.checksum")
+                yield piece
+
+    async def _ask_for_proof(self, holder: Holder) -> None:
+        if holder.member.id == self._replica.node_id:
+            await self._prove(holder.holding)
+        else:
+            await self._peers.fetch_inventory(holder.member, _ref_of(holder, FilesKind.PROVEN_CONTENT))
+
+    # -- answer ---------------------------------------------------------------------------------------------------
+
+    async def answer(self, request: ContentRequest) -> ContentAnswer:
+        """Return the files and the running downloads with these checksums that this node may offer."""
+        checksums = set(filter(identifies_content, request.checksums))
+        # The downloads come first, so that one that ends meanwhile is among the files.
+        arriving = tuple(self._arriving(checksums))
+        holdings = await self._blobs.find(checksums)
+        # The cache counts even if the download folder is away.
+        with suppress(AriaClusterError):
+            holdings = await self._stored(checksums) + holdings
+        undamaged = [holding async for holding in in_turns(holdings) if self._verdicts.get(holding, True)]
+        return ContentAnswer(tuple(undamaged), arriving)
+
+    async def _stored(self, checksums: Collection[str]) -> list[Holding]:
+        """Return the files with these checksums in the download folder that may be offered, and don't look changed."""
+
+        def query(manifests: Manifests) -> list[tuple[str, Fate, list[int]]]:
+            rows = manifests.with_checksums(checksums)
+            return [(manifest_id, manifests.fate_of_manifest(manifest_id), rows[manifest_id]) for manifest_id in rows]
+
+        by_checksum: dict[str, list[Holding]] = {}
+        for manifest_id, fate, numbers in await self._files.from_manifests(query):
+            files, faults, unsure = await self._files.look(manifest_id, numbers)
+            is_trusted, touched = self._is_trusted_group(manifest_id), set(unsure)
+            async for number, file in in_turns(files.items()):
+                is_allowed = fate is Fate.LISTED or (fate is Fate.GONE and file.is_public)
+                if number in faults or not is_allowed:
+                    continue
+                is_proved = is_trusted and not (file.is_doubted or number in touched)
+                holding = Holding(
+                    file.checksum, file.size, file.fingerprint, manifest_id, number, "", is_proved, file.is_public
+                )
+                by_checksum.setdefault(file.checksum, []).append(holding)
+        return [holding for holdings in by_checksum.values() for holding in holdings[:MAX_HOLDINGS]]
+
+    def _is_trusted_group(self, manifest_id: str) -> bool:
+        """Return whether the manifest is that of a listed group whose checksums no stranger can have forged.
+
+        The checksum of a single download is no proof: it may be that of the torrent behind its link.
+        """
+        state = self._replica.state
+        group = state.tasks.get(manifest_id)
+        return group is not None and not trust.may_be_forged(group, state.members, is_locked=state.lock is not None)
+
+    async def own_source(self, ref: FilesRef) -> Source:
+        """Return a `Source` for a file that this node has offered to another one. For a proof, hash the file first."""
+        try:
+            holding = msgspec.json.decode(ref.version, type=Holding)
+        except (msgspec.MsgspecError, UnicodeError):
+            raise NotFound("peer.no_file") from None
+        if not identifies_content(holding.checksum):
+            raise NotFound("peer.no_file")
+        if ref.kind is FilesKind.PROVEN_CONTENT:
+            await self._prove(holding)
+        return _HeldFile(holding.size, lambda: self._open(holding))
+
+    def _open(self, holding: Holding) -> LocalFile:
+        """Open an offered file of this node. Raises `NotFound` if its place has other content by now. Blocking."""
+        if holding.repository:
+            return self._blobs.open(holding)
+        file = self._files.open_now(holding.manifest, holding.number)
+        if (file.entry.checksum, file.entry.size) != (holding.checksum, holding.size):
+            file.close()
+            raise NotFound("peer.no_file")
+        return file
+
+    async def _prove(self, holding: Holding) -> None:
+        """Raise `Conflict` unless a file of this node has its checksum."""
+        if holding not in self._verdicts:
+            await asyncio.shield(self._proofs.start(holding, self._hash))
+        if not self._verdicts.get(holding):
+            raise Conflict("failure.checksum")
+
+    async def _hash(self, holding: Holding) -> None:
+        hashed, expected = start_hash(holding.checksum, holding.size)
+        async with aclosing(
+            _pieces(_HeldFile(holding.size, lambda: self._open(holding)), range(holding.size))
+        ) as pieces:
+            async for piece in pieces:
+                await asyncio.to_thread(hashed.update, piece)
+        self._verdicts[holding] = hashed.hexdigest() == expected
+        drop_oldest(self._verdicts, MAX_VERDICTS)
+
+
+class _HeldFile(Source):
+    """A `Source` for one file of this node. `open_file` blocks, and is called for each read, so that it notices changes."""
+
+    def __init__(self, size: int, open_file: Callable[[], LocalFile]) -> None:
+        self._size = size
+        self._open_file = open_file
+
+    async def inventory(self) -> Inventory:
+        return Inventory(files=(whole_file("file", self._size),))
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        if not (data := await self._with_file(lambda file: file.pread(offset, length))):
+            raise InvalidInput("peer.range", most=length, field="length")
+        return data
+
+    async def digests(self, number: int, first: int) -> bytes:
+        if first * BLOCK_BYTES >= self._size:
+            raise NotFound("peer.no_file")
+        return await self._with_file(lambda file: block_digests(file.descriptor, self._size, first, 1))
+
+    def distrust(self) -> None:
+        """Do nothing, because the receiver compares the whole file with its checksum."""
+
+    async def _with_file(self, work: Callable[[LocalFile], T]) -> T:
+        def run() -> T:
+            with closing(self._open_file()) as file:
+                return work(file)
+
+        return await read_in_thread(run)
+
+
+def _ref_of(holder: Holder, kind: FilesKind) -> FilesRef:
+    return FilesRef("content", kind, msgspec.json.encode(holder.holding).decode())
+
+
+async def _pieces(source: Source, span: range) -> AsyncGenerator[bytes, None]:
+    """Yield these bytes of the source's file 1. Each piece is requested while the caller handles the one before."""
+
+    def request(offset: int) -> asyncio.Task[bytes]:
+        return asyncio.create_task(source.read(1, offset, min(PIECE_BYTES, span.stop - offset)))
+
+    if not span:
+        return
+    offset, reading = span.start, request(span.start)
+    try:
+        while offset < span.stop:
+            piece = await reading
+            offset += len(piece)
+            if offset < span.stop:
+                reading = request(offset)
+            yield piece
+    finally:
+        reading.cancel()
+        await asyncio.gather(reading, return_exceptions=True)
