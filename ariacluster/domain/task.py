@@ -501,7 +501,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     @property
     def is_model(self) -> bool:
         """Whether the task is a group whose source has commits, and that a user has added: a model or a data set."""
-        return self.spec.group is not None and bool(self.spec.group.revision) and not self.is_for_hub_mirror
+        return self.spec.group is not None and bool(self.spec.group.revision)
 
     @property
     def has_canceled_update(self) -> bool:
@@ -556,7 +556,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     @property
     def is_dry_run(self) -> bool:
         """Whether the task has completed without any file, because of `dry-run` or `bt-metadata-only`."""
-        return self.result is not None and not self.result.file_count
+        return self.result is not None and not self.result.file_count and not self.is_group
 
     @property
     def holder(self) -> str | None:

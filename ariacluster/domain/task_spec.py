@@ -95,6 +95,20 @@ class Selection(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     exclude: tuple[str, ...] = ()
 
 
+MAX_COMMITS = 8
+"""The most commits that a group of the hub mirror remembers, so that the task stays small."""
+
+
+class StoredCommit(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """A commit that the hub mirror has served, and can serve again without the internet."""
+
+    id: str
+    tree: str = ""
+    """The digest of a stored page that lists all its files. Empty until that is stored, or if they need several pages."""
+    refs: dict[str, int] = {}
+    """The branches and tags that have led to it, each with a time at which the hub said so (ms since the epoch)."""
+
+
 class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The source of a group (one task with many files, such as a folder or model), and which of its files are wanted."""
 
@@ -118,9 +132,9 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     files need several pages.
     """
     is_for_hub_mirror: bool = False
-    """Whether the Hugging Face mirror has added the group. It then has the files of one commit that programs asked for."""
-    refs: tuple[str, ...] = ()
-    """For a group of the hub mirror: the branches and tags under which programs have asked for its commit."""
+    """Whether the Hugging Face mirror has added the group. It then has the files that programs asked for, at `COMMIT/PATH`."""
+    commits: tuple[StoredCommit, ...] = ()
+    """For a group of the hub mirror, instead of `revision` and `tree`: its last commits, the latest first."""
 
 
 MIN_SYNC_INTERVAL_S = MINUTE

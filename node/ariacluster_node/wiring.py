@@ -231,6 +231,7 @@ class Wiring:
             self.attention.run,
             self.hub_catalog.run,
             self.content_lookup.run,
+            self.hub_mirror.downloads.run,
             self._watch_disks,
         ]
 
@@ -626,8 +627,10 @@ class Wiring:
 
     def _create_hub_mirror(self, localhost_permits: LocalhostPermits | None) -> None:
         """Create the services that answer the clients of Hugging Face."""
-        known = KnownModels(self.replica, self.listings, self.hub_choice.default_hub)
-        self.hub_catalog = HubCatalog(self.hub_choice, self.adapters.lister, known, localhost_permits)
+        known = KnownModels(self.replica, self.listings, self.content_lookup, self.hub_choice.default_hub)
+        self.hub_catalog = HubCatalog(
+            self.hub_choice, self.adapters.lister, known, localhost_permits, self.adapters.clock
+        )
         downloads = HubMirrorDownloads(
             replica=self.replica,
             local_node=self.local_node,

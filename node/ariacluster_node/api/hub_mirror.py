@@ -256,7 +256,6 @@ async def resolve(request: web.Request) -> web.StreamResponse:
         commit=commit,
         file=file,
         span=wanted or range(size),
-        ref=catalog.ref_of(commit),
         is_saved=bool(_DOWNLOAD_RANGE.fullmatch(request.headers.get("Range", ""))),
         may_download=not _is_from_browser(request),
     )

@@ -186,6 +186,8 @@ class Groups:
             raise InvalidInput(
                 "group.no_source" if group.is_group else "group.no_group", id=group.id, name=name_of(group), field="id"
             )
+        if group.is_for_hub_mirror:
+            raise InvalidInput("sync.hub_mirror", field="id")
         path_patterns.check(GroupSpec(exclude=tuple(request.exclude)))
         spec = self.credentials.decrypt(group.spec)
         with closing(Draft(group.listing, self.clock.now())) as draft:

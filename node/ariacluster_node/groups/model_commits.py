@@ -1,4 +1,4 @@
-"""Keep the listing of a model at one commit.
+"""Keep the listing of a model at one commit, and remember the commits of the hub mirror's groups.
 
 Every entry of a model describes its path in the commit `GroupSpec.revision`. That includes dropped entries, so that a keeper
 can tell whether a file that it still has belongs to that commit (`files/model_folder.py`).
@@ -7,11 +7,24 @@ can tell whether a file that it still has belongs to that commit (`files/model_f
 from msgspec.structs import replace
 
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task_spec import GroupSpec
+from ariacluster.domain.task_spec import MAX_COMMITS, GroupSpec, StoredCommit
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.paths import clean_path
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.listings import Listings
+
+MAX_REFS = 8
+"""The most branches and tags that are remembered for a commit, so that the task stays small."""
+
+
+def with_commit(group: GroupSpec, commit: StoredCommit) -> GroupSpec:
+    """Return a group of the hub mirror with this commit as its latest. It keeps the tree and the refs that it had for it."""
+    old = next((other for other in group.commits if other.id == commit.id), commit)
+    refs = old.refs | {ref: max(at, old.refs.get(ref, 0)) for ref, at in commit.refs.items()}
+    latest_refs = dict(sorted(refs.items(), key=lambda pair: pair[1])[-MAX_REFS:])
+    updated = StoredCommit(commit.id, commit.tree or old.tree, latest_refs)
+    others = (other for other in group.commits if other.id != commit.id)
+    return replace(group, commits=(updated, *others)[:MAX_COMMITS])
 
 
 async def files_of_commit(listings: Listings, model: GroupSpec) -> EntryTable:

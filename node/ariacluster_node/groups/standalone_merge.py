@@ -10,7 +10,7 @@ from ariacluster.domain import path_patterns
 from ariacluster.domain.file_names import numbered
 from ariacluster.domain.listing import Entry, StoredListing
 from ariacluster.domain.task_spec import GroupSpec
-from ariacluster_node.groups.model_commits import at_commit, files_of_commit
+from ariacluster_node.groups.model_commits import at_commit, files_of_commit, with_commit
 from ariacluster_node.groups.plan import Draft
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.listings import Listings
@@ -67,6 +67,8 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
         is_replace_trusted=asking.is_replace_trusted,
         skipped=later.listing.skipped,
     )
+    for stored in reversed((*later.commits, *earlier.commits)):
+        patterns = with_commit(patterns, stored)
     return replace(
         patterns, listing=listing, revision=updated.revision, revision_at=updated.revision_at, tree=updated.tree
     )

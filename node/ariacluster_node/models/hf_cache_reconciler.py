@@ -386,7 +386,8 @@ def _prepare(cache: Path) -> None:
 
 
 def _is_from_hub(task: Task) -> bool:
-    return task.spec.group is not None and task.spec.group.source == SOURCE
+    """Return whether the task is a model to link. The hub mirror's files are not, because pins would hold their space."""
+    return task.spec.group is not None and task.spec.group.source == SOURCE and not task.is_for_hub_mirror
 
 
 def _ref_of(revision: str, commit: str) -> str:

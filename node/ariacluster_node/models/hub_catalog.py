@@ -17,6 +17,7 @@ from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.models.known_models import Commit, KnownModels, by_path
 from ariacluster_node.sources.hugging_face import commit_in
 from ariacluster_node.sources.interface import Lister
+from ariacluster_node.system.clock import Clock
 from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 
 MAX_FILES = 100_000
@@ -45,16 +46,20 @@ class HubCatalog:
     """
 
     def __init__(
-        self, hub_choice: HubChoice, lister: Lister, known: KnownModels, localhost_permits: LocalhostPermits | None
+        self,
+        hub_choice: HubChoice,
+        lister: Lister,
+        known: KnownModels,
+        localhost_permits: LocalhostPermits | None,
+        clock: Clock,
     ) -> None:
         self._hub_choice = hub_choice
         self._lister = lister
         self._known = known
+        self._clock = clock
         self._localhost_permits = localhost_permits
         self._commits: dict[HubFolder, Commit] = {}
         """The cached commits by their `repository`, the oldest first."""
-        self._refs: dict[HubFolder, str] = {}
-        """The branch or tag that has last led to each cached commit."""
         self._lookups: dict[tuple[str, HubFolder], asyncio.Task[Commit]] = {}
         self._is_hub_absent = False
 
@@ -97,14 +102,13 @@ class HubCatalog:
         return lookup.result()
 
     async def _commit_for_file(self, commits: list[Commit], latest: Commit | None, path: str) -> Commit | None:
-        """Choose the commit for serving the file at `path` without the hub: the first of `commits` whose file a group lists.
+        """Choose the commit for serving the file at `path` without the hub: the first of `commits` whose file is at home.
 
         The search stops at `latest`, the best completely known commit, if the repository has no such file there.
         """
         for commit in commits:
             file = commit.files.get(path)
-            # Clients never ask for the bytes of an empty file, so no download of the hub mirror has one.
-            if file and (file.size == 0 or await self._known.places_of(commit.repository, file)):
+            if file and await self._known.at_home(commit.repository, [file]):
                 return commit
             if commit is latest and file is None:
                 return commit
@@ -121,13 +125,6 @@ class HubCatalog:
             except ListingFailed as error:
                 if Cause.REPOSITORY_GATED in causes_in(error.message):
                     raise
-
-    def ref_of(self, commit: Commit) -> str:
-        """Return the branch or tag that has last led to this commit; empty if none has.
-
-        Clients resolve a branch once and then ask for the files by commit, so their requests don't name it.
-        """
-        return self._refs.get(commit.repository, "")
 
     async def is_public(self, kind: str, name: str) -> bool:
         """Return whether the hub says that anybody may download this repository. It is asked without a token."""
@@ -168,12 +165,13 @@ class HubCatalog:
         self._is_hub_absent = False
         pinned = repository._replace(revision=commit_in(body))
         commit = self._commits.get(pinned) or await asyncio.shield(self._shared("tree", pinned, self._list))
-        self._commits.pop(pinned, None)
-        self._commits[pinned] = commit = commit._replace(info=msgspec.json.decode(body))
-        while sum(len(kept.files) for kept in self._commits.values()) > MAX_FILES:
-            self._refs.pop(self._commits.pop(next(iter(self._commits))).repository, None)
+        # Clients resolve a branch once and then ask for the files by commit, so their later requests don't name it.
+        refs = self._commits.pop(pinned, commit).refs
         if not pinned.revision.startswith(repository.revision):
-            self._refs[pinned] = repository.revision
+            refs = {**refs, repository.revision: self._clock.now()}
+        self._commits[pinned] = commit = commit._replace(info=msgspec.json.decode(body), refs=refs)
+        while sum(len(kept.files) for kept in self._commits.values()) > MAX_FILES:
+            del self._commits[next(iter(self._commits))]
         return commit
 
     async def _list(self, pinned: HubFolder) -> Commit:

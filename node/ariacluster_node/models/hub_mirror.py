@@ -58,8 +58,6 @@ class Request(NamedTuple):
     commit: Commit
     file: Entry
     span: range
-    ref: str
-    """The branch or tag that has led to the commit; empty if unknown."""
     is_saved: bool
     """Whether the client saves the file, so that its end must wait for the checksum. Other clients only look at a part."""
     may_download: bool
@@ -85,7 +83,8 @@ class HubMirror:
         `write` is first called with the first bytes, or after `FIRST_WAIT_S` if a download is under way. Raises
         `NotEnoughSpace`, `Forbidden` and `Unavailable`; the last may come after some bytes were sent.
         """
-        await self.downloads.record_ref(request.commit, request.ref)
+        if request.may_download:
+            self.downloads.remember(request.commit, request.file)
         output = _Output(write)
         reading = _Reading(self, request, output)
 
@@ -275,7 +274,7 @@ class _Reading:
             raise Unavailable("hub_mirror.stopped")
         if not self._request.may_download:
             raise Forbidden("hub_mirror.browser")
-        return await _obstacle_of(downloads.add(self._request.commit, self._request.file, self._request.ref))
+        return await _obstacle_of(downloads.add(self._request.commit, self._request.file))
 
     def _check_awaited(self, problem: str) -> None:
         """Handle the end of the download that this request has waited for: note if a user stopped it, or raise its error."""

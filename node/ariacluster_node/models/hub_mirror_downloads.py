@@ -1,6 +1,6 @@
-"""Add the files that programs ask for to the hub mirror's download of their commit.
+"""Add the files that programs ask for to the hub mirror's download of their model, and record their commits in it.
 
-Such a download is a group that is pinned to its only keeper. If that node is away or full, the commit gets a further group
+Such a download is a group that is pinned to its only keeper. If that node is away or full, the model gets a further group
 on another one, so a program never waits for a machine to come back.
 """
 
@@ -14,34 +14,39 @@ from itertools import count
 from secrets import token_hex
 from typing import Any, NamedTuple
 
+import structlog
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_url
-from ariacluster.domain.errors import AriaClusterError, NotEnoughSpace, NotReady, Unavailable
-from ariacluster.domain.hub_links import SOURCE, HubFolder
+from ariacluster.domain.errors import AriaClusterError, Conflict, NotEnoughSpace, NotReady, Unavailable
+from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
 from ariacluster.domain.task import FINAL, Task, TaskState
-from ariacluster.domain.task_spec import GroupSpec, Priority, TaskSpec, spec_hash
+from ariacluster.domain.task_spec import GroupSpec, Priority, StoredCommit, TaskSpec, spec_hash
 from ariacluster.domain.task_validation import validate_task
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.groups.hub_choice import HubChoice
+from ariacluster_node.groups.model_commits import with_commit
 from ariacluster_node.groups.plan import Draft
-from ariacluster_node.models.known_models import Commit, KnownModels, Place
+from ariacluster_node.models.known_models import Commit, KnownModels, Place, records_of
 from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
+from ariacluster_node.sources.paths import clean_path
 from ariacluster_node.state.commands import Cancel, Edit, Submit, Sync
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import targets
 from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.system.concurrency import WakeEvent, in_turns
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.localhost_permits import LocalhostPermits
+
+log = structlog.get_logger()
 
 FOLDER = "hf-mirror"
 """The subfolder of the download folder that has the hub mirror's downloads."""
@@ -55,8 +60,14 @@ STOPPED_FOR_MS = 30_000
 Clients retry by themselves within this time, and would otherwise undo the user's action.
 """
 
-MAX_REFS = 8
-"""The most branches and tags that a download remembers for its commit, so that the task stays small."""
+COMMIT_CHARS = 8
+"""A commit's files lie in a subfolder that is named after this many characters of its id."""
+
+RECORD_TRIES = 5
+"""How often a node tries to record a commit while other nodes change the same download."""
+
+IDLE_INTERVAL_S = 3_600.0
+"""Seconds after which the loop that records commits runs even if nothing has woken it."""
 
 _OPTIONS = {"split": "1"}
 """The aria2 options of the hub mirror's downloads.
@@ -98,9 +109,12 @@ class HubMirrorDownloads:
     """When a user has stopped the download of each commit (ms since the epoch). See `note_stopped`."""
     _changing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Lets only one request at a time change the downloads."""
+    _served: dict[HubFolder, tuple[Commit, Entry]] = field(default_factory=dict)
+    """The commits that `run` has yet to record, each with a requested file."""
+    _wake: WakeEvent = field(default_factory=WakeEvent)
 
-    async def add(self, commit: Commit, file: Entry, ref: str) -> None:
-        """Add a file to the download of its commit, or start one. `ref` is the branch or tag that led to the commit, if any.
+    async def add(self, commit: Commit, file: Entry) -> None:
+        """Add a file to the download of its model, or start one.
 
         A concurrent request may add the file along with its own, and may fail, so the caller must check the outcome. Raises
         `NotEnoughSpace`, `Unavailable`, and `Conflict` if another node has changed the download first.
@@ -112,28 +126,80 @@ class HubMirrorDownloads:
                 return
             files = self._waiting.pop(commit.repository)
             try:
-                await _as_node(self._change(commit, files, ref))
+                await _as_node(self._change(commit, files))
             except NotEnoughSpace:
-                await _as_node(self._change(commit, {file.url: file}, ref))
+                await _as_node(self._change(commit, {file.url: file}))
+        self.remember(commit, file)
 
-    async def record_ref(self, commit: Commit, ref: str) -> None:
-        """Store in the commit's downloads that this branch or tag leads to it, so that the name also works offline.
+    def remember(self, commit: Commit, file: Entry) -> None:
+        """Have the commit of a requested file recorded in the background, so that it is served without the internet, too."""
+        if commit.info is not None:
+            self._served[commit.repository] = commit, file
+            self._wake()
 
-        Errors are ignored, and nothing happens without a leader.
+    async def run(self) -> None:
+        """Record the commits from `remember`, until cancelled. After an error, the next request tries again."""
+        while True:
+            await self._wake.wait(IDLE_INTERVAL_S)
+            while self._served:
+                commit, file = self._served.pop(next(iter(self._served)))
+                try:
+                    await self._record(commit, file)
+                except AriaClusterError as error:
+                    log.info("commit not recorded", commit=commit.repository.revision, reason=error.detail)
+
+    async def _record(self, commit: Commit, file: Entry) -> None:
+        """Store a commit's tree and refs in the model's download. If there is none, start one without files."""
+        if self._is_recorded(commit):
+            return
+        # A program that only looks at a file of the hub must leave nothing in the list.
+        if not (self._groups_of(commit) or await self.known.at_home(commit.repository, [file])):
+            return
+        tree = await self.listings.store_page(list(commit.files.values())) if _fits_page(commit) else ""
+        for _ in range(RECORD_TRIES):
+            with suppress(Conflict):
+                async with self._changing:
+                    await self._store_commit(commit, tree)
+                return
+
+    def _is_recorded(self, commit: Commit) -> bool:
+        """Return whether the stored commits already tell all that this node knows about this one.
+
+        A user's download of the commit is enough, unless the hub mirror has a download of the model anyway.
         """
-        for known in self._groups_of(commit):
-            if ref and (group := known.spec.group) and ref not in group.refs and self.replica.has_leader:
-                spec = replace(known.spec, group=replace(group, refs=(ref, *group.refs)[:MAX_REFS]))
-                with suppress(AriaClusterError):
-                    await _as_node(self.replica.change(Edit(known.id, spec, spec_hash(known.spec))))
+        groups = self.known.groups_of(commit.repository)
+        own = [(group, link) for group, link in groups if self._is_download_of(commit, group)]
+        records = records_of(commit.repository.revision, own or groups)
+        if not any(record.commit.tree or not _fits_page(commit) for record in records):
+            return False
+        for ref, at in commit.refs.items():
+            records = records_of(ref, self.known.groups_of(commit.repository._replace(revision=ref)))
+            latest = records[0].commit if records else None
+            if latest is None or (latest.id != commit.repository.revision and latest.refs.get(ref, 0) < at):
+                return False
+        return True
+
+    async def _store_commit(self, commit: Commit, tree: str) -> None:
+        await self.replica.sync_for_write(fall_back=True)
+        if known := next(iter(self._groups_of(commit)), None):
+            assert known.spec.group is not None
+            spec = replace(known.spec, group=with_commit(known.spec.group, _stored(commit, tree)))
+            if spec != known.spec:
+                await self.replica.change(Edit(known.id, spec, spec_hash(known.spec)))
+        else:
+            spec = self._new_spec(commit)
+            await self._submit(spec, await self._choose_node(spec, (), 0), _stored(commit, tree), ())
 
     def _groups_of(self, commit: Commit) -> list[Task]:
-        found = self.known.groups_of(commit.repository)
-        return [group for group, link in found if group.is_for_hub_mirror and link == commit.repository]
+        return [group for group, _ in self.known.groups_of(commit.repository) if self._is_download_of(commit, group)]
+
+    def _is_download_of(self, commit: Commit, group: Task) -> bool:
+        """Return whether the group is the hub mirror's download of this commit's model, and not of a fork or another hub."""
+        return group.is_for_hub_mirror and group.spec.urls[0].lower() == _link_of(commit).lower()
 
     async def restart(self, place: Place) -> None:
         """Begin a new attempt of a running download, which fetches this file again. Its other files resume."""
-        await _as_node(self._extend(place.group, {place.entry.url: place.entry}, only_adds=False))
+        await _as_node(self._extend(place.group, {place.entry.url: place.entry}, None, only_adds=False))
 
     def note_stopped(self, commit: Commit) -> None:
         """Note that a user has canceled or removed the commit's download while a client of this node was waiting for it."""
@@ -167,8 +233,8 @@ class HubMirrorDownloads:
             return False
         return self.node_status.is_reachable(node.id) and not self.replica.is_cut_off_from(node.id)
 
-    async def _change(self, commit: Commit, files: Mapping[str, Entry], ref: str) -> None:
-        """Add those of the files (by URL) that no running download of the commit lists, to an existing group or a new one."""
+    async def _change(self, commit: Commit, files: Mapping[str, Entry]) -> None:
+        """Add those of the files (by URL) that no running download of the model lists, to an existing group or a new one."""
         await self.replica.sync_for_write(fall_back=True)
         spec = self._new_spec(commit)
         groups = {group.spec.node: group for group in self._groups_of(commit) if self.is_within_reach(group)}
@@ -179,16 +245,17 @@ class HubMirrorDownloads:
                     listed = {entry.url for entry in page.values() if not entry.is_dropped}
                     files = {url: entry for url, entry in files.items() if url not in listed}
         if files:
+            files = {url: _in_subfolder(commit, file) for url, file in files.items()}
             size = sum(entry.size or 0 for entry in files.values())
             node = await self._choose_node(spec, groups.keys(), size)
             if node in groups:
-                await self._extend(groups[node], files, only_adds=groups[node].state not in FINAL)
+                await self._extend(groups[node], files, _stored(commit), only_adds=groups[node].state not in FINAL)
             else:
-                await self._submit(replace(spec, node=node, deliver_to=node), commit, files, ref)
+                await self._submit(spec, node, _stored(commit), files.values())
             await self._cancel_stranded(commit)
 
     async def _cancel_stranded(self, commit: Commit) -> None:
-        """Cancel the commit's downloads that wait for an unreachable node, which would fetch the same files when it is back."""
+        """Cancel the model's downloads that wait for an unreachable node, which would fetch the same files when it is back."""
         for group in self._groups_of(commit):
             if group.state is TaskState.PENDING and not self.is_within_reach(group) and not self.replica.standalone:
                 await self.replica.change(Cancel(group.id))
@@ -197,9 +264,9 @@ class HubMirrorDownloads:
         repository = commit.repository
         owner, _, name = repository.id.rpartition("/")
         return validate_task(
-            urls=[repository.link("tree")],
+            urls=[_link_of(commit)],
             dir="/".join(filter(None, (FOLDER, repository.kind, owner))),
-            out=f"{name}@{repository.revision[:8]}",
+            out=name,
             headers=self.hub_choice.hub_mirror_headers(),
             options=_OPTIONS,
             priority=Priority.URGENT.name.lower(),
@@ -243,28 +310,22 @@ class HubMirrorDownloads:
             raise Unavailable("waiting.unavailable", reasons=[node.unavailable_reason for node in nodes])
         return usable
 
-    async def _submit(self, spec: TaskSpec, commit: Commit, files: Mapping[str, Entry], ref: str) -> None:
-        """Add a new group that downloads these files of the commit."""
+    async def _submit(self, spec: TaskSpec, node: str, commit: StoredCommit, files: Collection[Entry]) -> None:
+        """Add a new group in which the node with this id downloads these files of the commit."""
+        spec = replace(spec, node=node, deliver_to=node)
         task_id = self._next_id(spec)
         if refuse_taken_folder(self.replica.state, spec):
             spec = replace(spec, out=f"{spec.out}-{task_id[:8]}")
         with closing(Draft(StoredListing(), self.clock.now())) as draft:
-            for file in files.values():
+            for file in files:
                 draft.append_new(file)
             listing = await draft.store(self.listings)
-        fits_page = commit.is_whole and len(commit.files) <= PAGE_ENTRIES
-        group = GroupSpec(
-            source=SOURCE,
-            revision=commit.repository.revision,
-            listing=listing,
-            tree=await self.listings.store_page(list(commit.files.values())) if fits_page else "",
-            is_for_hub_mirror=True,
-            refs=(ref,) if ref else (),
-        )
+        group = with_commit(GroupSpec(source=SOURCE, listing=listing, is_for_hub_mirror=True), commit)
         submit = Submit(task_id, self.credentials.encrypt(replace(spec, group=group)))
         added = Task(id=task_id, spec=submit.spec, seq=0, created_at=0, updated_at=0)
-        if genuine_repository(added, self.replica.state, self.hub_choice.default_hub) != commit.repository:
-            raise UntrustedHub("hub_mirror.untrusted_hub", hub=redact_url(commit.repository.hub))
+        link = genuine_repository(added, self.replica.state, self.hub_choice.default_hub)
+        if link is None or link.hub != self.hub_choice.address():
+            raise UntrustedHub("hub_mirror.untrusted_hub", hub=redact_url(self.hub_choice.address()))
         if self.localhost_permits:
             [submit] = await self.localhost_permits.permit([submit])
         await self.replica.change(submit)
@@ -272,7 +333,7 @@ class HubMirrorDownloads:
     def _next_id(self, spec: TaskSpec) -> str:
         """Return the id for a new download. It is derived from the link, so that every node would choose the same id.
 
-        So if several nodes add the same commit at once, only the first succeeds.
+        So if several nodes add the same model at once, only the first succeeds.
         """
         state = self.replica.state
         if self.replica.standalone:  # Use a random id, because the cluster may take the derived one meanwhile.
@@ -281,13 +342,17 @@ class HubMirrorDownloads:
         ids = (blake2b(seed.encode(), digest_size=8).hexdigest() for seed in seeds)
         return next(task_id for task_id in ids if task_id not in state.tasks and task_id not in state.removed_ids)
 
-    async def _extend(self, known: Task, files: Mapping[str, Entry], *, only_adds: bool) -> None:
-        """Add files (by URL) to the existing download `known`, and have it fetch them.
+    async def _extend(
+        self, known: Task, files: Mapping[str, Entry], commit: StoredCommit | None, *, only_adds: bool
+    ) -> None:
+        """Add files (by URL) and their commit to the existing download `known`, and have it fetch them.
 
         With `only_adds`, a running attempt takes the files without a restart. Otherwise a new attempt begins.
         """
         group = known.spec.group
         assert group is not None
+        if commit:
+            group = with_commit(group, commit)
         listing = await self._extended_listing(known, group.listing, files, only_adds=only_adds)
         spec = replace(self.credentials.decrypt(known.spec), headers=self.hub_choice.hub_mirror_headers())
         spec = self.credentials.encrypt(replace(spec, group=replace(group, listing=listing)))
@@ -322,6 +387,27 @@ class HubMirrorDownloads:
         published = {number for number, row in rows.items() if row.file.path}
         faulty = {number for number in published if rows[number].fault}
         return _Lacking((set(numbers_of_page(index)) - published) | faulty, faulty)
+
+
+def _link_of(commit: Commit) -> str:
+    """Return the link of the hub mirror's downloads of a model. It is the same for all commits."""
+    return commit.repository._replace(revision="main").link("tree")
+
+
+def _stored(commit: Commit, tree: str = "") -> StoredCommit:
+    return StoredCommit(commit.repository.revision, tree, dict(commit.refs))
+
+
+def _fits_page(commit: Commit) -> bool:
+    return commit.is_whole and len(commit.files) <= PAGE_ENTRIES
+
+
+def _in_subfolder(commit: Commit, file: Entry) -> Entry:
+    """Return the entry for a download of the hub mirror, at `COMMIT/PATH`."""
+    # The entry may come from a group, where it has another path.
+    address = parse_address(file.url, commit.repository.hub)
+    path = f"{address.revision[:COMMIT_CHARS]}/{clean_path(address.path)}"
+    return Entry(path=path, url=file.url, size=file.size, checksum=file.checksum, version=file.version)
 
 
 def _is_full(node: Candidate) -> bool:

@@ -1,18 +1,19 @@
 """Find out what the cluster has of a repository: the commits that its groups describe, and the groups that list a file."""
 
-from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from heapq import nlargest
 from typing import Any, NamedTuple
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.hub_links import HubFolder, parse_address
 from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.task import Task
-from ariacluster.domain.task_spec import GroupSpec
+from ariacluster.domain.task_spec import GroupSpec, StoredCommit
+from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.tasks.listings import Listings
 
 KEPT_PAGES = 16
@@ -23,6 +24,9 @@ WEIGHTS_SHARE = 0.1
 
 The share is low, because quantized weights are much smaller than the original ones.
 """
+
+COMPARED_FILES = 500
+"""Commits are compared by this many of their largest files, so that a large data set causes no flood of questions."""
 
 
 class Commit(NamedTuple):
@@ -36,6 +40,8 @@ class Commit(NamedTuple):
     """Whether `files` is complete. If not, the commit is known only from a group that has selected some files."""
     info: dict[str, Any] | None = None
     """The hub's description of the repository; None if the commit is known only from a group."""
+    refs: Mapping[str, int] = {}
+    """The branches and tags that the hub has resolved to the commit, as in `StoredCommit.refs`."""
 
 
 class Place(NamedTuple):
@@ -44,6 +50,15 @@ class Place(NamedTuple):
     group: Task
     number: int
     entry: Entry
+
+
+class Record(NamedTuple):
+    """A commit as one group has stored it."""
+
+    commit: StoredCommit
+    group: Task
+    link: HubFolder
+    """The group's parsed link."""
 
 
 class _Listed(NamedTuple):
@@ -70,9 +85,10 @@ class KnownModels:
     It looks only at the groups that `genuine_repository` trusts. `default_hub` is the node's `HF_ENDPOINT`.
     """
 
-    def __init__(self, replica: Replica, listings: Listings, default_hub: str) -> None:
+    def __init__(self, replica: Replica, listings: Listings, lookup: ContentLookup, default_hub: str) -> None:
         self._replica = replica
         self._listings = listings
+        self._lookup = lookup
         self._default_hub = default_hub
         self._pages: dict[str, dict[str, _Listed]] = {}
         """The cached pages by digest, the least recently used first. Each has its entries by URL and by oid."""
@@ -86,7 +102,8 @@ class KnownModels:
         state, wanted_id = self._replica.state, repository.id.lower()
         found = []
         for group in (state.tasks[task_id] for task_id in state.groups):
-            is_same_commit = _spec_of(group).revision == repository.revision
+            spec = _spec_of(group)
+            is_same_commit = repository.revision in (spec.revision, *(commit.id for commit in spec.commits))
             if not is_same_commit and wanted_id not in "".join(group.spec.urls).lower():
                 continue
             link = genuine_repository(group, state, self._default_hub)
@@ -109,30 +126,49 @@ class KnownModels:
         """Return the commits that the cluster's groups have for a branch, tag or commit id, the most useful first.
 
         The latest commit is not always the best, because a program may have read only its README. So commits come first if
-        their weights were downloaded, or if they lack no file that another commit has. Among equals, the latest comes first.
+        their weights are at home, or if they lack no file that another commit has. Among equals, the latest comes first.
         """
-        commits = []
-        downloaded: set[str] = set()
-        largest_files: Counter[str] = Counter()
-        for group, link in self.groups_of(name):
-            spec = _spec_of(group)
-            if group.result:
-                for digest in spec.listing.pages:
-                    page = await self._page(digest)
-                    downloaded.update(page)
-                    sizes = (listed.entry.size or 0 for listed in page.values())
-                    largest_files[spec.revision] = max(largest_files[spec.revision], *sizes, 0)
-            if name.revision in (link.revision, spec.revision, *spec.refs):
-                entries = await self._entries(spec.tree) if spec.tree else await self._selected_entries(spec)
-                if files := await by_path(entries, link.hub):
-                    commits.append(Commit(name._replace(revision=spec.revision, path=""), files, bool(spec.tree)))
-        return _most_useful_first(commits, downloaded, largest_files)
+        commits: dict[str, Commit] = {}
+        for found in records_of(name.revision, self.groups_of(name)):
+            known = commits.get(found.commit.id)
+            if known and known.is_whole:
+                continue
+            commit = await self._read_commit(name, found)
+            if known and not commit.is_whole:
+                commit.files.update(known.files)
+            if commit.files:
+                commits[found.commit.id] = commit
+        if len(commits) < 2:
+            return list(commits.values())
+        largest = (nlargest(COMPARED_FILES, commit.files.values(), key=_size_of) for commit in commits.values())
+        at_home = await self.at_home(name, [file for files in largest for file in files])
+        return await finish_in_thread(_most_useful_first, list(commits.values()), at_home)
 
-    async def _selected_entries(self, spec: GroupSpec) -> list[Entry]:
-        """Return the entries on the first page of a group's listing that are still files of its commit."""
-        if not spec.listing.pages:
-            return []
-        return [entry for entry in await self._entries(spec.listing.pages[0]) if not entry.is_dropped]
+    async def at_home(self, repository: HubFolder, files: Sequence[Entry]) -> set[str]:
+        """Return the URLs of those files of a repository whose content a reachable node has."""
+        holders = (await self._lookup.find(file.checksum for file in files if file.checksum)).holders
+        found = set()
+        async for file in in_turns(files):
+            # A gated repository may hide its digests, and then only a group's listing leads to the file.
+            is_stored = file.checksum in holders if file.checksum else await self.places_of(repository, file)
+            # Clients never ask for the bytes of an empty file, so no download of the hub mirror has one.
+            if is_stored or file.size == 0:
+                found.add(file.url)
+        return found
+
+    async def _read_commit(self, name: HubFolder, found: Record) -> Commit:
+        """Return a commit with its whole tree, or if that is absent, with the files that its group lists."""
+        repository = name._replace(revision=found.commit.id, path="")
+        if found.commit.tree and (tree := await self._entries(found.commit.tree)):
+            return Commit(repository, await by_path(tree, found.link.hub))
+        spec, files = _spec_of(found.group), {}
+        for digest in spec.listing.pages[:1]:
+            async for entry in in_turns(await self._entries(digest)):
+                address = parse_address(entry.url, found.link.hub)
+                # In a user's model, a file that has not changed keeps the link of an earlier commit.
+                if not entry.is_dropped and found.commit.id in (spec.revision, address.revision):
+                    files[address.path] = entry
+        return Commit(repository, files, is_whole=False)
 
     async def _page(self, digest: str) -> dict[str, _Listed]:
         """Return the entries of a listing's page by URL and by oid, from the cache if possible."""
@@ -153,27 +189,41 @@ class KnownModels:
         return []
 
 
-def _most_useful_first(commits: list[Commit], downloaded: set[str], largest_files: Counter[str]) -> list[Commit]:
-    """Sort commits by the bytes that they lack of files which were downloaded for another one. Equal ones keep their order.
+def records_of(revision: str, groups: Iterable[tuple[Task, HubFolder]]) -> list[Record]:
+    """Return the commits that these groups have for a branch, tag or commit id. The one that it led to last comes first."""
+    records = []
+    for group, link in groups:
+        spec = _spec_of(group)
+        commits = spec.commits or [StoredCommit(spec.revision, spec.tree, {link.revision: spec.revision_at})]
+        records += [Record(commit, group, link) for commit in commits]
+    # A branch that is named like a commit must not stand in for it.
+    by_id = [record for record in records if record.commit.id == revision]
+    by_ref = [record for record in records if revision in record.commit.refs]
+    return by_id or sorted(by_ref, key=lambda record: -record.commit.refs[revision])
 
-    `downloaded` has the URLs and oids of the downloaded files. `largest_files` has the size of the largest of them by commit
-    id. A commit whose weights were downloaded counts as lacking nothing.
+
+def _most_useful_first(commits: list[Commit], at_home: set[str]) -> list[Commit]:
+    """Sort commits, given the latest first, by the bytes that they lack of files which are at home for another one.
+
+    `at_home` has the URLs of files. A commit counts as lacking nothing if it has changed weights that are at home.
     """
+    stored = [{path: file for path, file in commit.files.items() if file.url in at_home} for commit in commits]
+    used_paths = set[str]().union(*stored)
+    min_weights_bytes = WEIGHTS_SHARE * max((_size_of(file) for files in stored for file in files.values()), default=0)
 
-    def downloaded_paths(commit: Commit) -> set[str]:
-        return {path for path, entry in commit.files.items() if (oid_of(entry) or entry.url) in downloaded}
-
-    used_paths = set[str]().union(*map(downloaded_paths, commits))
-    min_weights_bytes = WEIGHTS_SHARE * max(largest_files.values(), default=0)
-
-    def lacking_bytes(commit: Commit) -> int:
-        has_weights = largest_files[commit.repository.revision] > min_weights_bytes
-        if has_weights:
+    def lacking_bytes(index: int) -> int:
+        earlier = {oid_of(file) or file.url for files in stored[index + 1 :] for file in files.values()}
+        changed = (file for file in stored[index].values() if (oid_of(file) or file.url) not in earlier)
+        if any(_size_of(file) > min_weights_bytes for file in changed):
             return 0
-        lacking = (used_paths & commit.files.keys()) - downloaded_paths(commit)
-        return sum(commit.files[path].size or 0 for path in lacking)
+        files = commits[index].files
+        return sum(_size_of(files[path]) for path in (used_paths & files.keys()) - stored[index].keys())
 
-    return sorted(commits, key=lacking_bytes)
+    return [commits[index] for index in sorted(range(len(commits)), key=lacking_bytes)]
+
+
+def _size_of(file: Entry) -> int:
+    return file.size or 0
 
 
 def _spec_of(group: Task) -> GroupSpec:

@@ -281,5 +281,6 @@ def _digests_of(task: Task | None) -> tuple[str, ...]:
     if task is None:
         return ()
     if group := task.spec.group:
-        return (*group.listing.pages, group.tree) if group.tree else group.listing.pages
+        trees = (group.tree, *(commit.tree for commit in group.commits))
+        return (*group.listing.pages, *filter(None, trees))
     return (task.document.digest,) if task.document else ()

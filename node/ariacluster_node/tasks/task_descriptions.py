@@ -118,7 +118,7 @@ class TaskResources:
             keepers=[NamedId(node.id, node.name) for node in keeping_nodes(task, self._folders)],
             unsized_count=0 if task.result else spec.listing.unsized_count,
             source=spec.source,
-            revision=spec.revision,
+            revision=spec.commits[0].id if spec.commits else spec.revision,
             include=list(spec.include),
             exclude=list(spec.exclude),
             skipped=SkippedResource.of(spec.listing.skipped),

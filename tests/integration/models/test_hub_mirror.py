@@ -381,7 +381,9 @@ async def test_moved_download_keeps_its_files(cluster: Cluster) -> None:
         [task] = await settled(cluster)
         await ask(first, "POST", f"/tasks/{task['id']}/move", {"node": second.name})
         await until(
-            lambda: not list(first.downloads.glob(f"hf-mirror/**/{task['name']}/*")), "it has left", timeout=PATIENCE_S
+            lambda: not list(first.downloads.glob(f"hf-mirror/**/{task['name']}/*/*")),
+            "it has left",
+            timeout=PATIENCE_S,
         )
         await fetch(first, served, "config.json")
         assert await fetch(first, served, WEIGHTS) == model[WEIGHTS]
@@ -395,7 +397,7 @@ async def test_failed_and_deleted_files_come_again_while_another_one_downloads(c
         await fetch(node, served, "config.json")
         with served.holding(3 * MB):
             async with opened(node, resolve(served, WEIGHTS)) as weights:
-                [deleted] = node.downloads.glob(f"hf-mirror/**/{served.repository.split('/')[1]}@*/config.json")
+                [deleted] = node.downloads.glob(f"hf-mirror/**/{served.repository.split('/')[1]}/*/config.json")
                 deleted.unlink()
                 assert await fetch(node, served, "config.json") == model["config.json"]
                 served.replies = {"tokenizer.json": Response(403)}

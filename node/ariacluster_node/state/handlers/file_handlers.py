@@ -157,7 +157,8 @@ def add_files(
     The task becomes completed, or delivering if other folders must get the files. `reported` is the copy that the node has
     described, if any. `is_seeding` says whether aria2 goes on seeding; see `will_seed`.
     """
-    if not result.file_count:  # A dry run has nothing to copy or deliver.
+    # A dry run has nothing to copy or deliver. A group of the hub mirror may be empty, too, but needs its keeper later.
+    if not (result.file_count or task.is_group):
         task = replace(task, result=result, copies=(), delivery_due=False)
         return state.transition(task, "complete", at, not_before=0, **NO_DATA)
     node = task.node or ""
