@@ -504,7 +504,6 @@ async def test_connection_limit_is_respected(aria2: str, tmp_path: Path, connect
     [
         ({}, {}, 8),
         ({}, {"connections": 3}, 3),
-        ({}, {"in_order": True}, 3),
         ({"etag": ""}, {}, 1),
         ({"etag": ""}, {"checksum": f"md5={'0' * 32}"}, 8),
         ({"etag": ""}, {"options": {"split": "5"}}, 5),

@@ -295,7 +295,7 @@ def _parse_ref(request: web.Request) -> FilesRef:
     return FilesRef(
         request.match_info["id"],
         FilesKind(kind or ""),
-        *(request.query.get(name, "") for name in ("version", "folder")),
+        *(request.query.get(name, "") for name in ("version", "folder", "generation")),
     )
 
 

@@ -20,10 +20,6 @@ MAX_SPLIT = 256
 """The highest value of aria2's option `split`. aria2 prepares that many connections, even if it may open only a few, and
 thousands keep it from answering."""
 
-IN_ORDER = {"stream-piece-selector": "inorder", "split": "4", "min-split-size": "16M"}
-"""The options that make aria2 download a file from start to end. The parts are large, because aria2 drops a connection with its
-unread bytes after each part: with 1 MiB, the server sent 9 % more than the file."""
-
 _FOR_ARIA2 = frozenset(name for name, option in OPTIONS.items() if option.handling is ARIA2)
 
 _SEED_ONLY = {
@@ -87,8 +83,6 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 def options_of(job: Aria2Job) -> dict[str, Any]:
     """Return the options that start a job, except those that depend on the gateway."""
     options: dict[str, Any] = {name: value for name, value in job.options.items() if name in _FOR_ARIA2}
-    if job.in_order:
-        options = IN_ORDER | options
     options |= {"gid": job.gid, "dir": str(job.folder)}
     if job.is_magnet:
         # For a magnet link, aria2 only saves the torrent. `linked_documents.py` then reads that file.

@@ -419,8 +419,7 @@ class Aria2Downloader(Downloader):
                     new = gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split
                     if new:
                         running.split |= new
-                        relays = len(running.gateway.uplinks.relays)
-                        calls.append(gateway_jobs.split_call(running.job, new, download.total, relays))
+                        calls.append(gateway_jobs.split_call(running.job, new))
         if calls:
             await self._supervisor.rpc.multicall(calls)
 
@@ -478,6 +477,9 @@ class Aria2Downloader(Downloader):
         if (detail := await detail_of(self._supervisor.rpc, gid, job, is_checking=running.is_checking)) is None:
             return None
         detail = replace(detail, files=running_files(running.job, detail.files, members, running.plain_file))
+        if job.document is None and len(detail.files) == len(running.gateway.files) == 1:
+            generation = running.gateway.files[0].generation(detail.piece_length)
+            detail = replace(detail, files=(replace(detail.files[0], generation=generation),))
         if any(file.is_in_doubt for file in running.gateway.files):
             # The file may have changed at its server, so report no piece as finished: clients that read the running download
             # must wait until the checksum has passed.

@@ -30,10 +30,6 @@ from ariacluster_node.gateway.peer_tracker import PeerTracker
 from ariacluster_node.gateway.remote_file import CLOCK_CHECKS, ByteRange, FileSpec
 from ariacluster_node.state.retry import BAD_TORRENT
 
-BYTES_PER_CONNECTION = 512 << 20
-"""A download that runs in order gets a second connection, and one more for each this many bytes of its size. It gets no more,
-because each connection delays the nodes that copy the running download by one part."""
-
 CONNECTION_OPTIONS = frozenset({"split", "max-connection-per-server"})
 """A task with one of these options opens all its connections at once."""
 
@@ -192,7 +188,7 @@ def order_options(job: Aria2Job, size: int, latency_s: float) -> dict[str, str]:
     The file keeps its number of connections, because a server may limit each. `latency_s` is the time that the server takes to
     respond, which each part costs its connection again.
     """
-    has_own_order = job.in_order or "stream-piece-selector" in job.options or "min-split-size" in job.options
+    has_own_order = "stream-piece-selector" in job.options or "min-split-size" in job.options
     if job.checksum is None or has_own_order:
         return {}
     part_bytes = size // (PARTS_PER_CONNECTION * int(job.options.get("split", SPLIT)))
@@ -215,15 +211,9 @@ def addresses_to_split(job: Aria2Job, status: Download, download: GatewayDownloa
     return {mirror.gateway_address for mirror in mirrors if mirror.allows_more_requests}
 
 
-def split_call(job: Aria2Job, addresses: set[str], total: int, relays: int) -> Call:
-    """Return the call that makes aria2 open further connections to these addresses.
-
-    For a download that runs in order, their number depends on its `total` bytes and on the number of `relays`.
-    """
-    more = SPLIT - 1
-    if job.in_order:
-        more = min(more, max(relays, 1 + total // BYTES_PER_CONNECTION))
-    return Call("aria2.changeUri", (job.gid, 1, [], sorted(addresses) * more))
+def split_call(job: Aria2Job, addresses: set[str]) -> Call:
+    """Return the call that makes aria2 open further connections to these addresses."""
+    return Call("aria2.changeUri", (job.gid, 1, [], sorted(addresses) * (SPLIT - 1)))
 
 
 def _is_automatic(job: Aria2Job) -> bool:

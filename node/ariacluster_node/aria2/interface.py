@@ -12,7 +12,7 @@ from ariacluster.domain.task_spec import Listed, TaskSpec
 from ariacluster.protocol.task_resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.gateway.error_pages import Obstacle
-from ariacluster_node.storage.interface import Reserve, StagedFile
+from ariacluster_node.storage.interface import Generation, Reserve, StagedFile
 
 
 class ForbiddenName(InvalidInput):
@@ -126,8 +126,6 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """For a large file of a folder: the request for that folder, whose cookies it shares."""
     group: Task | None = None
     """The group's task, if this is the job for a whole group. `GroupDownloads` runs such a job instead of aria2."""
-    in_order: bool = False
-    """Whether to download from start to end, because other nodes can copy a running download only up to its first gap."""
     reserve: Reserve | None = None
     """Reserves disk space. It is awaited before aria2 gets the bytes of an HTTP response."""
 
@@ -168,6 +166,10 @@ class DetailFile(msgspec.Struct, frozen=True):
     """The bytes that can be read, for a file of a Metalink that `Detail.pieces` doesn't cover; else None."""
     changed_at: int = 0
     """In a group: the `Entry.changed_at` of the listing's entry that is being downloaded."""
+    generation: Generation | None = None
+    """The generation of the file's bytes, if other nodes can follow it. Those of a torrent or Metalink have none."""
+    segments: tuple[tuple[int, int], ...] = ()
+    """In the details of a whole group: the file's finished pieces, as in `InventoryFile`."""
 
 
 def file_gid(group_id: str, number: int) -> str:

@@ -145,9 +145,11 @@ class FilesRef(NamedTuple):
     task_id: str
     kind: FilesKind
     version: str
-    """Depending on `kind`: the id of the files' manifest, the number of the attempt, or the path of a group's running file."""
+    """Depending on `kind`: the id of the files' manifest, or the number of the attempt. Empty for a running download."""
     folder: str = ""
     """For a proof of a copy: the id of the download folder that must have the files."""
+    generation: str = ""
+    """For a read of a running download, also along a chain: the id of the `Generation` that the bytes must have."""
 
 
 class ReportStream(Protocol):
@@ -531,7 +533,7 @@ class HttpPeerClient(PeerClient):
         **numbers: int,
     ) -> bytes:
         path = route.format(id=ref.task_id, index=numbers.pop("index", 0))
-        query = {"kind": ref.kind.value, "version": ref.version, "folder": ref.folder}
+        query = {"kind": ref.kind.value, "version": ref.version, "folder": ref.folder, "generation": ref.generation}
         query |= {name: str(number) for name, number in numbers.items()}
         reply = await self._request("GET", member, path, query=query, timeout=timeout, max_bytes=max_bytes)
         if not 0 < len(reply.body) <= max_bytes:

@@ -6,8 +6,6 @@ from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Conflict
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState, name_of
-from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, Retry, WantCopy
@@ -21,16 +19,13 @@ from ariacluster_node.state.file_locations import (
     is_awaited,
     is_awaited_in,
     is_delivered,
+    is_followed,
     readers_of,
     size_of,
     stored_keepers,
     target_folders,
 )
 from ariacluster_node.state.handlers.file_handlers import needs_download
-
-MIN_FOLLOWED_BYTES = 8_000_000
-"""Files of at least this size may be copied while they still download. Smaller ones finish too soon for that to help."""
-
 
 _ALL_PATHS = DeliveryPaths()
 """The paths of a cluster in which none is missing."""
@@ -73,7 +68,7 @@ def may_fetch(task: Task) -> bool:
         return False
     if task.is_group or task.result:
         return True
-    return task.state is TaskState.DOWNLOADING and task.size >= MIN_FOLLOWED_BYTES and is_followed(task.spec)
+    return task.state is TaskState.DOWNLOADING and is_followed(task)
 
 
 def _needless_jobs(task: Task, folders: Folders, stored: set[str], paths: DeliveryPaths) -> list[Copy]:
@@ -244,12 +239,3 @@ def lacks_copies(task: Task, folders: Folders) -> bool:
         removed = {copy.folder for copy in task.copies if copy.left_out and not copy.is_keeper}
         return not stored or not required - removed <= expected
     return not stored or len(expected) < int(task.spec.copies)
-
-
-def is_followed(spec: TaskSpec) -> bool:
-    """Return whether other nodes start to copy the file while it is still downloading.
-
-    That saves time if several nodes want the file. It doesn't work for a torrent, whose pieces arrive in any order.
-    """
-    several = spec.copies not in (None, 1, 2) or spec.deliver_to == ALL or "=" in (spec.deliver_to or "")
-    return several and not has_document_link(spec)

@@ -20,7 +20,7 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, reachable_copies
+from ariacluster_node.files.copy_placement import reachable_copies
 from ariacluster_node.files.group_copy import GroupCopy, NeedsRun
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport, TransferContext
@@ -30,6 +30,7 @@ from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.commands import ReportCopy, Sync
 from ariacluster_node.state.file_locations import (
     INCOMPLETE,
+    MIN_FOLLOWED_BYTES,
     Folders,
     copy_hash,
     differing_paths,
@@ -42,7 +43,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.check_results import Depth, Findings, kept_files
 from ariacluster_node.storage.disk_account import Reservation
-from ariacluster_node.storage.interface import Inventory
+from ariacluster_node.storage.interface import Arrived, Inventory
 from ariacluster_node.storage.manifests import Manifest, Manifests
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
@@ -397,7 +398,7 @@ class CopyFetcher:
         known = self._unpublished.pop(task_id, None)
         if known and (known.incoming, known.numbers) == (incoming, numbers):
             files = {n: file for n, file in enumerate(known.inventory.files, 1) if numbers is None or n in numbers}
-            if await into.prepare(files) == {number: file.size for number, file in files.items()}:
+            if await into.prepare(files) == {number: Arrived(file.size) for number, file in files.items()}:
                 await into.finish(files)
                 return known
         source = PeerSource(self._peers, lambda: self._locate(task_id), lambda: self._upstream(task_id))
@@ -452,7 +453,7 @@ class CopyFetcher:
         senders = [member for member in reachable if member.folder != self._files.folder]
         senders.sort(key=lambda member: member.away)  # The LAN is faster than a tunnel.
         if task.result is None:
-            return FilesRef(task.id, FilesKind.RUNNING, str(task.attempt)), senders
+            return FilesRef(task.id, FilesKind.RUNNING, ""), senders
         return FilesRef(task.id, FilesKind.STORED, task.result.manifest), senders
 
     def _upstream(self, task_id: str) -> list[Member]:

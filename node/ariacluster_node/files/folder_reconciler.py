@@ -13,7 +13,15 @@ from typing import NamedTuple
 
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, NoLeader, NotFound, NotReady, UnknownOutcome, explain
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    NoLeader,
+    NotFound,
+    NotReady,
+    Unavailable,
+    UnknownOutcome,
+    explain,
+)
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
@@ -274,16 +282,18 @@ class FolderReconciler:
         deadline = loop_time() + MAX_PAUSE_S
         while (task := self._replica.state.tasks.get(ref.task_id)) and loop_time() < deadline:
             copy, transfer = task.copy_in(self._files.folder), self.fetcher.transfer_of(task.id, number)
-            if task.result and copy and copy.state is CopyState.STORED:
+            if ref.generation and transfer is None:
+                break  # Only a running transfer knows the generation of its bytes.
+            if not ref.generation and task.result and copy and copy.state is CopyState.STORED:
                 return await self._files.read(task.result.manifest, number, offset, length)
             if task.is_group and transfer is None:
                 with suppress(NotFound):  # The file may have been published already.
                     return await self._files.read(task.id, number, offset, length)
             # Wait only briefly, because the transfer may begin or end meanwhile.
-            with suppress(TimeoutError, AriaClusterError):
+            with suppress(TimeoutError, NotFound, Unavailable):
                 async with asyncio.timeout(PASS_ON_S):
                     if transfer:
-                        return await transfer.pass_on(number, offset, length)
+                        return await transfer.pass_on(number, offset, length, ref.generation)
             await asyncio.sleep(PASS_ON_S / 50)
         raise NotFound("failure.copy")
 
@@ -516,8 +526,9 @@ class FolderReconciler:
             return
         # The keepers of a stopped task keep their jobs for its next run, so such a job doesn't count here.
         has_job = copy and copy.job and is_responsible and task.state not in INACTIVE
-        # A group that runs here uses the same folder for incoming files. A file that runs here needs no second partial copy.
-        needs_incoming = task.is_group if self._runs_here(task) else has_job
+        # A group that runs here uses the same folder for incoming files. A file needs it only until it starts here, because
+        # the worker adopts the bytes that this node has followed.
+        needs_incoming = (task.is_group or task.state is TaskState.QUEUED) if self._runs_here(task) else has_job
         if not needs_incoming:
             await self.fetcher.discard(task.id)
         if task.result is None:

@@ -9,6 +9,7 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotR
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
+from ariacluster.timing import loop_time
 from ariacluster_node.files import model_folder
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.peers.status_report import Progress
@@ -16,7 +17,7 @@ from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.storage.check_results import Findings
 from ariacluster_node.storage.group_parts import as_removed, with_error, with_version
 from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_BATCH_FILES, FileRow, ManifestFile, RowsRequest
-from ariacluster_node.storage.transfer import FOLLOW_S
+from ariacluster_node.storage.transfer import follow_delay
 
 
 class NeedsRun(Conflict):
@@ -74,7 +75,7 @@ class GroupCopy:
         `match_result` later compares each of these files with the result.
         """
         cursor, attempt = 0, self._group.attempt
-        has_space = False
+        has_space, began = False, loop_time()
         while (group := self._replica.state.tasks.get(self._group.id)) and group.attempt == attempt:
             downloader = [member for member in self._senders(group) if member.id == group.node]
             if attempt <= group.outdated_attempt or not downloader:
@@ -94,7 +95,7 @@ class GroupCopy:
                 if group.state not in ASSIGNED:
                     return
                 await self.transfer.prefetch(senders, changed.running)
-                await asyncio.sleep(FOLLOW_S)
+                await asyncio.sleep(follow_delay(began))
 
     async def _fetch_newer(self, senders: Senders, rows: dict[int, FileRow], *, has_failed: bool) -> None:
         """Fetch the files of the downloader's `rows` that this folder lacks, or has in an older version.

@@ -18,7 +18,7 @@ from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import CopyRole, Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.group_space import GroupSpace, ReadPage
-from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource, generation_in
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.replica import Replica
@@ -111,7 +111,7 @@ class _FileSource(PeerSource):
         task_id, members, _ = self._senders
         if self.known.is_complete:
             return FilesRef(task_id, FilesKind.STORED, task_id), members
-        return FilesRef(task_id, FilesKind.RUNNING, self.known.files[0].path), members
+        return FilesRef(task_id, FilesKind.RUNNING, ""), members
 
 
 class _Begun(NamedTuple):
@@ -316,6 +316,7 @@ class GroupTransfer:
             )
             self.begun[number] = _Begun(transfer, source, incoming)
         self.begun[number].source.known = replace(inventory, first=number)
+        self.begun[number].source.generation = generation_in(inventory)
         return self.begun[number]
 
     async def _publish(

@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, NotReady
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady
 from ariacluster.domain.member import Member
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
@@ -53,6 +53,11 @@ class _Skipped(NamedTuple):
     seconds: float
 
 
+def generation_in(inventory: Inventory) -> str:
+    """Return the id of the generation of the running file that an inventory offers; empty if it offers none."""
+    return next((file.generation.id for file in inventory.files if file.generation), "")
+
+
 class PeerSource(Source):
     """A `Source` that fetches files from other nodes, and tries the next node if one fails.
 
@@ -73,6 +78,8 @@ class PeerSource(Source):
         """The version of the files in the last inventory."""
         self.error: AriaClusterError | None = None
         """The last error that this source has raised."""
+        self.generation = ""
+        """The id of the generation in the last inventory; empty unless that was one of a running download."""
         self._peers = peers
         self._locate = locate
         self._upstream = upstream
@@ -89,7 +96,7 @@ class PeerSource(Source):
         async def ask(member: Member, ref: FilesRef) -> Inventory:
             inventory = await self._peers.fetch_inventory(member, ref)
             await asyncio.to_thread(check_lengths, inventory)
-            self.version = ref.version
+            self.version, self.generation = ref.version, generation_in(inventory)
             return inventory
 
         return await self._first_answer(ask)
@@ -98,7 +105,7 @@ class PeerSource(Source):
         chain = [node for node in self._upstream() if self._is_trusting and not self._is_skipped(node)]
         if chain:
             nearest, timeout = chain[0], max(UPSTREAM_S, 2 * self._direct_s) + UPSTREAM_HOP_S * len(chain)
-            ref = self._locate()[0]._replace(kind=FilesKind.ARRIVING)
+            ref = self._locate()[0]._replace(kind=FilesKind.ARRIVING, generation=self.generation)
             try:
                 async with asyncio.timeout(timeout * time_factor(length)):
                     return await self._peers.read_data(nearest, ref, number, offset, length)
@@ -106,6 +113,7 @@ class PeerSource(Source):
                 self._skip(nearest, timeout)
 
         def ask(member: Member, ref: FilesRef) -> Awaitable[bytes]:
+            ref = ref._replace(generation=self.generation)
             is_suspect = ref.kind is FilesKind.STORED and not self._is_trusting
             return self._peers.read_data(
                 member, ref._replace(kind=FilesKind.SUSPECT) if is_suspect else ref, number, offset, length
@@ -276,6 +284,8 @@ class TransferServer:
         """Return bytes of a file from `offset` on: at least one, and up to `length`."""
         if not 0 < length <= FAST_PIECE_BYTES:
             raise InvalidInput("peer.range", most=FAST_PIECE_BYTES, field="length")
+        if ref.generation and ref.kind not in (FilesKind.RUNNING, FilesKind.ARRIVING):
+            raise Conflict("file_error.outdated")  # A finished file has no generation.
         # A hand-off is not throttled, because it gives up if it is slow, and this node may be about to stop.
         length = length if ref.kind is FilesKind.PARTIAL else await self._throttle.take(length)
         self._bandwidth.sent_at = loop_time()

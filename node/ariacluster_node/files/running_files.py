@@ -1,17 +1,22 @@
 """Read a file while aria2 downloads it."""
 
 import asyncio
+import re
 import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import aclosing, contextmanager, suppress
+from contextlib import aclosing, closing, contextmanager, suppress
+from itertools import islice
 
 from ariacluster.domain.checksums import start_hash
-from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.errors import Conflict, NotReady, Unavailable
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader, file_gid
+from ariacluster_node.cluster.peer_client import FilesRef
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.checked_files import READ_BYTES, read_in_thread
+from ariacluster_node.storage.followed_files import is_same_generation
+from ariacluster_node.storage.interface import MAX_SEGMENTS, Inventory, InventoryFile, Source
 from ariacluster_node.storage.open_files import LocalFile
 from ariacluster_node.storage.stored_files import StoredFiles
 
@@ -54,15 +59,6 @@ class RunningFile:
         self._entry = entry
         self._file = file
         self._gid = task.id
-
-    async def wait_for(self, offset: int) -> int:
-        """Wait until the byte at `offset` is on the disk, and return the offset of the next missing byte.
-
-        Unlike `read`, this doesn't change the order in which the file is downloaded.
-        """
-        while (gap := await self._next_gap(offset)) <= offset:  # noqa: ASYNC110
-            await asyncio.sleep(POLL_INTERVAL_S)
-        return gap
 
     async def read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         """Yield the bytes from `start` to `stop`. If some are missing, make the download fetch those first.
@@ -181,6 +177,56 @@ class RunningGroupFile(RunningFile):
         return offset
 
 
+class RunningSource(Source):
+    """A `Source` for the followers of a download on this node. It offers aria2's finished pieces, and no digests.
+
+    A group's followers know its running files from `Rows.running`, and so ask for no inventory.
+    """
+
+    def __init__(self, downloader: Downloader, stored_files: StoredFiles, task: Task, ref: FilesRef) -> None:
+        self._downloader = downloader
+        self._stored_files = stored_files
+        self._task = task
+        self._generation = ref.generation
+
+    async def inventory(self) -> Inventory:
+        detail = await self._downloader.detail(self._task.id)
+        if detail is None or len(detail.files) != 1 or not detail.files[0].generation:
+            return Inventory(files=(), is_complete=False)
+        [file] = detail.files
+        offered = InventoryFile(file.path, file.length, segments_of(detail), generation=file.generation)
+        return Inventory(files=(offered,), is_complete=False)
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        """Return bytes of the generation that the follower has named. Raises `Conflict` if this node doesn't have them."""
+        gid = file_gid(self._task.id, number) if self._task.is_group else self._task.id
+        path = await self._check(gid, offset, length)
+        try:
+            with closing(await self._stored_files.open_partial(self._task.id, path)) as file:
+                data = await file.read(offset, length)
+        except NotReady as error:  # The file is being published.
+            raise Conflict(error.message) from None
+        # The download may have started over during the read.
+        await self._check(gid, offset, length)
+        return data
+
+    async def _check(self, gid: str, offset: int, length: int) -> str:
+        """Raise `Conflict` unless aria2 has these bytes in the follower's generation. Return the path of their file."""
+        detail = await self._downloader.detail(gid)
+        if not (detail and detail.files and is_same_generation(detail.files[0].generation, self._generation)):
+            raise Conflict("file_error.outdated")
+        # A node that has continued the download may have fewer pieces of the same generation.
+        if next_gap(pieces_of(detail), detail.piece_length, detail.files[0], offset) < offset + length:
+            raise Conflict("file_error.outdated")
+        return detail.files[0].path
+
+    async def digests(self, number: int, first: int) -> bytes:
+        raise NotReady("peer.unfinished")
+
+    def distrust(self) -> None:
+        """Do nothing: blocks of a running download are not compared with digests yet."""
+
+
 async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of the file from `start` to `stop`, in blocks. Raises `Unavailable` if they can't be read."""
 
@@ -221,6 +267,13 @@ def _reading_ahead(wanted: int) -> Iterator[int]:
 def pieces_of(detail: Detail) -> str:
     """Return a string with one character per piece of a download: "1" if the piece is on the disk, else "0"."""
     return f"{int(detail.pieces or '0', 16):0{4 * len(detail.pieces)}b}"[: detail.piece_count]
+
+
+def segments_of(detail: Detail) -> tuple[tuple[int, int], ...]:
+    """Return offset and length of the first runs of finished pieces, for a download of one file."""
+    step, size = detail.piece_length, detail.files[0].length
+    runs = islice(re.finditer("1+", pieces_of(detail)), MAX_SEGMENTS)
+    return tuple((run.start() * step, min(size, run.end() * step) - run.start() * step) for run in runs)
 
 
 def next_gap(pieces: str, piece_length: int, file: DetailFile, offset: int = 0) -> int:

@@ -22,7 +22,14 @@ from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.files.folder_reconciler import TASKS_PER_STEP, FolderReconciler
 from ariacluster_node.files.location_resources import holder_gone
 from ariacluster_node.files.resumed_reads import resumed_blocks
-from ariacluster_node.files.running_files import RunningFile, RunningGroupFile, next_gap, pieces_of, read_blocks
+from ariacluster_node.files.running_files import (
+    RunningFile,
+    RunningGroupFile,
+    RunningSource,
+    next_gap,
+    pieces_of,
+    read_blocks,
+)
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message
 from ariacluster_node.state.commands import SetFolder
@@ -32,7 +39,6 @@ from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     BatchRequest,
     FileRow,
-    Inventory,
     InventoryFile,
     Rows,
     RowsRequest,
@@ -401,9 +407,10 @@ class TaskFiles:
             if request.proof_in:
                 self._reconciler.enqueue([request.task])
         if request.after is not None and (detail := await self._downloader.detail(request.task)):
-            large = (file for file in detail.files if file.available and file.length > BLOCK_BYTES)
+            large = (file for file in detail.files if file.generation and file.length > BLOCK_BYTES)
             running = {
-                file.number: InventoryFile(file.path, file.length, ((0, file.available or 0),)) for file in large
+                file.number: InventoryFile(file.path, file.length, file.segments, generation=file.generation)
+                for file in large
             }
             return msgspec.structs.replace(rows, running=running)
         return rows
@@ -427,15 +434,9 @@ class TaskFiles:
     async def running_source(self, ref: FilesRef) -> Source:
         """Return a `Source` for a download that runs on this node, for the nodes that copy it while it downloads."""
         task = self._replica.state.tasks.get(ref.task_id)
-        if task and task.is_group:
-            return _RunningGroupFile(self, task, self._stored_files, ref.version)
-        if (
-            task is None
-            or (task.node, str(task.attempt)) != (self._replica.node_id, ref.version)
-            or not _has_files(task)
-        ):
+        if task is None or task.node != self._replica.node_id:
             raise NotReady("file_error.moved")
-        return _RunningSource(self, task)
+        return RunningSource(self._downloader, self._stored_files, task, ref)
 
     @asynccontextmanager
     async def _checking(self, task: Task) -> AsyncIterator[None]:
@@ -511,56 +512,6 @@ class TaskFiles:
             me = self._replica.state.name_of(self._replica.node_id)
             return Unavailable("file_error.no_path", node=seen.name, other=me)
         return Unavailable(offline_message(seen.name, seen.offline_reason, seen.last_seen))
-
-
-class _RunningSource(Source):
-    """A `Source` for a running download of a single file. It offers the bytes up to the first missing one, and no digests."""
-
-    def __init__(self, files: TaskFiles, task: Task) -> None:
-        self._files = files
-        self._task = task
-
-    async def inventory(self) -> Inventory:
-        files = [] if self._task.result else (await self._files.list_files(self._task, forwarded=True)).files
-        if len(files) != 1 or not files[0].length:
-            return Inventory(files=(), is_complete=False)
-        [file] = files
-        segments = ((0, file.available),) if file.available else ()
-        return Inventory(files=(InventoryFile(file.name, file.length, segments),), is_complete=False)
-
-    async def read(self, number: int, offset: int, length: int) -> bytes:
-        try:
-            content = await self._files.open(self._task, number)
-            with closing(content.file):
-                available = await content.running.wait_for(offset) if content.running else content.length
-                return await content.file.read(offset, min(length, available - offset))
-        except (NotFound, Unavailable) as error:  # The file is being published, or another attempt follows.
-            raise NotReady(error.message) from None
-
-    async def digests(self, number: int, first: int) -> bytes:
-        raise NotReady("peer.unfinished")
-
-    def distrust(self) -> None:
-        """Do nothing: blocks of a running download are not compared with digests yet."""
-
-
-class _RunningGroupFile(_RunningSource):
-    """A `Source` for one running file of a group, at `path` in the staging folder.
-
-    The receiver knows from `Rows.running` how many bytes it may read.
-    """
-
-    def __init__(self, files: TaskFiles, group: Task, stored_files: StoredFiles, path: str) -> None:
-        super().__init__(files, group)
-        self._stored_files = stored_files
-        self._path = path
-
-    async def read(self, number: int, offset: int, length: int) -> bytes:
-        try:
-            with closing(await self._stored_files.open_partial(self._task.id, self._path)) as file:
-                return await file.read(offset, length)
-        except NotReady as error:  # The file is being published, so asking again would not help.
-            raise NotFound(error.message) from None
 
 
 def archive_name(task: Task) -> str:

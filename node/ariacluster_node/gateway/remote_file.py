@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import secrets
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
@@ -29,7 +30,7 @@ from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, UnconfirmedMirror
 from ariacluster_node.gateway.origin_session import HEAD_BYTES, OriginSession, Response, name_of_server
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
-from ariacluster_node.gateway.version_record import VersionRecord, key_of
+from ariacluster_node.gateway.version_record import VersionRecord, key_of, line_of
 from ariacluster_node.gateway.versions import (
     Case,
     FileState,
@@ -50,6 +51,7 @@ from ariacluster_node.gateway.versions import (
     without_differences,
 )
 from ariacluster_node.state import retry
+from ariacluster_node.storage.interface import Generation
 
 MIN_RECORDED_BYTES = 256 * 1024
 """The smallest file whose version is stored. A smaller file starts over after an interruption, because storing its version
@@ -239,6 +241,16 @@ class RemoteFile:
     def is_verified_by_node(self) -> bool:
         """Whether the node verifies the file's checksum. That of a Metalink's file is aria2's job."""
         return self._spec.has_checksum and not self._spec.in_metalink
+
+    @property
+    def _generation_id(self) -> str:
+        return next((version.generation for version in self._versions.values()), "")
+
+    def generation(self, piece_length: int) -> Generation | None:
+        """Return the generation of the bytes that aria2 has; None before the first response, and after a change."""
+        if self.change or not (self._generation_id and piece_length):
+            return None
+        return Generation(self._generation_id, line_of(self.name, self._versions), piece_length)
 
     def can_be_relayed(self, mirror: Mirror) -> bool:
         """Return whether another node may ask this link for ranges, and could tell that they have the same version."""
@@ -507,6 +519,7 @@ class RemoteFile:
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
         seen = replace(seen, links=self._links_key, server=name_of_server(mirror.link))
         seen = replace(seen, in_metalink=self._spec.in_metalink, has_checksum=self._spec.has_checksum)
+        seen = replace(seen, generation=self._generation_id or secrets.token_hex(8))
         if self._versions.get(mirror.key) != seen:
             self._versions[mirror.key] = seen
             if self._spec.in_metalink or seen.size >= MIN_RECORDED_BYTES:

@@ -23,6 +23,11 @@ def key_of(links: Sequence[str]) -> str:
     return hashlib.blake2b(" ".join(map(public_link, links)).encode(errors="replace"), digest_size=8).hexdigest()
 
 
+def line_of(name: str, versions: Versions) -> bytes:
+    """Return the record's line for the file `name`. The line break comes first, in case the last line was cut short."""
+    return b"\n" + msgspec.json.encode((name, versions))
+
+
 class VersionRecord:
     """The stored versions of the partial files in one staging folder.
 
@@ -55,8 +60,7 @@ class VersionRecord:
 
     async def save(self, name: str, versions: Versions) -> None:
         """Append the versions of the file `name`. A disk error is ignored, because writing the file itself fails then, too."""
-        # The line break comes first, in case the last line was cut short.
-        line = b"\n" + msgspec.json.encode((name, versions))
+        line = line_of(name, versions)
 
         def append() -> None:
             with contextlib.suppress(OSError), (self.folder / VERSIONS).open("ab") as file:

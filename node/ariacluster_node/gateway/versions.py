@@ -49,6 +49,8 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether a Metalink listed the file when this version was recorded."""
     has_checksum: bool = False
     """Whether the file had a checksum when this version was recorded."""
+    generation: str = ""
+    """A random name of the partial file, which is new whenever that starts over. It is the same for all its mirrors."""
 
     @property
     def modified(self) -> int:

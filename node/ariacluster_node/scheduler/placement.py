@@ -16,6 +16,7 @@ from ariacluster.units import format_size, format_wait
 from ariacluster_node.peers.status_report import NodeView, StatusReport, disk_for, disk_problem
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.file_locations import is_followed
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries
@@ -396,15 +397,18 @@ def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object,
             return (*first, jitter)
     return (
         *first,
-        not _has_partial_data(task, candidate),
+        (task.data_node or task.node) != candidate.id,
+        not _has_followed(task, candidate),
         _weight(task, candidate),
         -max(0, candidate.free_for(task.spec.destination)).bit_length(),
         candidate.id,
     )
 
 
-def _has_partial_data(task: Task, candidate: Candidate) -> bool:
-    return (task.data_node or task.node) == candidate.id
+def _has_followed(task: Task, candidate: Candidate) -> bool:
+    """Return whether the node has been copying the task's partial download, and so can continue it."""
+    copy = task.copy_in(candidate.view.member.folder)
+    return task.data_node is not None and copy is not None and bool(copy.job) and is_followed(task)
 
 
 def _weight(task: Task, candidate: Candidate) -> float:

@@ -9,6 +9,7 @@ import msgspec
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Task, TaskState
+from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.state.delivery_rules import ALL, targets
 
 HAS_FILES = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY)
@@ -16,6 +17,9 @@ HAS_FILES = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY)
 
 INCOMPLETE = (CopyState.WANTED, CopyState.PARTIAL)
 """States of copies that have never had all files of the task's result."""
+
+MIN_FOLLOWED_BYTES = 8_000_000
+"""Downloads of at least this size are copied while they still run. Smaller ones finish too soon for that to help."""
 
 
 class Folder(NamedTuple):
@@ -134,6 +138,23 @@ def senders_of(task: Task, folders: Folders, no_path_to: Collection[str] = ()) -
     away = {copy.folder for copy in task.copies if copy.state is CopyState.AWAY}
     readers = (reader for reader in readers_of(task, folders) if reader.id not in no_path_to)
     return [reader for reader in readers if not (_is_lost(reader) or reader.vote_released or reader.folder in away)]
+
+
+def is_followed(task: Task) -> bool:
+    """Return whether the task's keepers copy its unfinished files while it downloads, so that these survive its node.
+
+    The files of a torrent or Metalink have no `Generation`, and so are copied only once they are complete.
+    """
+    return task.size >= MIN_FOLLOWED_BYTES and task.document is None and not has_document_link(task.spec)
+
+
+def followers_of(task: Task, folders: Folders) -> list[str]:
+    """Return the ids of the available nodes that have been following the task's partial download, the most promising first."""
+    if task.data_node is None or not is_followed(task):
+        return []
+    copies = sorted((copy for copy in task.copies if copy.job), key=lambda copy: bool(copy.error))
+    nodes = (folders[copy.folder].node_for(task) for copy in copies if copy.folder in folders)
+    return [node.id for node in nodes if folders[node.folder].takes_files and node.id != task.data_node]
 
 
 def named_folders(deliver_to: str | None, folders: Folders) -> list[str]:

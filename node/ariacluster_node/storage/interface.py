@@ -11,6 +11,7 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry
 from ariacluster.domain.name_conflicts import Naming
 from ariacluster.domain.task import Result, Task
+from ariacluster_node.system.byte_ranges import Ranges
 
 Reserve = Callable[[int, bool], Awaitable[None]]
 """A function that reserves disk space for a download, and raises `Unavailable` if there is too little.
@@ -20,6 +21,9 @@ Its arguments are the bytes that the files take at least, and whether the server
 
 BLOCK_BYTES = 4 << 20
 """Files are hashed in blocks of this size. Each block has its own digest (`digest_of`)."""
+
+MAX_SEGMENTS = 1024
+"""The most byte ranges that a source offers of one file."""
 
 DIGEST_BYTES = 32
 
@@ -81,6 +85,26 @@ class OpenRequest(NamedTuple):
     dir: str = ""
 
 
+class Generation(msgspec.Struct, frozen=True):
+    """One life of a partial file, from its first byte until it starts over. All its bytes fit the recorded versions."""
+
+    id: str
+    """A random name, which the file keeps when it moves to another node."""
+    record: bytes
+    """The file's line of the version record."""
+    piece_length: Annotated[int, msgspec.Meta(gt=0, lt=2**32)]
+    """The size of aria2's pieces, without which it would refuse a control file."""
+
+
+class Arrived(NamedTuple):
+    """The bytes that a transfer has written of a file."""
+
+    length: int
+    """The offset up to which the file lacks nothing."""
+    pieces: Ranges = ()
+    """The bytes that were copied from a running download. They are all of one generation."""
+
+
 class InventoryFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A file that the source of a transfer offers."""
 
@@ -95,6 +119,13 @@ class InventoryFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The concatenated digests of the first blocks, as far as they are known."""
     fingerprint: str = ""
     """For a finished file: its fingerprint on the sender's disk."""
+    generation: Generation | None = None
+    """For a file that is still being downloaded: the generation of its `segments`."""
+
+    @property
+    def ranges(self) -> Ranges:
+        """The `segments` as start and stop."""
+        return tuple((start, start + length) for start, length in self.segments)
 
     @property
     def length(self) -> int:
@@ -333,11 +364,14 @@ class Source(Protocol):
 class Incoming(Protocol):
     """The place to which a transfer writes its files, by number. The methods raise `Unavailable` if the disk fails."""
 
-    async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, int]:
-        """Create the files that are missing, and return the current length of each. Raises `Unavailable` if they won't fit."""
+    async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, Arrived]:
+        """Create the files that are missing, and return what each has. Raises `Unavailable` if they won't fit.
+
+        A file is emptied if a running download offers another generation of it.
+        """
 
     async def write(self, number: int, offset: int, data: bytes) -> None:
-        """Write bytes at or beyond the end of a file."""
+        """Write bytes that a file lacks."""
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
         """Return written bytes of a file from `offset` on: at least one, and up to `length`."""
@@ -351,8 +385,11 @@ class Incoming(Protocol):
         Otherwise a large copy would push all other files out of the system's cache.
         """
 
+    async def list_pieces(self, number: int, arrived: Arrived, generation: Generation | None) -> None:
+        """Sync a followed file, and then record what has `arrived` of it, because its length doesn't show that."""
+
     async def truncate(self, number: int, length: int) -> None:
-        """Cut a file to this length."""
+        """Cut a file to this length. It no longer counts as followed then."""
 
     async def finish(self, files: Mapping[int, InventoryFile]) -> None:
         """Give the files their sizes and times, and sync them."""
@@ -421,7 +458,14 @@ class DownloadStorage(Protocol):
     async def partial_source(self, task_id: str) -> Source | None:
         """Return a `Source` for a partial download with aria2's control files, or None if nothing can be resumed.
 
-        Nothing may write to the files while the source is in use.
+        The files that this node has followed are offered instead if they have more bytes. Nothing may write to the files while
+        the source is in use.
+        """
+
+    async def adopt_followed(self, task_id: str, number: int = 1, name: str = "") -> int:
+        """Make the bytes that this node has followed of a file its partial download, unless it has a larger one.
+
+        Return how many bytes were adopted. The staging folder must have been opened, and for a group the folder `name` in it.
         """
 
     async def open_file(self, task_id: str, name: str, *, discard_existing: bool) -> Path:

@@ -4,6 +4,7 @@ import os
 import posixpath
 import struct
 from collections.abc import Iterable
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,9 +15,8 @@ from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import fit, numbered, split_path
 from ariacluster.host.files import data_ranges, replace, sync_path
 from ariacluster.host.paths import local_path, stored_path
-from ariacluster_node.storage.interface import BLOCK_BYTES, Inventory, InventoryFile, StagedFile
+from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_SEGMENTS, Inventory, InventoryFile, StagedFile
 from ariacluster_node.storage.safe_paths import list_tree, open_regular
-from ariacluster_node.storage.transfer import MAX_SEGMENTS
 from ariacluster_node.system.check_meter import checking, count_checked
 
 log = structlog.get_logger()
@@ -71,15 +71,20 @@ def torrent_control_file(
     info_hash: str, piece_length: int, total: int, uploaded: int, ranges: Iterable[tuple[int, int]]
 ) -> bytes:
     """Return a control file that lists all pieces with bytes of the `ranges` (start, stop) as complete."""
+    pieces = (range(start // piece_length, -(-stop // piece_length)) for start, stop in ranges if start < stop)
+    return control_file(piece_length, total, pieces, bytes.fromhex(info_hash), uploaded)
+
+
+def control_file(
+    piece_length: int, total: int, pieces: Iterable[range], info_hash: bytes = b"", uploaded: int = 0
+) -> bytes:
+    """Return a control file that lists the pieces with these numbers as complete."""
     field = bytearray(-(-total // (8 * piece_length)))
-    for start, stop in ranges:
-        if start >= stop:
-            continue
-        for piece in range(start // piece_length, -(-stop // piece_length)):
-            field[piece // 8] |= 0x80 >> piece % 8
-    digest = bytes.fromhex(info_hash)
+    for piece in chain.from_iterable(pieces):
+        field[piece // 8] |= 0x80 >> piece % 8
+    head = _HEAD.pack(_VERSION, _CHECK_INFO_HASH if info_hash else 0, len(info_hash))
     lengths = _LENGTHS.pack(piece_length, total, uploaded, len(field))
-    return _HEAD.pack(_VERSION, _CHECK_INFO_HASH, len(digest)) + digest + lengths + field + _COUNT.pack(0)
+    return head + info_hash + lengths + field + _COUNT.pack(0)
 
 
 def completed_bytes(data: Path) -> int:
@@ -189,7 +194,7 @@ def describe(data: Path) -> Inventory | None:
     # Each file of a group is downloaded in its own folder, which has its own `VERSIONS` file.
     records = {VERSIONS, *(posixpath.join(posixpath.dirname(path), VERSIONS) for path in files)}
     files |= {path for path in records if path in entries and entries[path].is_file()}
-    return Inventory(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
+    return Inventory(files=tuple(describe_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
 
 
 def resumable_name(data: Path | None) -> str | None:
@@ -219,7 +224,8 @@ def _resume_problem(data: Path, path: str, files: set[str], *, single: bool) -> 
     return ""
 
 
-def _file(data: Path, path: str) -> InventoryFile:
+def describe_file(data: Path, path: str) -> InventoryFile:
+    """Return the inventory entry of a file in the folder `data`, without its holes."""
     with open(open_regular(data, path), "rb", buffering=0) as file:
         size = os.fstat(file.fileno()).st_size
         return InventoryFile(path, size, _merged(list(data_ranges(file.fileno(), size))))

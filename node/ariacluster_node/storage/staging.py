@@ -8,10 +8,13 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TypeVar
 
+import msgspec
+import structlog
+
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.task import Task
 from ariacluster.host.files import is_link, replace, sync_path
-from ariacluster_node.storage import partial_downloads
+from ariacluster_node.storage import followed_files, partial_downloads
 from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.download_folder import SAVED_FILE, TASK_ID, DownloadFolder, in_thread
 from ariacluster_node.storage.finished_downloads import FinishedDownloads
@@ -30,6 +33,8 @@ from ariacluster_node.storage.publisher import Publisher, attempt
 from ariacluster_node.storage.safe_paths import DATA, list_tree, missing_folders, remove
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles
+
+log = structlog.get_logger()
 
 _ARRIVING = "arriving"
 """The folder in a task's staging folder that receives files from another node, until they are complete."""
@@ -117,9 +122,33 @@ class LocalDownloadStorage(DownloadStorage):
     async def partial_source(self, task_id: str) -> Source | None:
         def describe() -> Source | None:
             inventory = partial_downloads.describe(data) if (data := self._folder.data_of(task_id)) else None
+            notes = followed_files.notes_in(self.files.incoming_folders(task_id))
+            own_bytes = partial_downloads.completed_bytes(data) if data and notes else 0
+            if sum(note.resumable_bytes for note in notes.values()) > own_bytes:
+                return self._followed_source(notes)
             return FolderSource(data, inventory) if data and inventory else None
 
         return await in_thread("storage.cannot_read", describe)
+
+    def _followed_source(self, notes: dict[Path, followed_files.Note]) -> Source:
+        """Offer followed files as partial downloads. They stay in their place, because this node goes on following."""
+        places: dict[str, Path] = {}
+        for file, note in notes.items():
+            places |= followed_files.as_partial_download(file, note)
+        files = (
+            msgspec.structs.replace(partial_downloads.describe_file(place.parent, place.name), path=path)
+            for path, place in places.items()
+        )
+        return FolderSource(self.root, Inventory(files=tuple(files)), places)
+
+    async def adopt_followed(self, task_id: str, number: int = 1, name: str = "") -> int:
+        def adopt() -> int:
+            files = (incoming / str(number) for incoming in self.files.incoming_folders(task_id))
+            return max((followed_files.adopt(file, self._existing_data(task_id), name) for file in files), default=0)
+
+        if adopted_bytes := await in_thread("storage.cannot_prepare", adopt):
+            log.info("followed bytes adopted", task=task_id, number=number, bytes=adopted_bytes)
+        return adopted_bytes
 
     async def open_file(self, task_id: str, name: str, *, discard_existing: bool) -> Path:
         def open_folder() -> Path:

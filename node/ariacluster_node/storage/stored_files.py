@@ -206,6 +206,12 @@ class StoredFiles(CheckedFiles):
             await self.check_in_the_way(manifest.dir, [file.path for file in inventory.files])
         return await in_thread("storage.cannot_publish", publish)
 
+    def incoming_folders(self, task_id: str) -> list[Path]:
+        """Return the task's existing folders for files from other nodes, on all disks. Blocking."""
+        name = self._folder.of_task(task_id).name
+        on_all_disks = (staging / _INCOMING / name for staging in self._folder.stagings())
+        return list(filter(os.path.lexists, on_all_disks))
+
     async def incoming_tasks(self) -> list[str]:
         """Return the ids of the tasks that have a folder for files from other nodes, on any disk."""
         found = await read_in_thread(
@@ -233,9 +239,7 @@ class StoredFiles(CheckedFiles):
         """Delete the task's files that have arrived from other nodes but are not published."""
 
         def discard() -> None:
-            name = self._folder.of_task(task_id).name
-            on_all_disks = (staging / _INCOMING / name for staging in self._folder.stagings())
-            if folders := list(filter(os.path.lexists, on_all_disks)):
+            if folders := self.incoming_folders(task_id):
                 unfinished = [
                     head.id for head in self._manifests.heads_of(task_id) if head.moves and not head.downloader
                 ]

@@ -1,10 +1,12 @@
 """Transfer files block by block. Copies, repairs, reused files, hand-offs and moves to another disk all use this.
 
-The receiver fills numbered files in order, so it resumes at their lengths, from any source. It can follow a download that is
-still running, and pass on what it has. No byte counts before its block has been compared with the source's digest.
+The receiver fills numbered files in order, so it resumes at their lengths, from any source. It can also follow a download that
+is still running, whose pieces come in any order (`followed_files.py`), and pass on what it has. No byte is published before its
+block has been compared with the source's digest.
 """
 
 import asyncio
+import heapq
 import os
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -18,11 +20,17 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, Unavailable
 from ariacluster.host.files import allow_holes, is_in_use, open_no_link, read_at, release_cache, sync_path, truncate
+from ariacluster.timing import loop_time
+from ariacluster_node.storage import followed_files
 from ariacluster_node.storage.disk_account import Reservation
 from ariacluster_node.storage.download_folder import in_thread
+from ariacluster_node.storage.followed_files import is_same_generation
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     DIGEST_BYTES,
+    MAX_SEGMENTS,
+    Arrived,
+    Generation,
     Incoming,
     Inventory,
     InventoryFile,
@@ -30,6 +38,7 @@ from ariacluster_node.storage.interface import (
     digest_of,
 )
 from ariacluster_node.storage.safe_paths import open_regular, remove
+from ariacluster_node.system.byte_ranges import Ranges, byte_count, covers, merged, without
 from ariacluster_node.system.check_meter import checking, count_checked
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.system.speed_meter import SpeedMeter
@@ -49,24 +58,35 @@ FAST_UNWRITTEN_PIECES = 5
 SYNC_BYTES = 64 << 20
 """A file is synced whenever so many more bytes have arrived, so that nobody waits for one long sync at its end."""
 
+SYNCS_PER_FOLLOWED_FILE = 100
+"""A followed file is synced at least this often, because only synced pieces survive the node that downloads it."""
+
 FAST_SPEED = 8 << 20
 """A link is fast from this many bytes per second on."""
 
 MAX_MISMATCHES = 3
 """How many damaged blocks of one file are fetched again before the transfer fails."""
 
-MAX_FILES, MAX_FILE_BYTES, MAX_SEGMENTS = 1_000_000, 1 << 50, 1024
-"""Limits for an inventory from another node: its number of files, and the size and the number of segments of each file."""
+MAX_FILES, MAX_FILE_BYTES = 1_000_000, 1 << 50
+"""Limits for an inventory from another node: its number of files, and the size of each."""
 
 SLOW_S = 1.0
 """A transfer that waits this many seconds for `PIECE_BYTES` stops counting against the limit of concurrent transfers."""
 
-FOLLOW_S = 0.2
-"""Seconds between two requests for the progress of a download that is being copied while it runs."""
+FOLLOW_S, MAX_FOLLOW_S = 0.2, 1.0
+"""The fewest and the most seconds between two requests for the progress of a download that is being copied while it runs."""
 
 
 class Mismatch(Conflict):
     """A block that has arrived differs from the source's digest."""
+
+
+def follow_delay(since: float) -> float:
+    """Return the seconds until a follower asks for progress again, if it has begun at the loop time `since`.
+
+    That is a hundredth of the time so far, so that a long download costs few requests, and its copy still lags little.
+    """
+    return min(max(FOLLOW_S, (loop_time() - since) / 100), MAX_FOLLOW_S)
 
 
 def whole_file(path: str, size: int, modified: int = 0, digests: bytes = b"") -> InventoryFile:
@@ -100,39 +120,87 @@ class _Damage(NamedTuple):
 class _Arriving:
     """The progress of one file of a transfer."""
 
-    def __init__(self, file: InventoryFile, length: int) -> None:
+    def __init__(self, file: InventoryFile, arrived: Arrived) -> None:
         self.file = file
-        self.length = length
-        """The offset up to which the file has been written."""
-        self.digests: list[tuple[int, bytes]] = []
-        """The block number and the digest of each block that has been hashed here."""
-        self.compared = 0
-        """How many of `digests` have been found to agree with the source."""
+        self.pieces = arrived.pieces
+        """The bytes that have come from a running download, all of one generation."""
+        self.written = merged([(0, arrived.length), *arrived.pieces])
+        self.unsynced_bytes = 0
+        self.hashed: Ranges = ()
+        self.digests: dict[int, bytes] = {}
+        """The digest of each block that has been hashed here, by its number."""
+        self.uncompared: list[int] = []
+        """A heap of the blocks in `digests` that have not been compared with the source yet."""
         self.theirs = (0, b"")
         """The source's digests that are at hand: the number of the first block, and the digests from there on."""
+
+    @property
+    def lacking(self) -> Ranges:
+        """The bytes that the source has and this file lacks."""
+        return without(self.file.ranges, self.written)
+
+    @property
+    def needed(self) -> Ranges:
+        """The bytes that the file has in the end."""
+        return ((0, self.file.size),) if self.file.generation else self.file.ranges
+
+    @property
+    def length(self) -> int:
+        """The offset up to which the file lacks nothing."""
+        gaps = without(self.needed, self.written)
+        return gaps[0][0] if gaps else self.file.size
+
+    @property
+    def needs_sync(self) -> bool:
+        limit = min(SYNC_BYTES, self.file.size // SYNCS_PER_FOLLOWED_FILE) if self.pieces else SYNC_BYTES
+        return self.unsynced_bytes >= max(1, limit)
+
+    def fits(self, offered: InventoryFile) -> bool:
+        """Return whether the bytes that have arrived are still of use for the file that the source offers now."""
+        if offered.generation and not is_same_generation(self.file.generation, offered.generation.id):
+            return False
+        if self.file.generation and not (offered.generation or self.pieces):
+            return False  # Nothing was followed, so the file becomes an ordinary one.
+        return self.file.size == offered.size
 
     def missing(self, piece_bytes: Callable[[], int]) -> Iterator[tuple[int, int]]:
         """Yield offset and length of the pieces that the source has and this file lacks.
 
         Pieces end at multiples of `piece_bytes`, so that none spans two blocks, which the sender may have to hash.
         """
-        for start, length in self.file.segments:
-            offset = max(start, self.length)
-            while offset < start + length:
+        for offset, stop in self.lacking:
+            while offset < stop:
                 most = piece_bytes()
-                end = min(start + length, offset - offset % most + most)
+                end = min(stop, offset - offset % most + most)
                 yield offset, end - offset
                 offset = end
 
-    @property
-    def missing_bytes(self) -> int:
-        return sum(max(0, start + length - max(start, self.length)) for start, length in self.file.segments)
+    def add(self, offset: int, length: int) -> None:
+        """Note that these bytes have been written."""
+        self.written = merged([*self.written, (offset, offset + length)])
+        self.unsynced_bytes += length
+        if self.file.generation:
+            self.pieces = self.written
 
     def next_block(self) -> int | None:
-        """Return the first block with data that has no digest yet."""
-        begin = (self.digests[-1][0] + 1) * BLOCK_BYTES if self.digests else 0
-        first = next((max(start, begin) for start, length in self.file.segments if start + length > begin), None)
-        return None if first is None else first // BLOCK_BYTES
+        """Return the first block with data that has arrived completely, and has no digest yet."""
+        gaps = without(self.needed, self.written)
+        unfinished = ((start - start % BLOCK_BYTES, stop + -stop % BLOCK_BYTES) for start, stop in gaps)
+        ready = without(self.needed, merged([*self.hashed, *unfinished]))
+        return ready[0][0] // BLOCK_BYTES if ready else None
+
+    def add_digest(self, block: int, digest: bytes) -> None:
+        self.hashed = merged([*self.hashed, (block * BLOCK_BYTES, (block + 1) * BLOCK_BYTES)])
+        self.digests[block] = digest
+        heapq.heappush(self.uncompared, block)
+
+    def cut(self, length: int) -> None:
+        """Forget all bytes from the offset `length` on."""
+        blocks = length // BLOCK_BYTES
+        self.pieces, self.written = (), merged([(0, length)])
+        self.hashed = without(self.hashed, ((blocks * BLOCK_BYTES, self.file.size + BLOCK_BYTES),))
+        self.digests = {block: digest for block, digest in self.digests.items() if block < blocks}
+        self.uncompared = sorted(block for block in self.uncompared if block < blocks)
 
 
 class Transfer:
@@ -181,6 +249,7 @@ class Transfer:
         Raises the errors of the source, `Unavailable` if this disk fails, and `Mismatch` if blocks keep arriving damaged.
         """
         mismatches: Counter[str] = Counter()
+        began = loop_time()
         while True:
             inventory = await self._source.inventory()
             if inventory.files or inventory.is_complete:  # A download lists no files while it is being published.
@@ -192,8 +261,6 @@ class Transfer:
                             await slot.enter_async_context(self._slots)
                         self.is_active = True
                         await self._fetch(inventory.is_complete, slot)
-                else:
-                    await asyncio.sleep(FOLLOW_S)
             except Mismatch as mismatch:
                 # Mismatches are counted per file, because their message names the file.
                 mismatches[mismatch.message] += 1
@@ -201,18 +268,24 @@ class Transfer:
                     raise
                 self._source.distrust()
                 continue
+            except Conflict:
+                # The download has ended or started over since the inventory. The next one tells which.
+                if inventory.is_complete:
+                    raise
             if inventory.is_complete:
                 await self._incoming.finish({number: arriving.file for number, arriving in self._files.items()})
                 return self._with_digests(inventory)
+            await asyncio.sleep(follow_delay(began))
 
     @property
     def _missing_bytes(self) -> int:
-        return sum(arriving.missing_bytes for arriving in self._files.values())
+        return sum(byte_count(arriving.lacking) for arriving in self._files.values())
 
     def _with_digests(self, inventory: Inventory) -> Inventory:
         """Return the inventory with the digests of the files that this transfer has hashed."""
         digests = {
-            number: b"".join(digest for _, digest in arriving.digests) for number, arriving in self._files.items()
+            number: b"".join(file.digests[block] for block in sorted(file.digests))
+            for number, file in self._files.items()
         }
         numbered = enumerate(inventory.files, inventory.first)
         files = (replace(file, digests=digests.get(number, file.digests)) for number, file in numbered)
@@ -224,32 +297,33 @@ class Transfer:
         self.is_active = True
         await self._fetch(is_complete=False, slot=AsyncExitStack())
 
-    async def pass_on(self, number: int, offset: int, length: int) -> bytes:
-        """Return bytes for another receiver once they have arrived here. It compares them with the digests itself."""
+    async def pass_on(self, number: int, offset: int, length: int, generation: str = "") -> bytes:
+        """Return bytes for another receiver once they have arrived here. It compares them with the digests itself.
+
+        A follower names the `generation` that it wants, and gets a `Conflict` if the bytes are not of that one.
+        """
         async with self._written:
             await self._written.wait_for(
-                lambda: number in self._files and self._files[number].length >= offset + length
+                lambda: number in self._files and covers(self._files[number].written, offset, offset + length)
             )
-        return await self._incoming.read(number, offset, length)
+        arriving = self._files[number]
+        data = await self._incoming.read(number, offset, length)
+        is_same_file = self._files.get(number) is arriving
+        if generation and not (is_same_file and is_same_generation(arriving.file.generation, generation)):
+            raise Conflict("file_error.outdated")
+        return data
 
     async def _prepare(self, inventory: Inventory, numbers: Collection[int] | None) -> None:
         """Create the wanted files of a new inventory, keep the progress of those that are known, and update the totals."""
         wanted = {n: file for n, file in enumerate(inventory.files, inventory.first) if numbers is None or n in numbers}
-        known = {
-            n: arriving for n, arriving in self._files.items() if n in wanted and arriving.file.size == wanted[n].size
-        }
-        whole = wanted if inventory.is_complete else {n: whole_file(file.path, file.size) for n, file in wanted.items()}
-        if new := {number: file for number, file in whole.items() if number not in known}:
-            known |= {n: _Arriving(new[n], length) for n, length in (await self._incoming.prepare(new)).items()}
+        # The others are dropped before their files are emptied, so that `pass_on` notices that.
+        known = self._files = {n: file for n, file in self._files.items() if n in wanted and file.fits(wanted[n])}
+        if new := {number: file for number, file in wanted.items() if number not in known}:
+            known |= {n: _Arriving(new[n], arrived) for n, arrived in (await self._incoming.prepare(new)).items()}
         for number, file in wanted.items():
             known[number].file, known[number].theirs = file, (0, file.digests)
-        self._files = known
-        self.total = sum(file.length for file in whole.values())
-        if inventory.is_complete:
-            missing = self._missing_bytes
-        else:
-            missing = sum(arriving.file.size - arriving.length for arriving in known.values())
-        self.completed = self.total - missing
+        self.total = sum(byte_count(file.needed) for file in known.values())
+        self.completed = self.total - sum(byte_count(without(file.needed, file.written)) for file in known.values())
         async with self._written:
             self._written.notify_all()
 
@@ -259,34 +333,34 @@ class Transfer:
         flight: deque[tuple[int, int, int, asyncio.Task[bytes]]] = deque()
         check: asyncio.Task[_Damage | None] | None = None
         sync: asyncio.Task[None] | None = None
+        damage: _Damage | None = None
         try:
             while True:
                 for number, offset, length in islice(pieces, max(0, self._window() - len(flight))):
                     flight.append((number, offset, length, asyncio.create_task(self._read(number, offset, length))))
                 if not flight:
+                    damage = await check if check else None
                     break
                 number, offset, length, reading = flight[0]
                 slow_s = SLOW_S * time_factor(length)
                 if not reading.done() and not (await asyncio.wait([reading], timeout=slow_s))[0]:
                     await slot.aclose()
-                await self._incoming.write(number, offset, data := await reading)
+                await self._incoming.write(number, offset, await reading)
                 flight.popleft()
                 self._reads_ahead = True
-                self._files[number].length = offset + len(data)
+                self._files[number].add(offset, length)
                 async with self._written:
                     self._written.notify_all()
-                if offset % BLOCK_BYTES + len(data) >= BLOCK_BYTES or not self._files[number].missing_bytes:
+                if (offset + length) % BLOCK_BYTES == 0 or not self._files[number].lacking:
                     # One block is checked while the next one arrives. Otherwise the link would be idle meanwhile.
-                    if check:
-                        await self._reject(await check)
+                    if check and (damage := await check):
+                        break
                     check = asyncio.create_task(self._check(number, is_complete))
                 if sync and sync.done():
                     sync.result()
                     sync = None
-                if sync is None and offset % SYNC_BYTES + len(data) >= SYNC_BYTES:
-                    sync = asyncio.create_task(self._incoming.sync(number, max(0, offset - SYNC_BYTES)))
-            if check:
-                await self._reject(await check)
+                if sync is None and self._files[number].needs_sync:
+                    sync = asyncio.create_task(self._sync(number))
             if sync:
                 await sync
         finally:
@@ -294,9 +368,20 @@ class Transfer:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+        await self._reject(damage)
         with checking():
-            for number in self._files:
+            for number, file in self._files.items():
                 await self._reject(await self._check(number, is_complete))
+                if not is_complete and file.needs_sync:
+                    await self._sync(number)
+
+    async def _sync(self, number: int) -> None:
+        file = self._files[number]
+        file.unsynced_bytes = 0
+        if file.pieces:
+            await self._incoming.list_pieces(number, Arrived(file.length, file.pieces), file.file.generation)
+        else:
+            await self._incoming.sync(number, max(0, file.length - SYNC_BYTES))
 
     @property
     def _is_fast(self) -> bool:
@@ -330,21 +415,20 @@ class Transfer:
         If the source `is_complete`, compare them with its digests, and return the first block that differs.
         """
         file = self._files[number]
-        end = file.file.size if is_complete and not file.missing_bytes else file.length
         with checking():
             # Each block is compared before the next one is hashed, so that a resumed transfer shows a steady progress.
             while True:
-                if is_complete and file.compared < len(file.digests):
-                    block, ours = file.digests[file.compared]
-                    if ours != await self._their_digest(number, block):
+                if is_complete and file.uncompared:
+                    block = file.uncompared[0]
+                    ours = file.digests[block]
+                    if await self._their_digest(number, block) != ours:
                         return _Damage(number, block * BLOCK_BYTES)
-                    file.compared += 1
+                    heapq.heappop(file.uncompared)
                     count_checked(min(BLOCK_BYTES, file.file.size - block * BLOCK_BYTES))
                     continue
-                new = file.next_block()
-                if new is None or end < min(file.file.size, (new + 1) * BLOCK_BYTES):
+                if (new := file.next_block()) is None:
                     return None
-                file.digests.append((new, await self._incoming.digest(number, file.file.size, new)))
+                file.add_digest(new, await self._incoming.digest(number, file.file.size, new))
 
     async def _their_digest(self, number: int, block: int) -> bytes:
         """Return the source's digest of a block. Unless it is at hand, ask for the digests from that block on."""
@@ -356,19 +440,21 @@ class Transfer:
         return digests[start : start + DIGEST_BYTES]
 
     async def _reject(self, damage: _Damage | None) -> None:
-        """If there is damage, cut the file off before it and raise `Mismatch`. No write may be under way."""
+        """If there is damage, cut the file off before it and raise `Mismatch`. No write or sync may be under way."""
         if damage is not None:
             file = self._files[damage.number]
             log.warning("block differs", file=file.file.path, offset=damage.offset)
-            file.length = min(file.length, damage.offset)
-            del file.digests[file.compared :]
-            await self._incoming.truncate(damage.number, file.length)
+            length = min(file.length, damage.offset)
+            file.cut(length)
+            await self._incoming.truncate(damage.number, length)
             raise Mismatch("file_error.damaged", name=file.file.path)
 
 
 def check_lengths(inventory: Inventory) -> None:
     """Raise `InvalidInput` if the sizes and segments in another node's inventory are too large or don't fit each other."""
-    if len(inventory.files) > MAX_FILES or inventory.first != 1 or not all(map(_is_plausible, inventory.files)):
+    is_as_announced = all((file.generation is None) == inventory.is_complete for file in inventory.files)
+    is_plausible = is_as_announced and all(map(_is_plausible, inventory.files))
+    if len(inventory.files) > MAX_FILES or inventory.first != 1 or not is_plausible:
         raise InvalidInput("partial.invalid", field="files")
 
 
@@ -392,17 +478,20 @@ class IncomingFiles(Incoming):
         self._folder = folder
         self._reservation = reservation
 
-    async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, int]:
-        def work() -> dict[int, int]:
-            lengths = {}
+    async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, Arrived]:
+        def work() -> dict[int, Arrived]:
+            arrived, needed_bytes = {}, 0
             for number, file in files.items():
-                with open(self._folder / str(number), "ab", opener=open_no_link) as opened:
-                    if file.length < file.size:
+                path = self._folder / str(number)
+                followed = followed_files.resume(path, file)
+                with open(path, "ab", opener=open_no_link) as opened:
+                    if followed or file.length < file.size:
                         allow_holes(opened.fileno())
-                    lengths[number] = opened.truncate(min(file.size, opened.tell()))
+                    arrived[number] = followed or Arrived(opened.truncate(min(file.size, opened.tell())))
+                needed_bytes += file.size if file.generation else file.length
             if self._reservation:
-                self._reservation.account.grow(self._reservation, sum(file.length for file in files.values()))
-            return lengths
+                self._reservation.account.grow(self._reservation, needed_bytes)
+            return arrived
 
         return await in_thread("storage.cannot_write", work)
 
@@ -440,8 +529,21 @@ class IncomingFiles(Incoming):
 
         await in_thread("storage.cannot_write", work)
 
+    async def list_pieces(self, number: int, arrived: Arrived, generation: Generation | None) -> None:
+        def work() -> None:
+            path = self._folder / str(number)
+            with _removed_after_error(path):
+                sync_path(path)
+            followed_files.list_pieces(path, arrived, generation)
+
+        await in_thread("storage.cannot_write", work)
+
     async def truncate(self, number: int, length: int) -> None:
-        await in_thread("storage.cannot_write", truncate, self._folder / str(number), length)
+        def work() -> None:
+            followed_files.forget(self._folder / str(number))
+            truncate(self._folder / str(number), length)
+
+        await in_thread("storage.cannot_write", work)
 
     async def finish(self, files: Mapping[int, InventoryFile]) -> None:
         def work() -> None:
@@ -452,6 +554,7 @@ class IncomingFiles(Incoming):
                     if file.modified:
                         set_time(path, file.modified)
                     sync_path(path)
+                followed_files.forget(path)
             sync_path(self._folder)
 
         await in_thread("storage.cannot_write", work)
@@ -469,11 +572,15 @@ def _removed_after_error(path: Path) -> Iterator[None]:
 
 
 class FolderSource(Source):
-    """A `Source` for the files of `inventory` in a local `folder`. Nothing may write to them meanwhile."""
+    """A `Source` for the files of `inventory` in a local `folder`. Nothing may write to them meanwhile.
 
-    def __init__(self, folder: Path, inventory: Inventory) -> None:
+    `places` has the files that are not at their paths in the folder, by those paths.
+    """
+
+    def __init__(self, folder: Path, inventory: Inventory, places: Mapping[str, Path] | None = None) -> None:
         self._folder = folder
         self._inventory = inventory
+        self._places = places or {}
 
     async def inventory(self) -> Inventory:
         return self._inventory
@@ -481,14 +588,18 @@ class FolderSource(Source):
     async def read(self, number: int, offset: int, length: int) -> bytes:
         if offset >= (file := self._file(number)).size:
             raise InvalidInput("peer.range", most=length, field="length")
-        return await in_thread("storage.cannot_read", _read_file, self._folder, file.path, offset, length)
+        return await in_thread("storage.cannot_read", _read_file, *self._place_of(file), offset, length)
 
     async def digests(self, number: int, first: int) -> bytes:
         file = self._file(number)
-        return await in_thread("storage.cannot_read", _hash_block, self._folder, file.path, file.size, first)
+        return await in_thread("storage.cannot_read", _hash_block, *self._place_of(file), file.size, first)
 
     def distrust(self) -> None:
         """Do nothing, because a local folder has no other sender to switch to."""
+
+    def _place_of(self, file: InventoryFile) -> tuple[Path, str]:
+        place = self._places.get(file.path)
+        return (place.parent, place.name) if place else (self._folder, file.path)
 
     def _file(self, number: int) -> InventoryFile:
         if not 0 < number <= len(self._inventory.files):

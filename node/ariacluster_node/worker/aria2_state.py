@@ -22,7 +22,6 @@ from ariacluster.domain.task_spec import Document
 from ariacluster_node.aria2.crash_isolation import AttemptRef, CrashingTask, CrashTracker
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
-from ariacluster_node.files import copy_placement
 from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, SetFileInfo
@@ -199,7 +198,6 @@ class Aria2State:
             out=spec.out if not out or out == staging_name(spec.out or "") else out,
             options={**spec.options, **retry.connection_options(task), **retry.try_options(task)},
             counts_tries=retry.counts_tries(task),
-            in_order=copy_placement.is_followed(spec),
             headers=spec.headers,
             checksum=spec.checksum,
             group=msgspec.structs.replace(task, spec=spec) if task.is_group else None,

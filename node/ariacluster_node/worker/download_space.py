@@ -95,7 +95,8 @@ class DownloadSpace:
 
         def grow() -> NoRoom | None:
             current, wanted = self._files.stagings_of(task.id, task.spec.dir)
-            reservation.folders = [current]
+            # The bytes that this node has followed need no room again, because they become the partial file.
+            reservation.folders = [current, *self._files.incoming_folders(task.id)]
             try:
                 reservation.account.grow(reservation, size)
             except NoRoom as error:

@@ -29,7 +29,7 @@ from ariacluster.domain.task import Failure, FailureKind, Task
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Detail, Download, Downloader, Job
-from ariacluster_node.files.running_files import next_gap, pieces_of
+from ariacluster_node.files.running_files import next_gap, pieces_of, segments_of
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFileClient, SmallFileClients
 from ariacluster_node.state import retry
@@ -188,7 +188,8 @@ class GroupOrigin:
             if (detail := await self._detail_of(gid, file)) is None:
                 continue
             [running] = detail.files
-            files.append(replace(running, available=next_gap(pieces_of(detail), detail.piece_length, running)))
+            available = next_gap(pieces_of(detail), detail.piece_length, running)
+            files.append(replace(running, available=available, segments=segments_of(detail)))
             servers += detail.servers
             for node, (downloaded, speed) in detail.nodes.items():
                 before = nodes.get(node, (0, 0))
@@ -401,6 +402,8 @@ class GroupOrigin:
             last = task.failures[-1] if task.failures else None
             starts_over = last is not None and retry.meaning_of(last.code, last.message).restart
             folder = await storage.open_file(task.id, name, discard_existing=starts_over)
+            if not starts_over:
+                await storage.adopt_followed(task.id, number, name)
             is_resumed = await in_thread("storage.cannot_prepare", lambda: any(folder.iterdir()))
             job = replace(self._job_for(task, folder, scopes.server), reserve=partial(self._reserve, number))
             download = await self._run_job(job, _LargeFile(number, entry, is_resumed))
@@ -429,7 +432,6 @@ class GroupOrigin:
             listed=spec.listed,
             connections=1 if self._connection_slots[origin] else 0,
             size=task.size,
-            in_order=self._job.in_order,
             local_servers=self._job.local_servers,
         )
 

@@ -182,7 +182,7 @@ class ActionRunner:
         folders = await self._storage.open_all(requests) if requests else []
         refused = any(isinstance(folder, Unavailable) for folder in folders)
         faulty = refused and not await self._health.check_folder()
-        for (task, _), folder in zip(mine, folders, strict=True):
+        for (task, discard_existing), folder in zip(mine, folders, strict=True):
             if isinstance(folder, Unavailable):
                 # A part of the staging folder may have been created.
                 self._staging.invalidate()
@@ -192,6 +192,8 @@ class ActionRunner:
             self._resumed.discard(task.id)
             try:
                 name = None
+                if not (discard_existing or task.is_group) and await self._storage.adopt_followed(task.id):
+                    resumes.add(task.id)
                 if task.id in resumes:
                     self._resumed.add(task.id)
                     name = await self._current_file_name(task)

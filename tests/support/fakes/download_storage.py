@@ -11,6 +11,8 @@ from ariacluster.domain.file_names import numbered
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result, Task
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
+    Arrived,
+    Generation,
     Inventory,
     InventoryFile,
     OpenRequest,
@@ -117,6 +119,9 @@ class FakeDownloadStorage:
             if inventory
             else None
         )
+
+    async def adopt_followed(self, task_id: str, number: int = 1, name: str = "") -> int:
+        return 0
 
     def _describe(self, task_id: str) -> Inventory | None:
         files = self.staging.get(task_id, {})
@@ -260,11 +265,11 @@ class MemoryIncoming:
         self.files: dict[int, bytearray] = {}
         self._refuse = refuse
 
-    async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, int]:
+    async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, Arrived]:
         self._refuse()
         for number, file in files.items():
             del self.files.setdefault(number, bytearray())[file.size :]
-        return {number: len(self.files[number]) for number in files}
+        return {number: Arrived(len(self.files[number])) for number in files}
 
     async def write(self, number: int, offset: int, data: bytes) -> None:
         self._refuse()
@@ -278,6 +283,9 @@ class MemoryIncoming:
 
     async def sync(self, number: int, unneeded_bytes: int) -> None:
         """Memory needs no sync."""
+
+    async def list_pieces(self, number: int, arrived: Arrived, generation: Generation | None) -> None:
+        """Memory doesn't outlast its transfer."""
 
     async def truncate(self, number: int, length: int) -> None:
         del self.files[number][length:]

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster_node.storage import partial_downloads
-from ariacluster_node.storage.interface import Inventory, Source
+from ariacluster_node.storage.interface import MAX_SEGMENTS, Inventory, Source
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.storage.transfer import MAX_SEGMENTS, Transfer, whole_file
+from ariacluster_node.storage.transfer import Transfer, whole_file
 from tests.support.control_file import control_file
 from tests.support.fakes.download_storage import MemorySource
 from tests.support.folders import files_in

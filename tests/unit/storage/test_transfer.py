@@ -12,7 +12,7 @@ from blake3 import blake3
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster_node.storage import transfer
 from ariacluster_node.storage.disk_account import DiskAccount, NoRoom, Reservation
-from ariacluster_node.storage.interface import BLOCK_BYTES, Inventory, InventoryFile
+from ariacluster_node.storage.interface import BLOCK_BYTES, Generation, Inventory, InventoryFile
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
 from ariacluster_node.system.speed_meter import SpeedMeter
 from tests.support.fakes.download_storage import MemoryIncoming, MemorySource
@@ -55,7 +55,8 @@ class Sender:
 
 
 def growing(size: int, length: int) -> Inventory:
-    return Inventory(files=(InventoryFile("f0", size, ((0, length),)),), is_complete=False)
+    file = InventoryFile("f0", size, ((0, length),), generation=Generation("a", b"", MIB))
+    return Inventory(files=(file,), is_complete=False)
 
 
 async def test_files_arrive_with_their_digests_and_times(tmp_path: Path) -> None:
@@ -193,11 +194,12 @@ async def test_failed_fsync_halfway_is_not_forgotten(tmp_path: Path, monkeypatch
         if failures:
             raise failures.pop()
 
-    monkeypatch.setattr(transfer, "SYNC_BYTES", BLOCK_BYTES)
+    running = Transfer(Sender(DATA), IncomingFiles(tmp_path))
+    await running.prefetch(growing(len(DATA), 1))
     monkeypatch.setattr(os, "fsync", fail_once)
     with pytest.raises(Unavailable):
-        await Transfer(Sender(DATA), IncomingFiles(tmp_path)).prefetch(growing(len(DATA), len(DATA)))
-    await until(lambda: not files_in(tmp_path), "the file is removed")
+        await running.prefetch(growing(len(DATA), len(DATA)))
+    await until(lambda: "1" not in files_in(tmp_path), "the file is removed")
 
 
 async def test_symlink_is_not_written_through(tmp_path: Path) -> None:

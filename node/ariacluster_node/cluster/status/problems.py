@@ -150,8 +150,8 @@ class ClusterProblems:
         if any(state.load_of(member.id) for member in gone if not member.lost_since):
             return message("cluster.offline_waiting", reason=offline, n=len(gone))
         running = (task for node in state.members.keys() - gone_ids for task in state.assigned_to(node))
-        restarted = sum(not gone_ids.isdisjoint(task.spare_nodes) for task in running)
-        return message("cluster.offline_restarted", reason=offline, n=restarted) if restarted else offline
+        moved = sum(not gone_ids.isdisjoint(task.spare_nodes) for task in running)
+        return message("cluster.offline_moved", reason=offline, n=moved) if moved else offline
 
     def _with_removal_hint(self, problem: str, gone: list[Member]) -> str:
         """Add the command that removes a dead node to the message, if a node has been offline longer than a restart takes."""

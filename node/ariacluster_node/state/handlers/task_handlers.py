@@ -61,6 +61,7 @@ from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_locations import (
     Folders,
     folders_of,
+    followers_of,
     keepers_of,
     keeping_folders,
     named_folders,
@@ -204,10 +205,14 @@ def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) 
 
 def _assignment_fields(state: ClusterState, task: Task, command: Assign | Move, at: int) -> dict[str, Any]:
     """Return the fields of a task that change when it is assigned or moved to a node."""
+    # This comes first, because the new downloader of a group becomes a keeper, but has not followed.
+    followers = followers_of(task, folders_of(state.members)) if task.data_node else []
     if task.is_group:
         task = keepers.with_downloader(task, state.members[command.node].folder, at)
     nodes_with_data = (*task.spare_nodes, task.data_node) if task.data_node else task.spare_nodes
-    data_node = task.data_node if command.transfer else None
+    data_node = task.data_node if command.transfer or command.node == task.data_node else None
+    if data_node is None and followers:
+        data_node = command.node if command.node in followers else followers[0]
     if data_node is None and command.node in nodes_with_data:
         data_node = command.node
     return {
