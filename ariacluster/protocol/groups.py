@@ -106,6 +106,10 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True):
     """The number of unchanged files for which the server gave no checksum, date or ETag to compare."""
     newer_commit: str = ""
     """A model's latest commit, if the model stays at its own one, because taking `changed` and `gone` needs `replace`."""
+    stored_commit: str = ""
+    """If a model's hub can't be asked: the commit that is taken instead of its latest, because the cluster has stored it."""
+    absent: Paths = Paths()
+    """With `stored_commit`: the files that no reachable node has. The download waits until the hub sends them."""
     superseded_folder: str = ""
     """For a model with `replace`: where old files go that are not overwritten, relative to the download folder."""
     dropped: Paths = Paths()

@@ -261,6 +261,8 @@ class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
     """The kind of server, such as `index` or `huggingface`; empty for a list of links."""
     revision: str = ""
     """The commit of the latest listing, if any."""
+    is_for_hub_mirror: bool = False
+    """Whether the mirror of Hugging Face has added it. It then has the files that programs asked for, and can't be synced."""
     include: list[str] = []
     exclude: list[str] = []
     skipped: SkippedResource = SkippedResource()

@@ -8,6 +8,7 @@ import os
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -86,6 +87,7 @@ from ariacluster_node.models.hub_mirror import HubMirror
 from ariacluster_node.models.hub_mirror_downloads import HubMirrorDownloads
 from ariacluster_node.models.known_models import KnownModels
 from ariacluster_node.models.provenance import why_unlinked
+from ariacluster_node.models.stored_listing import list_stored
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
@@ -540,6 +542,7 @@ class Wiring:
         task_index = TaskIndex(replica, node_status, clock)
         self.contents = TaskContents(self.documents, self.task_files)
         task_query = TaskQuery(replica, task_actions, node_actions, task_index, attention, self.contents, clock)
+        known_models = KnownModels(replica, self.listings, self.content_lookup, self.hub_choice.default_hub)
         self.groups = Groups(
             replica=replica,
             local_node=local_node,
@@ -550,13 +553,14 @@ class Wiring:
             lister=adapters.lister,
             listings=self.listings,
             downloaded=downloaded,
+            list_stored=partial(list_stored, known_models, self.listings),
             origin_probe=adapters.origin_probe,
             clock=clock,
             localhost_permits=localhost_permits,
             hub_choice=self.hub_choice,
         )
         self.sync_timer = SyncTimer(self.groups, self.status_reporter.refresh)
-        self._create_hub_mirror(localhost_permits)
+        self._create_hub_mirror(known_models, localhost_permits)
         self.services = Services(
             groups=self.groups,
             peer_addresses=adapters.peer_addresses,
@@ -625,9 +629,8 @@ class Wiring:
         }
         self.transfer_server = TransferServer(replica, self.bandwidth, sources, self.folder_reconciler.pass_on)
 
-    def _create_hub_mirror(self, localhost_permits: LocalhostPermits | None) -> None:
+    def _create_hub_mirror(self, known: KnownModels, localhost_permits: LocalhostPermits | None) -> None:
         """Create the services that answer the clients of Hugging Face."""
-        known = KnownModels(self.replica, self.listings, self.content_lookup, self.hub_choice.default_hub)
         self.hub_catalog = HubCatalog(
             self.hub_choice, self.adapters.lister, known, localhost_permits, self.adapters.clock
         )

@@ -53,7 +53,7 @@ async def sync(
 
     def can_sync(task: TaskResource) -> bool:
         """Return whether the task is a group with a source to list again. A list of links has none, but takes `--exclude`."""
-        return task.group is not None and bool(task.group.source or exclude)
+        return task.group is not None and not task.group.is_for_hub_mirror and bool(task.group.source or exclude)
 
     async with invocation.client() as client:
         targets = await select(output, client, selection, applies=can_sync, question="Sync {}?", yes=yes or dry_run)

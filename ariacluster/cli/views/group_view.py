@@ -11,7 +11,7 @@ from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import TASK_ICONS, Icon
 from ariacluster.domain.path_patterns import exclude_options
 from ariacluster.messages import message, to_text
-from ariacluster.protocol.groups import Changes, GroupPreview, TreeEntry
+from ariacluster.protocol.groups import Changes, GroupPreview, Paths, TreeEntry
 from ariacluster.protocol.task_resources import SkippedResource, TaskFileResource
 from ariacluster.units import format_count, format_size, plural
 
@@ -88,7 +88,13 @@ def skipped_lines(skipped: SkippedResource) -> list[str]:
 
 
 def note_odd_entries(output: Output, changes: Changes) -> None:
-    """Tell the user which entries of the server's folder are skipped or renamed."""
+    """Tell the user which entries of the server's folder are skipped or renamed, and whether a model comes without its hub."""
+    if changes.stored_commit:
+        output.say(to_text(message("folder.stored_commit", commit=changes.stored_commit[:8])))
+    if changes.absent.count:
+        output.say(
+            f"Warning: {to_text(message('folder.changes.absent', n=changes.absent.count))}: {_listed(changes.absent)}"
+        )
     for line in skipped_lines(changes.skipped):
         output.say(f"Skipped {line}")
     if count := changes.skipped.blocking_count:
@@ -98,8 +104,13 @@ def note_odd_entries(output: Output, changes: Changes) -> None:
             f"To accept that, add: {options}"
         )
     if count := changes.renamed.count:
-        paths = ", ".join(changes.renamed.paths) + (", …" if count > len(changes.renamed.paths) else "")
-        output.say(f"Not all names on the server can be used. Renaming {plural(count, 'file')} to: {paths}")
+        output.say(
+            f"Not all names on the server can be used. Renaming {plural(count, 'file')} to: {_listed(changes.renamed)}"
+        )
+
+
+def _listed(files: Paths) -> str:
+    return ", ".join(files.paths) + (", …" if files.count > len(files.paths) else "")
 
 
 def change_lines(changes: Changes, *, replace: bool, new_keepers: Sequence[str] = ()) -> list[Text]:

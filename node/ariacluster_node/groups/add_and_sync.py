@@ -1,7 +1,7 @@
 """Preview, add and synchronize groups: folders, models and named lists of links."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, nullcontext
 from dataclasses import dataclass, field
 from secrets import token_hex
@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import added_secrets, has_same_route, has_server_secrets, is_encrypted, is_trusted
 from ariacluster.domain import folder_links, path_patterns, task_validation
-from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotEnoughSpace
+from ariacluster.domain.causes import Cause, causes_in
+from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, ListingFailed, NotEnoughSpace
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, parse_address, quantization_of
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.member import UNKNOWN_FREE
@@ -69,6 +70,16 @@ _EDITED_FIELDS = ("priority", "tags", "prefer_tags", "node", "copies", "max_atte
 _NOT_DEFAULTS = ("url", "urls", "torrent", "metalink", "out", "checksum")
 """The fields that describe a single file, and so are refused in the `defaults` of a group."""
 
+_HUB_REFUSALS = {
+    Cause.LOGIN_NEEDED,
+    Cause.NOT_FOUND,
+    Cause.REPOSITORY_GATED,
+    Cause.NO_REPOSITORY,
+    Cause.NO_REVISION,
+    Cause.NOT_IN_REPOSITORY,
+}
+"""The errors that show that a hub works. After any other, a model is added at a commit that the cluster has stored."""
+
 
 class _SpaceCheck(NamedTuple):
     """Whether a group fits on its targets, judged by the target that will be the fullest."""
@@ -109,6 +120,8 @@ class Groups:
     localhost_permits: LocalhostPermits | None
     """The permissions for links to this machine; None if such links need no permission."""
     hub_choice: HubChoice
+    list_stored: Callable[[TaskSpec, Task | None], Awaitable[Listing | None]]
+    """Lists a model, and the existing group for it, at a commit that the cluster has stored."""
     _previews: dict[str, tuple[TaskSpec, Listing]] = field(default_factory=dict)
     """Recent listings by the id that the client got, each with the request for which it was made."""
     _list_locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
@@ -488,7 +501,13 @@ class Groups:
             plan.listing_id = request.listing
             return kept[1]
         detect = request.detect and not plan.known
-        listing = await self.lister.list_files(plan.spec, local_servers=plan.local_servers, detect=detect)
+        try:
+            listing = await self.lister.list_files(plan.spec, local_servers=plan.local_servers, detect=detect)
+        except ListingFailed as error:
+            is_hub_absent = plan.group.source == SOURCE and _HUB_REFUSALS.isdisjoint(causes_in(error.message))
+            if not (is_hub_absent and (stored := await self.list_stored(plan.spec, plan.known))):
+                raise
+            listing = stored
         if len(self._previews) >= KEPT_LISTINGS:
             del self._previews[next(iter(self._previews))]
         plan.listing_id = token_hex(16)

@@ -233,6 +233,7 @@ class Plan:
     changed: Tally = field(default_factory=Tally)
     gone: Tally = field(default_factory=Tally)
     dropped: Tally = field(default_factory=Tally)
+    absent: Tally = field(default_factory=Tally)
     unchanged_count: int = 0
     unverified_count: int = 0
     newer_commit: str = ""
@@ -326,6 +327,8 @@ class Plan:
     def select(self, entry: Entry) -> None:
         """Count a file that the request asks for."""
         self.selected.add(entry)
+        if self.listing and entry.path in self.listing.absent_paths:
+            self.absent.add(entry)
         if self.tree:
             self.tree.add(entry)
 
@@ -356,5 +359,7 @@ class Plan:
             unchanged_count=self.unchanged_count,
             unverified_count=self.unverified_count,
             newer_commit=self.newer_commit,
+            stored_commit=self.listing.revision if self.listing and self.listing.is_stored else "",
+            absent=self.absent.paths(),
             superseded_folder=superseded_folder(self.spec.path) if is_update else "",
         )

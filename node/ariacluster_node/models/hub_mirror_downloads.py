@@ -266,7 +266,8 @@ class HubMirrorDownloads:
         return validate_task(
             urls=[_link_of(commit)],
             dir="/".join(filter(None, (FOLDER, repository.kind, owner))),
-            out=name,
+            # The name differs from that of a user's download of the model, which commands must find by its name.
+            out=f"{name}@mirror",
             headers=self.hub_choice.hub_mirror_headers(),
             options=_OPTIONS,
             priority=Priority.URGENT.name.lower(),

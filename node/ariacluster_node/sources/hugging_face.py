@@ -1,7 +1,7 @@
 """List a model or data set on Hugging Face or a hub mirror. All files are those of one commit."""
 
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from pathlib import PurePosixPath
 from typing import Annotated, Literal, TypeVar
 
@@ -12,12 +12,13 @@ from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.checksums import GIT_BLOB
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address, with_part
-from ariacluster.domain.listing import PAGE_ENTRIES, Entry
+from ariacluster.domain.listing import PAGE_ENTRIES, Entry, SkippedEntry
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, status_error
 from ariacluster_node.gateway.origin_session import name_of_server
+from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.paths import clean_path, problem_of
+from ariacluster_node.sources.paths import clean_path, problem_of, shown
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.system.concurrency import in_turns
 
@@ -82,6 +83,36 @@ async def list_hugging_face(walk: Walk) -> Listing:
     # A subfolder is named after its repository too, because `onnx` or `data` alone would be the same for many.
     listing = await walk.listing(SOURCE, "-".join(name.parts), revision.sha)
     return listing if folder.path or len(tree) > PAGE_ENTRIES else replace(listing, tree=tree)
+
+
+async def listing_of_commit(folder: HubFolder, files: Mapping[str, Entry]) -> Listing | None:
+    """Return what `list_hugging_face` finds for a link, given all `files` of its commit by path; None if it has no file."""
+    name = PurePosixPath(folder.id.rpartition("/")[2], folder.path)
+    prefix = folder.path and f"{folder.path}/"
+    paths = [path for path in files if path.startswith(prefix)]
+    if folder.path in files:
+        name = name.with_name(_EXTENSION.sub("", name.name))
+        prefix = folder.path[: folder.path.rfind("/") + 1]
+        wanted = with_part(folder.path, "*"), _SHARD.sub(r".\1.index.json", folder.path)
+        paths = [path async for path in in_turns(files) if with_part(path, "*") in wanted]
+    if not paths:
+        return None
+    entries, tree = EntryTable(), []
+    async for path in in_turns(paths):
+        file, url = files[path], folder._replace(path=path).link("resolve")
+        entry = replace(file, path=path.removeprefix(prefix), url=url, is_renamed=False)
+        tree.append(entry)
+        clean = clean_path(entry.path)
+        if entries.add(replace(entry, path=clean, is_renamed=clean != entry.path)):
+            entries.skip(SkippedEntry(shown(clean), "listing.collision", is_blocking=True))
+    return Listing(
+        source=SOURCE,
+        name=clean_path("-".join(name.parts)),
+        entries=entries,
+        file_count=len(paths),
+        revision=folder.revision,
+        tree=[] if folder.path else tree,
+    )
 
 
 def commit_in(description: bytes) -> str:

@@ -27,6 +27,10 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     """The files whose paths may have to be restored from the previous listing; None if there are no such files."""
     tree: list[Entry] = []
     """All files of a small Hugging Face repository, selected or not, for `GroupSpec.tree`; else empty."""
+    is_stored: bool = False
+    """Whether the hub could not be asked, and these are the files of a commit that the cluster has stored."""
+    absent_paths: frozenset[str] = frozenset()
+    """With `is_stored`: the files whose content no reachable node has."""
 
 
 class Lister(Protocol):

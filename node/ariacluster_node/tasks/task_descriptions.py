@@ -119,6 +119,7 @@ class TaskResources:
             unsized_count=0 if task.result else spec.listing.unsized_count,
             source=spec.source,
             revision=spec.commits[0].id if spec.commits else spec.revision,
+            is_for_hub_mirror=spec.is_for_hub_mirror,
             include=list(spec.include),
             exclude=list(spec.exclude),
             skipped=SkippedResource.of(spec.listing.skipped),

@@ -397,7 +397,7 @@ async def test_failed_and_deleted_files_come_again_while_another_one_downloads(c
         await fetch(node, served, "config.json")
         with served.holding(3 * MB):
             async with opened(node, resolve(served, WEIGHTS)) as weights:
-                [deleted] = node.downloads.glob(f"hf-mirror/**/{served.repository.split('/')[1]}/*/config.json")
+                [deleted] = node.downloads.glob(f"hf-mirror/**/{served.repository.split('/')[1]}@mirror/*/config.json")
                 deleted.unlink()
                 assert await fetch(node, served, "config.json") == model["config.json"]
                 served.replies = {"tokenizer.json": Response(403)}

@@ -22,7 +22,7 @@ from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags
 from ariacluster_ui.components import AddDownloads
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import HINT_S, Layout
-from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, preview_row, result_text
+from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, preview_row, result_text, stored_note
 from ariacluster_ui.presenters.link_check import MAX_TEXT, check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.task_limits import LIMITS, parse_limits
 from ariacluster_ui.presenters.tasks import cache_problem
@@ -191,6 +191,10 @@ class AddDialog:
             tone="ok",
             undo=(lambda: client.remove(result.task.id)) if result.created else None,
         )
+        if note := stored_note(result.changes):
+            self._layout.toast(note, seconds=HINT_S)
+        if absent_count := result.changes.absent.count:
+            self._layout.toast(t("folder.changes.absent", n=absent_count), seconds=HINT_S)
         if superseded := result.changes.superseded_folder:
             self._layout.toast(t("folder.superseded", folder=superseded), seconds=HINT_S)
         if result.suggests_hf_cache:

@@ -153,7 +153,7 @@ def _group_actions(task: TaskResource, group: GroupResource, actions: list[str])
     """Adapt the result of `_task_actions` to a group, which can be synced, and can have finished files in any status."""
     offered = {*actions, "save_to"}
     has_files = "completed" in group.files_by_status
-    if task.urls:
+    if task.urls and not group.is_for_hub_mirror:
         offered |= {"sync", "edit_schedule"}
     if has_files:
         offered.add("delete")

@@ -128,8 +128,10 @@ def _folders_above(path: str) -> Iterator[str]:
 
 def preview_row(preview: GroupPreview) -> dict[str, Any]:
     """Return what the dialog for new downloads shows about a folder, apart from its files."""
-    # For a folder that was not added before, every file is new, so only the renamed and skipped ones are worth showing.
-    odd_entries = Changes(renamed=preview.changes.renamed, skipped=preview.changes.skipped)
+    # For a folder that was not added before, every file is new, so only the unusual ones are worth showing.
+    odd_entries = Changes(
+        absent=preview.changes.absent, renamed=preview.changes.renamed, skipped=preview.changes.skipped
+    )
     return {
         "name": preview.name,
         "folder": preview.folder or t("task.folder_top"),
@@ -141,11 +143,17 @@ def preview_row(preview: GroupPreview) -> dict[str, Any]:
         "space_problem": message_or_text(
             preview.space_problem_code, preview.space_problem_values, preview.space_problem
         ),
+        "stored_note": stored_note(preview.changes),
         "group": preview.group,
         "intervals": interval_options(),
         "changes": change_rows(preview.changes if preview.group else odd_entries),
         "changed": preview.changes.changed.count,
     }
+
+
+def stored_note(changes: Changes) -> str:
+    """Return the sentence that says that a model is added without its hub; empty if it isn't."""
+    return t("folder.stored_commit", commit=changes.stored_commit[:8]) if changes.stored_commit else ""
 
 
 def interval_options(current: int = 0) -> dict[str, str]:
@@ -189,7 +197,7 @@ def replace_action(group: TaskResource, changes: Changes) -> str:
 
 def change_rows(changes: Changes) -> list[dict[str, Any]]:
     """Return how a group differs from its source, as one row per kind of change, for `controls/group_changes.js`."""
-    named = {"new": changes.new, "retried": changes.retried, "changed": changes.changed}
+    named = {"absent": changes.absent, "new": changes.new, "retried": changes.retried, "changed": changes.changed}
     is_model = changes.newer_commit or changes.superseded_folder
     named["superseded" if is_model else "gone"] = changes.gone
     named |= {"dropped": changes.dropped, "renamed": changes.renamed}

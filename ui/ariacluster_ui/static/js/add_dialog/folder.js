@@ -119,6 +119,7 @@ export const FolderPreview = {
   <p v-else-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert"/><span>{{ error }}</span></p>
   <p v-else-if="preview" class="ac-folder-status"><Icon name="folder"/><b>{{ t('folder.target', {folder: preview.folder, node: preview.keepers}) }}</b><small v-if="preview.free !== null" class="ac-muted ac-num">{{ t('folder.free', {size: size(preview.free)}) }}</small></p>
   <template v-if="preview && !error">
+    <p v-if="preview.stored_note" class="ac-warning" role="status">{{ preview.stored_note }}</p>
     <template v-if="preview.group"><p>{{ t('folder.known') }} <a :href="url('/downloads/' + preview.group)" @click="$emit('leave')">{{ t('add.show_existing') }}</a></p>
       <GroupChanges :rows="preview.changes"/>
       <label v-if="preview.changed && syncEvery === '0'" class="ac-check"><input type="checkbox" v-model="fields.replace"><span>{{ t('folder.replace', {n: preview.changed}) }}</span></label></template>
