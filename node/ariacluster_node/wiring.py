@@ -85,6 +85,7 @@ from ariacluster_node.models.hf_cache_reconciler import HfCacheReconciler
 from ariacluster_node.models.hub_catalog import HubCatalog
 from ariacluster_node.models.hub_mirror import HubMirror
 from ariacluster_node.models.hub_mirror_downloads import HubMirrorDownloads
+from ariacluster_node.models.hub_ranges import HubRanges
 from ariacluster_node.models.known_models import KnownModels
 from ariacluster_node.models.provenance import why_unlinked
 from ariacluster_node.models.stored_listing import list_stored
@@ -646,12 +647,23 @@ class Wiring:
             localhost_permits=localhost_permits,
             clock=self.adapters.clock,
         )
+        hub_ranges = HubRanges(
+            hub_choice=self.hub_choice,
+            network=self.adapters.network,
+            bandwidth=self.bandwidth,
+            localhost_permits=localhost_permits,
+            clock=self.adapters.clock,
+            count_traffic=lambda length: self.usage.count(None, length),
+            cap_problem=self.usage.cap_problem,
+        )
         self.hub_mirror = HubMirror(
             replica=self.replica,
             node_status=self.node_status,
             task_files=self.task_files,
             known=known,
             downloads=downloads,
+            hub_ranges=hub_ranges,
+            content_lookup=self.content_lookup,
             clock=self.adapters.clock,
             refresh_reports=self.status_reporter.refresh,
         )

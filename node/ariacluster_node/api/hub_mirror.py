@@ -14,7 +14,7 @@ import structlog
 from aiohttp import web
 
 from ariacluster.domain.causes import Cause, causes_in, http_status_in
-from ariacluster.domain.errors import AriaClusterError, NotEnoughSpace, NotFound, Unauthorized
+from ariacluster.domain.errors import AriaClusterError, NotFound, Unauthorized
 from ariacluster.domain.hub_links import HubFolder, parse_address
 from ariacluster.domain.listing import Entry
 from ariacluster.messages import to_text
@@ -125,8 +125,6 @@ def hub_error_response(error: AriaClusterError) -> web.Response:
             return _error(http_status_in(error.message) or 404, *hub_error)
     if isinstance(error, Unauthorized):
         return _error(401, "", "hub_mirror.token_needed")
-    if isinstance(error, NotEnoughSpace):
-        return _error(507, "", error.message)
     is_clients_fault = error.status in (400, 403, 404, 405, 413)
     return _error(error.status if is_clients_fault else 503, "", error.message)
 
@@ -254,6 +252,7 @@ async def resolve(request: web.Request) -> web.StreamResponse:
         return response
     reading = Request(
         commit=commit,
+        path=name.path,
         file=file,
         span=wanted or range(size),
         is_saved=bool(_DOWNLOAD_RANGE.fullmatch(request.headers.get("Range", ""))),

@@ -14,6 +14,7 @@ import msgspec
 from ariacluster.domain.checksums import identifies_content, start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound
 from ariacluster.domain.member import Member
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.cached_blobs import CachedBlobs
@@ -117,30 +118,39 @@ class ContentLookup:
         """
         found = Found({}, {})
         wanted = tuple(dict.fromkeys(filter(identifies_content, checksums)))
-        wait_s = min(MIN_WAIT_S + size / BYTES_PER_WAIT_S, MAX_WAIT_S)
         for start in range(0, len(wanted), MAX_CHECKSUMS):
             request = ContentRequest(wanted[start : start + MAX_CHECKSUMS])
-            for member, answer in await self._ask_all(request, wait_s):
+            async for member, answer in self._answers(request, size):
                 async for holding in in_turns(answer.holdings):
                     found.holders.setdefault(holding.checksum, []).append(Holder(member, holding))
                 for arriving in answer.arriving:
                     found.arriving.setdefault(arriving.checksum, []).append(arriving)
         return found
 
-    async def _ask_all(self, request: ContentRequest, wait_s: float) -> list[tuple[Member, ContentAnswer]]:
+    async def holders_of(self, checksum: str, size: int) -> AsyncGenerator[Holder, None]:
+        """Yield the files that have this checksum and size, those of the fastest node first, for a client that waits."""
+        async with aclosing(self._answers(ContentRequest((checksum,)), size)) as answers:
+            async for member, answer in answers:
+                for holding in answer.holdings:
+                    if (holding.checksum, holding.size) == (checksum, size):
+                        yield Holder(member, holding)
+
+    async def _answers(self, request: ContentRequest, size: int) -> AsyncGenerator[tuple[Member, ContentAnswer], None]:
+        """Ask all nodes at once. Yield the answer of this node first, and the others as they come."""
         self._overdue = {node: call for node, call in self._overdue.items() if not call.done()}
         members = [member for member in self._replica.state.members.values() if self._may_ask(member.id)]
-        members.sort(key=lambda member: member.id != self._replica.node_id)
-        calls = [self._requests.start((member.id, request), self._ask) for member in members]
-        if calls:
-            await asyncio.wait(calls, timeout=wait_s)
-        answers = []
-        for member, call in zip(members, calls, strict=True):
-            if not call.done():
-                self._overdue[member.id] = call
-            elif not call.cancelled():
-                answers.append((member, call.result()))
-        return answers
+        calls = {self._requests.start((member.id, request), self._ask): member for member in members}
+        deadline = loop_time() + min(MIN_WAIT_S + size / BYTES_PER_WAIT_S, MAX_WAIT_S)
+        while calls:
+            own = [call for call, member in calls.items() if member.id == self._replica.node_id]
+            awaited = own or list(calls)
+            done, _ = await asyncio.wait(awaited, timeout=deadline - loop_time(), return_when=asyncio.FIRST_COMPLETED)
+            for call in done or awaited:
+                member = calls.pop(call)
+                if not done:
+                    self._overdue[member.id] = call
+                elif not call.cancelled():
+                    yield member, call.result()
 
     def _may_ask(self, node: str) -> bool:
         is_reachable = node == self._replica.node_id or self._node_status.is_reachable(node)
@@ -164,24 +174,12 @@ class ContentLookup:
     async def read(self, holder: Holder, span: range) -> AsyncGenerator[bytes, None]:
         """Yield these bytes of a holder's file. Raises `AriaClusterError`, after which the caller may try another holder.
 
-        If no trusted download has proved the content, the whole file is hashed on its way, and its last piece comes only if it
-        has the checksum. For a part of such a file, the holder first hashes all of it, once.
+        If no trusted download has proved the content, the holder first hashes all of it, once.
         """
-        holding = holder.holding
-        must_hash = not holding.is_proved and len(span) == holding.size
-        if not (holding.is_proved or must_hash):
+        if not holder.holding.is_proved:
             await self._ask_for_proof(holder)
-        hashed, expected = start_hash(holding.checksum, holding.size)
-        missing = len(span)
         async with aclosing(_pieces(self.source(holder), span)) as pieces:
             async for piece in pieces:
-                missing -= len(piece)
-                if must_hash:
-                    await asyncio.to_thread(hashed.update, piece)
-                if must_hash and not missing and hashed.hexdigest() != expected:
-                    # The holder then finds the damage itself, and no longer offers the file.
-                    await self._ask_for_proof(holder)
-                    raise Conflict("failure.checksum")
                 yield piece
 
     async def _ask_for_proof(self, holder: Holder) -> None:
@@ -221,7 +219,14 @@ class ContentLookup:
                     continue
                 is_proved = is_trusted and not (file.is_doubted or number in touched)
                 holding = Holding(
-                    file.checksum, file.size, file.fingerprint, manifest_id, number, "", is_proved, file.is_public
+                    checksum=file.checksum,
+                    size=file.size,
+                    fingerprint=file.fingerprint,
+                    manifest=manifest_id,
+                    number=number,
+                    is_proved=is_proved,
+                    is_public=file.is_public,
+                    changed_at=file.changed_at,
                 )
                 by_checksum.setdefault(file.checksum, []).append(holding)
         return [holding for holdings in by_checksum.values() for holding in holdings[:MAX_HOLDINGS]]

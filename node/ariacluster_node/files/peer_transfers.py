@@ -6,7 +6,7 @@ Nodes that get the same files at the same time form a chain, so that each link c
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -17,7 +17,7 @@ from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import DIGEST_BYTES, Inventory, Source
 from ariacluster_node.storage.stored_files import StoredFiles
-from ariacluster_node.storage.transfer import FAST_PIECE_BYTES, Transfer, check_lengths, time_factor, whole_file
+from ariacluster_node.storage.transfer import FAST_PIECE_BYTES, check_lengths, time_factor, whole_file
 from ariacluster_node.system.concurrency import Throttle
 
 T = TypeVar("T")
@@ -211,8 +211,20 @@ class StoredSource(Source):
             raise
 
 
+class Receiver(Protocol):
+    """A transfer that gets a share of the node's download limit."""
+
+    @property
+    def speed(self) -> int:
+        """Bytes per second."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the transfer needs its share now."""
+
+
 class Bandwidth:
-    """Divides a node's download limit between aria2 and the transfers from other nodes.
+    """Divides a node's download limit between aria2 and the transfers from other nodes or to the hub mirror's clients.
 
     Each running download or transfer gets an equal share, and aria2 also gets what the transfers don't use.
     """
@@ -221,7 +233,7 @@ class Bandwidth:
         self.throttle = Throttle(lambda: self._part(self._active))
         self.sent_at = float("-inf")
         """When (loop time) this node last sent a piece."""
-        self._transfers: list[Transfer] = []
+        self._transfers: list[Receiver] = []
         self._limit = self._downloads = 0
 
     @property
@@ -240,7 +252,7 @@ class Bandwidth:
         return max(self._part(downloads), limit - self.speed) if limit else 0
 
     @contextmanager
-    def used_by(self, transfer: Transfer) -> Iterator[None]:
+    def used_by(self, transfer: Receiver) -> Iterator[None]:
         """Count the transfer among those that share the limit, for the duration of the block."""
         self._transfers.append(transfer)
         try:

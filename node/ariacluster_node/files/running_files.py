@@ -23,6 +23,9 @@ from ariacluster_node.storage.stored_files import StoredFiles
 POLL_INTERVAL_S = 0.5
 """Seconds between progress checks of a running download, while a reader waits for it."""
 
+MAX_OPEN_FILES = 512
+"""Maximum number of a group's files in progress: being fetched, or waiting for a connection or for their next try."""
+
 MAX_BLOCKS_PER_READ = 16
 """A call in a thread costs more than sending a block, so one call reads up to this many for a client that keeps up."""
 
@@ -152,7 +155,9 @@ class RunningGroupFile(RunningFile):
 
     async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         # A reader at the first missing byte just waits. aria2 requests that byte next, so it would be fetched twice.
-        if start > self._first_gap:
+        # A reader of a model waits anywhere, because programs read many ranges at once, and so would fetch all of it twice.
+        is_from_hub = self._task.is_model or self._task.is_for_hub_mirror
+        if start > self._first_gap and not is_from_hub:
             async with aclosing(super()._steer(start, stop)) as blocks:
                 async for block in blocks:
                     yield block

@@ -1,23 +1,30 @@
 """Read a file of the hub from the cluster, and have it downloaded first if no node has it.
 
+A look at a small part of a file, and a file that no disk has room for, are passed on from the hub instead.
+
 Clients check only the size of a file, so the last bytes that have arrived are held back until its checksum has passed.
 Clients also give up after 10 s without a byte, so the held bytes are sent one by one while nothing else arrives.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, NotEnoughSpace, Unavailable
+from ariacluster.domain.hub_links import HubFolder
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster.messages import message
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.files.content_lookup import ContentLookup, Holder
+from ariacluster_node.files.running_files import MAX_OPEN_FILES
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.models.hub_mirror_downloads import HubMirrorDownloads, UntrustedHub
+from ariacluster_node.models.hub_ranges import HubRanges
 from ariacluster_node.models.known_models import Commit, KnownModels, Place
 from ariacluster_node.models.provenance import is_file_of_commit
 from ariacluster_node.scheduler import decisions, placement
@@ -38,11 +45,23 @@ HELD_BYTES = 4096
 KEEP_ALIVE_S = 3.0
 """While nothing arrives, one held byte is sent after this many seconds, so that the client doesn't time out."""
 
+END_BYTES = 1 << 20
+"""A range within this many bytes of a file's end never waits for the download. Parquet and zip have their index there."""
+
+END_WAIT_S = 0.25
+"""Seconds in which a download may deliver a range at the file's end, before that is fetched from the hub."""
+
+START_WAIT_S = 4.0
+"""Seconds for which a request waits for a user's download to start the file, before the hub mirror downloads it itself."""
+
 MIN_POLL_S, MAX_POLL_S = 0.02, 0.5
 """The seconds between two searches for a node with the file grow from the first value to the second."""
 
 PROBE_TIMEOUT_S = 3.0
 """Seconds to wait for a node to say whether it has a file. One that has lost its power doesn't refuse the request."""
+
+_COMING = ASSIGNED | {TaskState.PENDING}
+"""The states in which a download goes on by itself."""
 
 Write = Callable[[bytes], Awaitable[None]]
 """Sends bytes of the response to the client, and the headers before the first ones. Empty bytes send only the headers."""
@@ -56,23 +75,42 @@ class Request(NamedTuple):
     """A client's request for the byte range `span` of one file of a commit."""
 
     commit: Commit
+    path: str
+    """The path of the file in the repository."""
     file: Entry
     span: range
     is_saved: bool
     """Whether the client saves the file, so that its end must wait for the checksum. Other clients only look at a part."""
     may_download: bool
-    """Whether the request may start a download. If not, it only gets a file that the cluster has or is getting anyway."""
+    """Whether the request may fetch from the hub. If not, it only gets a file that the cluster has or is getting anyway."""
+
+    @property
+    def address(self) -> HubFolder:
+        """The file at the hub, at this commit."""
+        return self.commit.repository._replace(path=self.path)
+
+    @property
+    def size(self) -> int:
+        """The bytes of the whole file."""
+        return self.file.size or 0
+
+    @property
+    def is_look(self) -> bool:
+        """Whether the client only looks at a part of the file."""
+        return not self.is_saved and len(self.span) < self.size
 
 
 @dataclass(frozen=True, kw_only=True)
 class HubMirror:
-    """Serves files of Hugging Face from the cluster's groups, and starts their download if necessary."""
+    """Serves files of Hugging Face from the disks at home, and starts their download if necessary."""
 
     replica: Replica
     node_status: NodeStatuses
     task_files: TaskFiles
     known: KnownModels
     downloads: HubMirrorDownloads
+    hub_ranges: HubRanges
+    content_lookup: ContentLookup
     clock: Clock
     refresh_reports: Callable[[], Awaitable[None]]
     """Fetches the status reports of the other nodes, if those that this node has are outdated."""
@@ -81,7 +119,7 @@ class HubMirror:
         """Pass the requested bytes to `write`, while they are read from a node or downloaded.
 
         `write` is first called with the first bytes, or after `FIRST_WAIT_S` if a download is under way. Raises
-        `NotEnoughSpace`, `Forbidden` and `Unavailable`; the last may come after some bytes were sent.
+        `Forbidden` and `Unavailable`; the last may come after some bytes were sent.
         """
         if request.may_download:
             self.downloads.remember(request.commit, request.file)
@@ -132,9 +170,9 @@ class _Output:
 
 
 class _Reading:
-    """Reads the bytes for one request from any node that has the file or is downloading it.
+    """Reads the bytes for one request from any node that has the file or is downloading it, or from the hub.
 
-    If a node fails, the next one continues at the same offset.
+    If a source fails, the next one continues at the same offset.
     """
 
     def __init__(self, hub_mirror: HubMirror, request: Request, output: _Output) -> None:
@@ -143,9 +181,14 @@ class _Reading:
         self._hub_mirror = hub_mirror
         self._request = request
         self._offset = request.span.start
+        self._began_at = loop_time()
         self._output = output
         self._is_intact = False
         """Whether the node that was last read from has the finished, checked file."""
+        self._is_waiting = asyncio.Event()
+        """Set once the bytes have to come from a download."""
+        self._has_lacked_room = False
+        """Whether this request has given up a download whose disk was full."""
         self._awaited_id = ""
         """The id of the hub mirror's group whose download this request has waited for; empty if it has not waited."""
         self._has_seen_problem = False
@@ -157,15 +200,18 @@ class _Reading:
     async def run(self) -> None:
         """Read all requested bytes into the output. Raises `WrongContent` if they may not be those of the file."""
         try:
-            await self._read_all()
+            await race(self._read_all(), self._bridge_wait())
         except Unavailable as error:
-            if (
-                self._has_seen_problem
-            ):  # The download may have failed its checksum before this request got to the last byte.
+            # The download may have failed its checksum before this request got to the last byte.
+            if self._has_seen_problem:
                 raise WrongContent(error.message) from None
             raise
         if self._hash and self._hash.hexdigest() != self._digest:
             raise WrongContent("hub_mirror.wrong_content")
+
+    @property
+    def _rest(self) -> range:
+        return range(self._offset, self._request.span.stop)
 
     @property
     def _is_done(self) -> bool:
@@ -174,54 +220,139 @@ class _Reading:
         return self._offset == self._request.span.stop and is_checked
 
     async def _read_all(self) -> None:
-        """Try all groups that list the file until the bytes are complete, and ask for a download if none has new bytes."""
-        hub_mirror, loop = self._hub_mirror, asyncio.get_running_loop()
-        pause_s, unhindered_at = MIN_POLL_S, loop.time()
+        """Read from a disk at home, or else from a download. The hub serves looks, and files that no disk has room for."""
+        request, hub_mirror = self._request, self._hub_mirror
+        await self._read_finished()
+        if self._is_done:
+            return
+        may_pass = request.may_download and request.is_look
+        if may_pass and hub_mirror.hub_ranges.take_allowance(request.address, request.size, len(request.span)):
+            # A user's download may have a token that the hub mirror lacks, or the hub may be away.
+            with suppress(Unavailable):
+                await self._pass_on(request.span.stop)
+                return
+        self._is_waiting.set()
+        try:
+            await self._follow_download()
+        except NotEnoughSpace:
+            self.obstacle = ""
+            await self._pass_on(request.span.stop)
+
+    async def _bridge_wait(self) -> None:
+        """Fetch some bytes from the hub for a client that is ahead of the download. Return only if it then has all."""
+        request, span = self._request, self._request.span
+        if request.is_look and span.start >= request.size - END_BYTES:
+            await self._is_waiting.wait()
+            await asyncio.sleep(END_WAIT_S)
+            stop, is_useful = span.stop, True
+        else:
+            # `_Output` sends these bytes one by one, so that the client doesn't give up. A small file needs none.
+            await asyncio.sleep(KEEP_ALIVE_S)
+            stop, is_useful = min(span.stop, span.start + HELD_BYTES), request.size > END_BYTES and not self.obstacle
+        if is_useful and request.may_download and self._offset == span.start:
+            with suppress(Unavailable):
+                await self._pass_on(stop)
+        if not self._is_done:
+            await asyncio.Event().wait()
+
+    async def _pass_on(self, stop: int) -> None:
+        """Read from the hub up to the offset `stop`. A response that breaks off is resumed if it has brought some bytes."""
+        request = self._request
+        while (start := self._offset) < stop:
+            try:
+                await self._copy(self._hub_mirror.hub_ranges.read(request.address, request.size, range(start, stop)))
+            except Unavailable:
+                if self._offset == start:
+                    raise
+            if self._offset == start:
+                raise Unavailable("failure.no_resume")
+
+    async def _copy(self, source: AsyncGenerator[bytes, None], *, is_checked: bool = False) -> None:
+        """Add the blocks of a source that begins at the current offset. `is_checked` says that a node has verified its file."""
+        position = self._offset
+        async with aclosing(source) as blocks:
+            async for block in blocks:
+                # `_bridge_wait` may have brought the first bytes meanwhile.
+                unsent = block[self._offset - position :]
+                position += len(block)
+                if is_checked and self._offset == self._request.span.start:
+                    # Skip the checksum, because hashing would slow the response.
+                    self._hash = None
+                if self._hash:
+                    self._hash.update(unsent)
+                self._offset += len(unsent)
+                self.obstacle = ""
+                await self._output.add(unsent)
+
+    async def _read_finished(self) -> None:
+        """Read the rest from any disk at home that has the file's content."""
+        request, hub_mirror = self._request, self._hub_mirror
+        # A checksum is no permission, so it counts only if a trusted hub has listed it.
+        if not (request.file.checksum and hub_mirror.hub_ranges.is_trusted(request.commit.repository.hub)):
+            return
+        async with aclosing(hub_mirror.content_lookup.holders_of(request.file.checksum, request.size)) as holders:
+            async for holder in holders:
+                with suppress(AriaClusterError):
+                    await self._read_from_holder(holder)
+                if self._is_done:
+                    return
+
+    async def _read_from_holder(self, holder: Holder) -> None:
+        hub_mirror, holding, node = self._hub_mirror, holder.holding, holder.member.id
+        group = hub_mirror.replica.state.tasks.get(holding.manifest)
+        if holding.is_proved and group and group.is_group:
+            # A group's file comes in one response, which is much faster than in pieces.
+            source = hub_mirror.task_files.read(group, holding.number, holding.changed_at, node, self._rest)
+        else:
+            source = hub_mirror.content_lookup.read(holder, self._rest)
+        self._is_intact = True
+        if self._rest:
+            await race(self._copy(source, is_checked=True), self._until_unreachable(node))
+
+    async def _follow_download(self) -> None:
+        """Read from the downloads that list the file until the bytes are complete, and add one if none has new bytes."""
+        hub_mirror = self._hub_mirror
+        pause_s, unhindered_at = MIN_POLL_S, loop_time()
         while True:
             places = await hub_mirror.known.places_of(self._request.commit.repository, self._request.file)
             before, problems = self._offset, {}
             for place in places:
-                problems[place.group.id] = await self._read_from_group(place)
+                problems[place.group.id] = await self._read_from_download(place)
                 if self._is_done:
                     return
             self._has_seen_problem |= any(problems.values())
+            if places and all(place.group.state not in _COMING for place in places):
+                # A download may have ended since the last search, and delivered the file to another node.
+                await self._read_finished()
+                if self._is_done:
+                    return
             if self._offset == before:
                 self.obstacle = await self._ensure_download(places, problems)
             if not self.obstacle:
-                unhindered_at = loop.time()
-            elif loop.time() > unhindered_at + OBSTACLE_WAIT_S:
+                unhindered_at = loop_time()
+            elif loop_time() > unhindered_at + OBSTACLE_WAIT_S:
                 raise Unavailable(self.obstacle)
             await asyncio.sleep(pause_s)
             pause_s = min(1.3 * pause_s, MAX_POLL_S)
 
-    async def _read_from_group(self, place: Place) -> str:
-        """Read as many bytes as the nodes of one group have of the file.
+    async def _read_from_download(self, place: Place) -> str:
+        """Read as many bytes as the node that runs a group, or has last run it, has of the file.
 
-        Return the first problem that a node reports: a failed download or a damaged file. Empty if there is none.
+        Return the problem that this node reports: a failed download or a damaged file. Empty if there is none.
         """
-        try:
-            nodes = self._hub_mirror.task_files.nodes_to_ask(place.group, forwarded=False)
-        except AriaClusterError:
+        node, problem = place.group.node, ""
+        if node is None or not self._can_reach(node):
             return ""
-        problem = ""
-        for node in nodes:
-            with suppress(AriaClusterError, TimeoutError):
-                row = await self._row_on(node, place)
-                if not problem:
-                    problem = row.fault if row.file.is_for(place.entry) else row.file.error
-                await self._read_from_node(node, place, row)
-            if self._is_done:
-                break
+        with suppress(AriaClusterError, TimeoutError):
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                rows = await self._hub_mirror.task_files.rows(place.group, range(place.number, place.number + 1), node)
+            row = rows.get(place.number, FileRow(NO_FILE))
+            problem = row.fault if row.file.is_for(place.entry) else row.file.error
+            await self._read_from_node(node, place, row)
         return problem
 
-    async def _row_on(self, node: str, place: Place) -> FileRow:
-        """Ask a node for its manifest row of the file. The row is empty if the node has none."""
-        async with asyncio.timeout(PROBE_TIMEOUT_S):
-            rows = await self._hub_mirror.task_files.rows(place.group, range(place.number, place.number + 1), node)
-        return rows.get(place.number, FileRow(NO_FILE))
-
     async def _read_from_node(self, node: str, place: Place, row: FileRow) -> None:
-        """Read from a node if its `row` shows the wanted version of the file, or if it may be downloading the file."""
+        """Read from a node if it may be downloading the file, or if its `row` shows that it has just finished that."""
         has_intact_file = bool(row.file.path) and not row.fault
         # A node that has an older version sends that one, even while it downloads the new one.
         is_wanted_file = is_file_of_commit(row.file, place.entry, self._request.file)
@@ -229,63 +360,94 @@ class _Reading:
         if not may_have_bytes:
             return
         self._is_intact = has_intact_file
-        if has_intact_file and self._offset == self._request.span.start:
-            # Skip the checksum: the sending node has already checked the whole file, and hashing would slow the response.
-            self._hash = None
-        if self._offset < self._request.span.stop:
-            await race(self._copy(place, node), self._until_unreachable(node))
+        if not (rest := self._rest):
+            return
+        source = self._hub_mirror.task_files.read(place.group, place.number, place.entry.changed_at, node, rest)
+        until_lost = self._until_unreachable(node) if has_intact_file else self._until_halted(node)
+        try:
+            await race(self._copy(source, is_checked=has_intact_file), until_lost)
+        finally:
+            if self._offset > rest.start and place.group.is_for_hub_mirror and not has_intact_file:
+                self._awaited_id = place.group.id
 
-    async def _copy(self, place: Place, node: str) -> None:
-        source = self._hub_mirror.task_files.read(
-            place.group, place.number, place.entry.changed_at, node, range(self._offset, self._request.span.stop)
-        )
-        async with aclosing(source) as blocks:
-            async for block in blocks:
-                self._offset += len(block)
-                self.obstacle = ""
-                if place.group.is_for_hub_mirror and not self._is_intact:
-                    self._awaited_id = place.group.id
-                if self._hash:
-                    self._hash.update(block)
-                await self._output.add(block)
+    async def _until_halted(self, node: str) -> None:
+        while True:
+            await asyncio.sleep(1)
+            await self._hub_mirror.refresh_reports()
+            if not self._can_download(node):
+                return
+
+    def _can_download(self, node: str) -> bool:
+        return self._can_reach(node) and not self._hub_mirror.downloads.problem_of(node)
 
     async def _until_unreachable(self, node: str) -> None:
-        hub_mirror = self._hub_mirror
-        while hub_mirror.node_status.is_reachable(node) and node not in hub_mirror.replica.no_path_to:  # noqa: ASYNC110
+        while self._can_reach(node):  # noqa: ASYNC110
             await asyncio.sleep(1)
+
+    def _can_reach(self, node: str) -> bool:
+        replica = self._hub_mirror.replica
+        return node == replica.node_id or (
+            self._hub_mirror.node_status.is_reachable(node) and node not in replica.no_path_to
+        )
 
     async def _ensure_download(self, places: list[Place], problems: dict[str, str]) -> str:
         """Have the hub mirror download the file, unless it already does. Return why the download is held up, if it is.
 
-        `problems` has what `_read_from_group` has returned for each of the `places`, by group id.
+        `problems` has what `_read_from_download` has returned for each of the `places`, by group id. Raises
+        `NotEnoughSpace`.
         """
         downloads = self._hub_mirror.downloads
         await self._hub_mirror.refresh_reports()
         if place := next((place for place in places if downloads.is_under_way(place.group)), None):
             problem, is_first_look = problems[place.group.id], not self._awaited_id
             self._awaited_id = place.group.id
+            if self._request.may_download and downloads.lacks_room(place.group):
+                return await self._leave_full_disk(place.group)
             # Restart the download, because a running attempt retries a failed or deleted file only after all other files,
             # which may take hours.
             if problem and is_first_look and place.group.state is TaskState.DOWNLOADING and self._request.may_download:
                 return await _obstacle_of(downloads.restart(place))
             return problem or self._wait_reason(place.group)
-        self._check_awaited(problems.get(self._awaited_id, ""))
+        if any(self._is_brought_by(place.group) for place in places if not problems[place.group.id]):
+            return ""
+        self._check_awaited(problems)
         if downloads.was_stopped(self._request.commit):
             raise Unavailable("hub_mirror.stopped")
         if not self._request.may_download:
             raise Forbidden("hub_mirror.browser")
         return await _obstacle_of(downloads.add(self._request.commit, self._request.file))
 
-    def _check_awaited(self, problem: str) -> None:
+    def _is_brought_by(self, group: Task) -> bool:
+        """Return whether a user's download that lists the file is about to bring it. Asking for the file has started it."""
+        if group.is_for_hub_mirror or group.listing is None or group.state not in _COMING:
+            return False
+        is_running = group.state is TaskState.DOWNLOADING and self._can_download(group.assigned_to or "")
+        # In a longer listing, the download may not get to the file for hours.
+        if is_running and group.listing.file_count <= MAX_OPEN_FILES:
+            return True
+        return loop_time() < self._began_at + START_WAIT_S
+
+    async def _leave_full_disk(self, group: Task) -> str:
+        """Give up a download whose disk has filled up, so that another node may take the file.
+
+        Raises `NotEnoughSpace` the second time, because the nodes' reports evidently promise more room than there is.
+        """
+        is_repeated, self._has_lacked_room = self._has_lacked_room, True
+        obstacle = await _obstacle_of(self._hub_mirror.downloads.give_up(group))
+        if is_repeated:
+            raise NotEnoughSpace("failure.disk_full")
+        return obstacle
+
+    def _check_awaited(self, problems: dict[str, str]) -> None:
         """Handle the end of the download that this request has waited for: note if a user stopped it, or raise its error."""
         downloads = self._hub_mirror.downloads
         group = self._hub_mirror.replica.state.tasks.get(self._awaited_id)
         if group is None:
             if self._awaited_id:
                 downloads.note_stopped(self._request.commit)
-        elif group.state is TaskState.CANCELED and downloads.is_within_reach(group):
+        elif group.state is TaskState.CANCELED and group.id in problems and downloads.is_within_reach(group):
             downloads.note_stopped(self._request.commit)
-        elif group.state is TaskState.FAILED and problem:
+        elif group.state is TaskState.FAILED and (problem := problems.get(group.id)):
             raise Unavailable(problem)
 
     def _wait_reason(self, group: Task) -> str:
@@ -295,7 +457,7 @@ class _Reading:
             state = self._hub_mirror.replica.state
             nodes = decisions.candidates(state, self._hub_mirror.node_status.views())
             return placement.explain(state, group, nodes, self._hub_mirror.clock.now())
-        return ""
+        return self._hub_mirror.downloads.problem_of(group.assigned_to or "")
 
 
 async def _obstacle_of(change: Awaitable[None]) -> str:

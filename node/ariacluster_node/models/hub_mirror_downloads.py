@@ -18,6 +18,7 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_url
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotEnoughSpace, NotReady, Unavailable
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
@@ -201,6 +202,25 @@ class HubMirrorDownloads:
         """Begin a new attempt of a running download, which fetches this file again. Its other files resume."""
         await _as_node(self._extend(place.group, {place.entry.url: place.entry}, None, only_adds=False))
 
+    def lacks_room(self, group: Task) -> bool:
+        """Return whether one of the hub mirror's downloads has come to a halt, because the disk of its node is full."""
+        if group.state is TaskState.PENDING and group.needed_space:
+            return True
+        return cause_of(self.problem_of(group.spec.node or "")) is Cause.DISK_FULL
+
+    def problem_of(self, node: str) -> str:
+        """Return the message with which a node has last reported that it can't download; empty if it can."""
+        report = self.node_status.view(node).report if node in self.replica.state.members else None
+        return report.problem if report else ""
+
+    async def give_up(self, group: Task) -> None:
+        """Cancel a download, which frees the space of its partial files.
+
+        They leave its listing first, so that their readers don't take this for a user's action.
+        """
+        await _as_node(self._extend(group, {}, None, only_adds=False))
+        await _as_node(self.replica.change(Cancel(group.id)))
+
     def note_stopped(self, commit: Commit) -> None:
         """Note that a user has canceled or removed the commit's download while a client of this node was waiting for it."""
         for repository, at in list(self._stopped_at.items()):
@@ -362,7 +382,7 @@ class HubMirrorDownloads:
     async def _extended_listing(
         self, known: Task, listing: StoredListing, files: Mapping[str, Entry], *, only_adds: bool
     ) -> StoredListing:
-        """Store and return a listing with these files added. If `known` has ended, drop the other files that it lacks."""
+        """Store and return a listing with these files added. If `known` has ended or gets none, drop those that it lacks."""
         new_files = dict(files)
         with closing(Draft(listing, self.clock.now())) as draft:
             for index in range(len(listing.pages)):
@@ -374,7 +394,7 @@ class HubMirrorDownloads:
                         # A file that the user has edited stays, and is only downloaded again if it counts as a new version.
                         changed_at = draft.listed_at if number in lacking.faulty else old.changed_at
                         entry = replace(old, is_dropped=False, changed_at=changed_at)
-                    elif number in lacking.numbers and known.state in FINAL:
+                    elif number in lacking.numbers and (known.state in FINAL or not files):
                         # The file has failed, or was canceled or deleted. It is fetched again when a program asks for it.
                         entry = replace(old, is_dropped=True)
                     draft.append(entry, is_changed=entry != old)
@@ -412,7 +432,8 @@ def _in_subfolder(commit: Commit, file: Entry) -> Entry:
 
 
 def _is_full(node: Candidate) -> bool:
-    return node.view.online and not node.view.member.is_drained_at_start and node.free < 0
+    has_said_so = node.view.report is not None and cause_of(node.view.report.problem) is Cause.DISK_FULL
+    return node.view.online and not node.view.member.is_drained_at_start and (node.free < 0 or has_said_so)
 
 
 async def _as_node(change: Coroutine[Any, Any, None]) -> None:

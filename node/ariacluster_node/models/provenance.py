@@ -52,12 +52,13 @@ def _distrust(group: Task, repository: HubFolder, state: ClusterState, default_h
     """Return a message if an untrusted party may have influenced the group's listing, or else an empty string."""
     if trust.may_be_forged(group, state.members, is_locked=state.lock is not None):
         return message("hf_cache.untrusted", id=group.id)
-    if repository.hub not in _trusted_hubs(state, default_hub):
+    if repository.hub not in trusted_hubs(state, default_hub):
         return message("hf_cache.other_hub", hub=redact_url(repository.hub))
     return ""
 
 
-def _trusted_hubs(state: ClusterState, default_hub: str) -> set[str]:
+def trusted_hubs(state: ClusterState, default_hub: str) -> set[str]:
+    """Return the addresses of Hugging Face itself and of the hubs that an owner has chosen."""
     hubs = {DEFAULT_HUB, normalize_hub(default_hub)}
     if "hf_endpoint" not in unowned_settings(state):
         hubs.add(state.settings.hf_endpoint)

@@ -323,6 +323,8 @@ class Holding(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Whether a trusted download has verified the checksum, and the file is unchanged since."""
     is_public: bool = True
     """See `ManifestFile.is_public`."""
+    changed_at: int = 0
+    """See `ManifestFile.changed_at`."""
 
 
 class Arriving(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -9,8 +9,8 @@ import itertools
 import posixpath
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -29,7 +29,7 @@ from ariacluster.domain.task import Failure, FailureKind, Task
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Detail, Download, Downloader, Job
-from ariacluster_node.files.running_files import next_gap, pieces_of, segments_of
+from ariacluster_node.files.running_files import MAX_OPEN_FILES, next_gap, pieces_of, segments_of
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFileClient, SmallFileClients
 from ariacluster_node.state import retry
@@ -53,9 +53,6 @@ A program is waiting for each file of such a group, and asks for eight at a time
 
 MAX_REQUESTS = 64
 """Maximum number of concurrent requests for a group's small files, over all its servers. Each may hold a file in memory."""
-
-MAX_OPEN_FILES = 512
-"""Maximum number of a group's files in progress: being fetched, or waiting for a connection or for their next try."""
 
 FAILURES_TO_HOLD = 16
 """After this many files in a row find their server busy, unreachable or refusing the login, no more are requested there."""
@@ -162,6 +159,10 @@ class GroupOrigin:
         self._max_large_files = MAX_HUB_MIRROR_FILES if self.is_for_hub_mirror else MAX_LARGE_FILES
         self._large_slots = asyncio.Semaphore(self._max_large_files)
         self._large_files_done = 0
+        self._queued: dict[int, asyncio.Timeout] = {}
+        """The files that wait for their turn, by number, each with the timeout that ends its wait."""
+        self._asked_for: set[int] = set()
+        """The numbers of the unfinished files that have skipped the queue for a reader."""
         self._request_slots = asyncio.Semaphore(MAX_REQUESTS)
         self._connection_slots: dict[str, asyncio.Semaphore | None] = {}
         self._clients: dict[str, SmallFileClient] = {}
@@ -201,7 +202,13 @@ class GroupOrigin:
         return next((gid for gid, file in self.large_files.items() if file.number == number), "")
 
     async def file_detail(self, number: int) -> Detail | None:
-        """Return the details of one file; None unless aria2 is downloading it."""
+        """Return the details of one file for its reader; None unless aria2 is downloading it.
+
+        A file of a model that waits for its turn starts at once, because the hub mirror would otherwise download it again.
+        """
+        if self._group.is_model and number in self._queued and len(self._asked_for) < MAX_HUB_MIRROR_FILES:
+            self._asked_for.add(number)
+            self._queued.pop(number).reschedule(0)
         gid = self.gid_of(number)
         return await self._detail_of(gid, self.large_files[gid]) if gid else None
 
@@ -234,9 +241,7 @@ class GroupOrigin:
         scopes = _Scopes(origin, f"{origin}/{posixpath.dirname(entry.path)}")
         while True:
             try:
-                file = await self._fetch_small(entry, scopes, has_room)
-                if file is None:
-                    file = await self._fetch_large(number, entry, scopes, tries)
+                file = await self._fetch(number, entry, scopes, has_room, tries)
             except GatewayError as error:
                 if error.kind in retry.SERVER_PROBLEMS or error.code == retry.LOGIN_FAILED:
                     scope = scopes.folder if error.code == retry.LOGIN_FAILED else scopes.server
@@ -247,6 +252,28 @@ class GroupOrigin:
                 for scope in scopes:
                     self._failures.pop(scope, None)
                 return file
+
+    async def _fetch(
+        self, number: int, entry: Entry, scopes: _Scopes, has_room: asyncio.Event, tries: Task | None
+    ) -> Downloaded:
+        """Make one try to download a file. aria2 gets the large ones, and those that have skipped the queue."""
+        try:
+            file = await self._fetch_small(number, entry, scopes, has_room)
+            if file is None and number not in self._asked_for:
+                file = await self._fetch_large(number, entry, scopes, tries)
+            return file or await self._run_large(number, entry, scopes, tries)
+        finally:
+            self._asked_for.discard(number)
+
+    @asynccontextmanager
+    async def _in_queue(self, number: int) -> AsyncIterator[None]:
+        """Wrap the block in which a file waits for its turn. The block is left early if a reader asks for the file."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as self._queued[number]:
+                try:
+                    yield
+                finally:
+                    self._queued.pop(number, None)
 
     def _task_for(self, entry: Entry) -> Task:
         """Return a stand-in task for a single file, so that the retry rules for tasks can be applied to the file."""
@@ -307,19 +334,23 @@ class GroupOrigin:
 
     # -- small files ------------------------------------------------------------------------------------------------
 
-    async def _fetch_small(self, entry: Entry, scopes: _Scopes, has_room: asyncio.Event) -> Downloaded | None:
+    async def _fetch_small(
+        self, number: int, entry: Entry, scopes: _Scopes, has_room: asyncio.Event
+    ) -> Downloaded | None:
         """Fetch a small file into memory.
 
         Return None if the file must be left to aria2, for example because it is too large.
         """
         if (entry.size or 0) > MAX_SMALL_BYTES:
             return None
-        async with (
-            self._connection_slot(scopes.server),
-            self._client_for(entry, scopes.server).connection() as connection,
-            self._request_slots,
-        ):
-            await has_room.wait()
+        async with AsyncExitStack() as slots:
+            async with self._in_queue(number):
+                await slots.enter_async_context(self._connection_slot(scopes.server))
+                connection = await slots.enter_async_context(self._client_for(entry, scopes.server).connection())
+                await slots.enter_async_context(self._request_slots)
+                await has_room.wait()
+            if number in self._asked_for:
+                return None
             self._check_holds(scopes)
             self.requests += 1
             try:
@@ -361,16 +392,19 @@ class GroupOrigin:
 
     # -- large files ------------------------------------------------------------------------------------------------
 
-    async def _fetch_large(self, number: int, entry: Entry, scopes: _Scopes, tries: Task | None) -> Downloaded:
-        """Wait for a slot, and download the file with aria2.
+    async def _fetch_large(self, number: int, entry: Entry, scopes: _Scopes, tries: Task | None) -> Downloaded | None:
+        """Wait for a slot, and download the file with aria2. Return None if a reader asks for the file before it has a slot.
 
         A server that says it is busy may only have had too many connections; FTP servers often allow two. So each such
         refusal takes one slot away from the group, until one is left, and the file waits for a slot again. With one slot
         left, the file is retried only if another file has been completed meanwhile.
         """
         while True:
-            done_before, is_slot_lost = self._large_files_done, False
-            await self._large_slots.acquire()
+            done_before, has_slot, is_slot_lost = self._large_files_done, False, False
+            async with self._in_queue(number):
+                has_slot = await self._large_slots.acquire()
+            if not has_slot:
+                return None
             try:
                 file = await self._run_large(number, entry, scopes, tries)
             except _Interrupted as error:

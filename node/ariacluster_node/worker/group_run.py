@@ -20,6 +20,7 @@ from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.files import model_folder
 from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files
+from ariacluster_node.files.running_files import MAX_OPEN_FILES
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
 from ariacluster_node.state.file_locations import folders_of, occupied_folders
@@ -30,7 +31,7 @@ from ariacluster_node.storage.interface import NO_FILE, ManifestFile, NewFile
 from ariacluster_node.system.check_meter import CheckMeter
 from ariacluster_node.system.concurrency import WakeEvent, run_all
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.worker.group_origin import MAX_OPEN_FILES, GroupOrigin, Held, OriginContext
+from ariacluster_node.worker.group_origin import GroupOrigin, Held, OriginContext
 from ariacluster_node.worker.group_peers import GroupPeers, row_for
 
 log = structlog.get_logger()

@@ -99,13 +99,15 @@ class UsageMeter:
         self._sample_bytes, self._sample_start, self._sample_has_finished = 0, now, False
         return speed
 
-    def count(self, task: Task, downloaded: int) -> None:
-        """Count bytes that this node has fetched for a task, which may run on another node."""
-        if downloaded:
-            self._downloaded += downloaded
+    def count(self, task: Task | None, downloaded: int) -> None:
+        """Count bytes that this node has fetched for a task, which may run on another node, or for none."""
+        if not downloaded:
+            return
+        self._downloaded += downloaded
+        self._has_traffic.set()
+        if task:
             self._by_task[task.id] += downloaded
             self._by_tag.update({f"{key}={value}": downloaded for key, value in task.spec.tags.items()})
-            self._has_traffic.set()
 
     def cap_problem(self) -> str:
         """Return a message if this node's uplink has reached its data cap, else an empty string."""

@@ -36,9 +36,9 @@ from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.folders import content_of, files_in
 from tests.support.hub_client import ClientError
-from tests.support.nodes import Cluster
+from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
-from tests.support.servers.hub import TOKEN
+from tests.support.servers.hub import TOKEN, Hub
 from tests.support.servers.scripted import Response, file, scripted
 
 pytestmark = [*SHARED_NODES, pytest.mark.own_access]
@@ -100,6 +100,72 @@ async def test_every_node_sends_a_file_while_it_arrives(cluster: Cluster) -> Non
         for beginning, response in zip(beginnings, responses, strict=True):
             assert beginning + await response.content.read() == weights
         assert (resumed.status, await resumed.read()) == (206, weights[1000:])
+
+
+async def read_range(node: Node, served: Hub, span: str, path: str = WEIGHTS) -> bytes:
+    reply = await request(node, resolve(served, path), headers={"Range": f"bytes={span}"})
+    assert reply.status == 206, reply
+    return reply.body
+
+
+async def test_looks_download_nothing_until_they_exceed_a_twentieth(cluster: Cluster) -> None:
+    node, weights = cluster.nodes[1], new_bytes(LARGE)
+    async with upstream(cluster, {WEIGHTS: weights}) as served:
+        assert await read_range(node, served, "0-99999") == weights[:100_000]
+        assert await read_range(node, served, "-100000") == weights[-100_000:]
+        browser = await request(
+            node, resolve(served, WEIGHTS), headers={"Range": "bytes=0-9", "User-Agent": "Mozilla/5"}
+        )
+        assert (browser.status, served.sent[WEIGHTS], await tasks(node)) == (403, 200_000, [])
+        assert await read_range(node, served, "100000-199999") == weights[100_000:200_000]
+        assert len(await settled(cluster)) == 1
+        served.sent.clear()
+        assert await read_range(cluster.nodes[2], served, "0-9") == weights[:10]
+    assert not served.sent
+
+
+async def test_ranges_ahead_of_the_download_wait_but_the_end_answers(cluster: Cluster) -> None:
+    part = 2 * MB
+    weights = new_bytes(8 * part)
+    async with upstream(cluster, {WEIGHTS: weights}) as served:
+        served.rate = 10 * MB
+        spans = [f"{start}-{start + part - 1}" for start in range(0, len(weights), part)]
+        reads = asyncio.gather(*(read_range(node, served, span) for node in cluster.nodes for span in spans))
+        await until(lambda: served.sent[WEIGHTS], "the download has begun", timeout=PATIENCE_S)
+        # This is more than a twentieth.
+        assert await read_range(cluster.nodes[0], served, "-900000") == weights[-900_000:]
+        assert served.sent[WEIGHTS] < len(weights)
+        assert b"".join(await reads) == 3 * weights
+    assert served.sent[WEIGHTS] < 1.1 * len(weights)
+
+
+@pytest.mark.slow
+async def test_client_far_ahead_of_the_download_gets_a_byte_in_time(cluster: Cluster) -> None:
+    async with upstream(cluster, model := new_model(20 * MB)) as served:
+        served.rate = MB // 2
+        async with (
+            asyncio.timeout(2 * CLIENT_PATIENCE_S),
+            opened(cluster.nodes[0], resolve(served, WEIGHTS), headers={"Range": f"bytes={15 * MB}-"}) as response,
+        ):
+            first = await response.content.readexactly(1)
+            served.rate = 0
+            assert first + await response.content.read() == model[WEIGHTS][15 * MB :]
+    assert_sent_once(served, {WEIGHTS: model[WEIGHTS]})
+
+
+@pytest.mark.parametrize("size", [LARGE, pytest.param(2 * MB, marks=pytest.mark.slow)])
+async def test_request_starts_a_queued_file_of_a_users_download(cluster: Cluster, size: int) -> None:
+    """The download takes four large or eight small files at a time."""
+    shards = {f"{number}.bin": new_bytes(size) for number in range(5 if size == LARGE else 9)}
+    last = max(shards)
+    async with upstream(cluster, shards) as served:
+        with served.holding(3 * size // 4):
+            await ask(cluster.nodes[0], "POST", "/groups", {"url": f"hf://{served.repository}"})
+            fetching = asyncio.create_task(fetch(cluster.nodes[1], served, last))
+            await until(lambda: served.sent[last] > MB, "the file has started", timeout=PATIENCE_S)
+        assert await fetching == shards[last]
+        assert len(await settled(cluster)) == 1
+    assert served.sent.total() < 1.1 * size * len(shards)
 
 
 async def test_damaged_file_never_reaches_a_client_whole(cluster: Cluster) -> None:

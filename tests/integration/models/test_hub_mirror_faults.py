@@ -1,9 +1,13 @@
 """The mirror with a node that dies, a disk that is full, and a node that is told to use itself as its hub."""
 
 import asyncio
+import shutil
+import time
+from contextlib import AsyncExitStack
 from pathlib import Path
 from signal import SIGKILL
 
+import aiohttp
 import pytest
 
 from tests.integration.files.steps import PATIENCE_S, mounted
@@ -15,14 +19,15 @@ from tests.integration.models.hub_mirror_steps import (
     fetch,
     new_client,
     new_model,
+    opened,
     request,
     resolve,
+    settled,
     tasks,
     upstream,
 )
 from tests.support import nodes
 from tests.support.folders import files_in
-from tests.support.hub_client import ClientError
 from tests.support.nodes import Node
 from tests.support.processes import until
 from tests.support.servers.hub import hub
@@ -62,21 +67,54 @@ async def test_clients_get_the_right_bytes_if_the_downloading_node_is_killed(
         assert files_in(snapshot) == model
 
 
-async def test_client_says_that_the_disk_is_full(tmp_path: Path) -> None:
+async def test_file_without_room_is_verified_and_passed_on(tmp_path: Path) -> None:
     async with (
         mounted(tmp_path / "disk", "-t", "tmpfs", "-o", f"size={10 * MB}", "tmpfs") as disk,
         nodes.cluster(tmp_path, 1, downloads=disk) as cluster,
-        upstream(cluster, model := new_model(20 * MB)) as served,
+        upstream(cluster, model := new_model(12 * MB)) as served,
     ):
         [node] = cluster.nodes
         await configure(cluster, min_free=MB)
-        with pytest.raises(ClientError, match=r"HfHubHTTPError: (?s:.*)space"):
-            await new_client(node, tmp_path).hf_hub_download(served.repository, WEIGHTS)
-        assert not served.sent
-        # The file that doesn't fit must not keep the others waiting.
-        assert await fetch(node, served, "config.json") == model["config.json"]
-        await configure(cluster, min_free=100 * MB)
-        assert (await request(node, resolve(served, "tokenizer.json"))).status == 507
+        served.cuts = [3 * MB]
+        assert await fetch(node, served, WEIGHTS) == model[WEIGHTS]
+        assert not await tasks(node)
+        served.replies = {WEIGHTS: Response(body=model[WEIGHTS][::-1])}
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await fetch(node, served, WEIGHTS)
+        await configure(cluster, data_cap=f"{20 * MB}")
+        refusal = await request(node, resolve(served, WEIGHTS))
+        assert refusal.status == 503 and b"data cap" in refusal.body
+
+
+@pytest.mark.slow
+async def test_passed_file_keeps_the_speed_limit(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 1) as cluster, upstream(cluster, model := new_model(3 * MB)) as served:
+        await configure(cluster, min_free=10**15, speed_limit=MB)
+        await fetch(cluster.nodes[0], served, "config.json")
+        began = time.monotonic()
+        assert await fetch(cluster.nodes[0], served, WEIGHTS) == model[WEIGHTS]
+        assert time.monotonic() - began > 2
+
+
+@pytest.mark.slow
+async def test_rest_of_a_file_is_passed_on_if_the_disk_fills_up(tmp_path: Path) -> None:
+    async with (
+        mounted(tmp_path / "disk", "-t", "tmpfs", "-o", f"size={30 * MB}", "tmpfs") as disk,
+        nodes.cluster(tmp_path, 1, downloads=disk) as cluster,
+        upstream(cluster, model := new_model(20 * MB)) as served,
+        AsyncExitStack() as stack,
+    ):
+        [node] = cluster.nodes
+        await configure(cluster, min_free=MB)
+        with served.holding(5 * MB):
+            response = await stack.enter_async_context(opened(node, resolve(served, WEIGHTS)))
+            beginning = await response.content.readexactly(2 * MB)
+            (disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - 3 * MB))
+        assert beginning + await response.content.read() == model[WEIGHTS]
+        # The file that doesn't fit must not keep others from being stored.
+        await fetch(node, served, "config.json")
+        await settled(cluster)
+        assert list(disk.rglob("config.json"))
 
 
 async def test_node_ignores_an_endpoint_that_leads_to_itself(tmp_path: Path) -> None:
