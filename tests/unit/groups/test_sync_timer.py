@@ -354,7 +354,7 @@ async def test_invalid_schedules_are_refused(home: Home) -> None:
 
 
 def test_download_of_the_mirror_gets_no_schedule() -> None:
-    with pytest.raises(InvalidInput, match="stays at its commit"):
+    with pytest.raises(InvalidInput, match="add its link first"):
         patched_schedule(TaskSpec(urls=(LINK,), group=GroupSpec(is_for_hub_mirror=True)), TaskPatch(sync_every=DAY))
 
 
