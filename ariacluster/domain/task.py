@@ -460,6 +460,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """A record of what a stranger may have done to the task; None if there is nothing to note."""
     sync_check: SyncCheck | None = None
     """For a group with a `sync_schedule`: the result of the latest regular sync."""
+    is_claimed: bool = False
+    """For a group of the hub mirror: whether a user has ever copied or moved it. See `is_cache`."""
     created_at: int
     updated_at: int
 
@@ -514,6 +516,14 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     def is_for_hub_mirror(self) -> bool:
         """Whether the task is a group that the Hugging Face mirror has added."""
         return self.spec.group is not None and self.spec.group.is_for_hub_mirror
+
+    @property
+    def is_cache(self) -> bool:
+        """Whether only the hub mirror wants the task's files, so that they may be evicted to make room."""
+        if not self.is_for_hub_mirror or self.is_claimed or self.shared_until:
+            return False
+        has_its_first_target = self.spec.deliver_to == self.spec.node and not self.spec.copies
+        return has_its_first_target and len(self.copies) == 1 and self.copies[0].is_keeper
 
     @property
     def assigned_to(self) -> str | None:

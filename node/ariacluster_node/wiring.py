@@ -87,6 +87,7 @@ from ariacluster_node.models.hub_mirror import HubMirror
 from ariacluster_node.models.hub_mirror_downloads import HubMirrorDownloads
 from ariacluster_node.models.hub_ranges import HubRanges
 from ariacluster_node.models.known_models import KnownModels
+from ariacluster_node.models.mirror_cache import MirrorCache
 from ariacluster_node.models.provenance import why_unlinked
 from ariacluster_node.models.stored_listing import list_stored
 from ariacluster_node.peers.address_check import PeerAddresses
@@ -257,7 +258,7 @@ class Wiring:
         ]
         if self.settings.password:
             services.append(self._keep_locked)
-        return [*services, self.worker.run, self.group_downloads.run, self.folder_reconciler.run]
+        return [*services, self.worker.run, self.group_downloads.run, self.folder_reconciler.run, self.mirror_cache.run]
 
     async def _watch_disks(self) -> None:
         await self.adapters.stored_files.watch_disks(self.check_schedule, self._awaited_dirs)
@@ -451,6 +452,7 @@ class Wiring:
             # `moved_files` is created later, because it depends on the reconciler.
             lambda group_id: self.moved_files.before_fetch(group_id),
         )
+        self.mirror_cache = MirrorCache(replica, adapters.stored_files, self.listings, self.folder_reconciler, clock)
         adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
         # The catalog and the worker are created later, because they depend on the lookup.
         blobs = CachedBlobs(settings.hf_cache_folder, lambda kind, name: self.hub_catalog.is_public(kind, name))

@@ -45,7 +45,7 @@ from ariacluster_node.storage.interface import (
     Source,
 )
 from ariacluster_node.storage.manifests import ALL_NUMBERS
-from ariacluster_node.storage.open_files import LocalFile
+from ariacluster_node.storage.open_files import LocalFile, StoredFile
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.response_budget import fitting
 
@@ -303,6 +303,7 @@ class TaskFiles:
                 stored = await self._stored_files.open(task.result.manifest if task.result else task.id, index)
             if task.is_group:
                 etag = f'"{task.id}-{stored.entry.changed_at}-{stored.entry.attempt}"'
+            stored.reader = self._stored_files.reads.watch(task.id, index, stored.entry.size)
             if not stored.matches_fingerprint:
                 self._reconciler.enqueue([task.id])
             return FileContent(
@@ -340,6 +341,7 @@ class TaskFiles:
             return None
         [entry] = detail.files
         file = await self._stored_files.open_partial(group.id, entry.path)
+        file.reader = self._stored_files.reads.watch(group.id, index, entry.length)
         running = RunningGroupFile(self._replica, self._downloader, group, entry, file, self._stored_files)
         etag = f'"{group.id}-{entry.changed_at}-{group.attempt}"'
         return FileContent(entry.name.rsplit("/", 1)[-1], entry.length, 0, etag, file, running)
@@ -386,9 +388,13 @@ class TaskFiles:
             files, faults, _ = await self._stored_files.check(manifest, numbers=indexes or ALL_NUMBERS)
             if faults or not files:
                 raise next(iter(faults.values()), self._stored_files.unknown())
-        length, blocks = await zip_files(
-            files, lambda index: self._stored_files.open_entry(manifest, index, files[index])
-        )
+
+        def open_file(index: int) -> StoredFile:
+            file = self._stored_files.open_entry(manifest, index, files[index])
+            file.reader = self._stored_files.reads.watch(manifest, index, file.entry.size)
+            return file
+
+        length, blocks = await zip_files(files, open_file)
         return ArchiveContent(archive_name(task), length, blocks)
 
     async def small_files(self, request: BatchRequest) -> dict[int, bytes]:

@@ -107,10 +107,17 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """
     disks: dict[str, Disk] = {}
     """The further disks, by their path below the download folder."""
+    evictable: dict[str, int] = {}
+    """The bytes that the hub mirror's cache gives up when they are needed, by the keys of `disks`; "" for the main disk."""
 
     def free_for(self, dir: str) -> int:
         """Return the free bytes on the disk that has the folder `dir`, or `UNKNOWN_FREE`."""
         return self.disks[place].free if (place := disk_for(dir, self.disks)) else self.disk_free
+
+    def room_on(self, place: str) -> int:
+        """Return the bytes that are free or evictable on the further disk at `place`, or on the main disk if that is empty."""
+        free = self.disks[place].free if place else self.disk_free
+        return free + self.evictable.get(place, 0)
 
     def progress_of(self, task: str, attempt: int) -> Progress | None:
         """Return the progress of this attempt, if reported."""

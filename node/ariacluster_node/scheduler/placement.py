@@ -155,8 +155,8 @@ class Candidate(NamedTuple):
         """Return the candidate with the free space that its disks have now, beyond `min_free`."""
         if (report := self.view.report) is None:
             return self
-        further = {place: disk.free - disk.min_free for place, disk in report.disks.items()}
-        return self._replace(free=report.disk_free - self.min_free, further_free=further)
+        further = {place: report.room_on(place) - disk.min_free for place, disk in report.disks.items()}
+        return self._replace(free=report.room_on("") - self.min_free, further_free=further)
 
     def with_files(self, dir: str, size: int) -> "Candidate":
         """Return the candidate after `size` more bytes have been written to the folder `dir`."""
@@ -234,8 +234,9 @@ def build_candidate(
     report = view.report
     free, further_free = 0, {}
     if report:
-        free = report.disk_free - report.disk_reserved - unwritten - settings.min_free
-        further_free = {place: disk.free - disk.reserved - disk.min_free for place, disk in report.disks.items()}
+        free = report.room_on("") - report.disk_reserved - unwritten - settings.min_free
+        for place, disk in report.disks.items():
+            further_free[place] = report.room_on(place) - disk.reserved - disk.min_free
     for place, size in (unwritten_by_disk or {}).items():
         free += size
         further_free[place] -= size

@@ -25,6 +25,7 @@ from ariacluster.host.files import delete, is_in_use, lstat, read_at
 from ariacluster.host.paths import is_valid_name, valid_path
 from ariacluster_node.storage.check_results import Depth, Findings
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
+from ariacluster_node.storage.file_reads import FileReads
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     DIGEST_BYTES,
@@ -65,6 +66,7 @@ class CheckedFiles:
     """
 
     def __init__(self, folder: DownloadFolder, manifests: Manifests, node_name: str) -> None:
+        self.reads = FileReads(folder.staging)
         self._root = folder.root
         self._folder = folder
         self._manifests = manifests
@@ -227,6 +229,7 @@ class CheckedFiles:
                 if offset + length > file.entry.size:
                     raise InvalidInput("peer.range", most=length, field="length")
                 file.is_trusted &= not is_suspect
+                file.reader = self.reads.watch(manifest_id, number, file.entry.size)
                 return file.pread(offset, length)
 
         return await read_in_thread(read)

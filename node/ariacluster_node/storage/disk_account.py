@@ -2,24 +2,39 @@
 
 A reservation is granted if the disk keeps `min_free` when all reservations on it have been written. The disk itself tells how
 much of each has arrived, so resumed, sparse and preallocated files need no special care, and a restart loses nothing.
+Before a reservation is refused, the hub mirror's cache may make room for it.
 """
 
+import asyncio
+import math
 import os
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.host.files import stored_bytes
 from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
-from ariacluster_node.peers.status_report import Disk
+from ariacluster_node.peers.status_report import Disk, disk_for
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.system.disk_space import DiskSpace, disk_space
+
+T = TypeVar("T")
+
+MAX_EVICTIONS = 2
+"""How often room is made for one reservation. On a disk with snapshots, deleting frees nothing, and must not go on."""
+
+RECOVERY_FACTOR = 1.25
+"""A disk that was low on space counts as recovered once this multiple of the setting `min_free` is free.
+
+Without this hysteresis, the node would accept a new download each time that a file is moved away, and be low again.
+"""
 
 RECOUNT_S = 5.0
 """Seconds for which a status report may use an old count of the bytes that have been written for a reservation."""
@@ -63,6 +78,13 @@ class DiskAccount:
         """Returns the space of a folder's disk. Tests and simulations replace it."""
         self.ledger: SharedLedger | None = None
         """Shares the reservations with other nodes on this machine. It is set afterwards, so that tests have none."""
+        self.evictable: dict[str, int] = {}
+        """The bytes that `evict` could free now, by the path of a further disk; that of the main disk is empty."""
+        self.evict: Callable[[str, int], Awaitable[bool]] | None = None
+        """Frees so many bytes on such a disk, or else deletes nothing and returns False. The hub mirror's cache sets it."""
+        self.further_places: Callable[[], Iterable[str]] = lambda: ()
+        """Returns the paths of the further disks below `root`."""
+        self._evicting = asyncio.Lock()
         self._root = root
         self._has_neighbors = False
         """Whether other nodes on this machine had reservations when the ledger was last read."""
@@ -106,6 +128,34 @@ class DiskAccount:
                 self.forget(reservation)
             return growth
 
+    async def with_room(self, grow: Callable[[], T]) -> T:
+        """Run a blocking function that grows a reservation. If it raises `NoRoom`, try to make room, and run it again."""
+        try:
+            return await in_thread("storage.cannot_write", grow)
+        except NoRoom:
+            if not self.evictable:
+                raise
+        # Each try asks the disk again, because the eviction for another reservation may have left enough.
+        async with self._evicting:
+            for _ in range(MAX_EVICTIONS):
+                try:
+                    return await in_thread("storage.cannot_write", grow)
+                except NoRoom as refusal:
+                    if not (
+                        self.evict and await self.evict(self._place_of(refusal), refusal.needed - refusal.available)
+                    ):
+                        raise
+            return await in_thread("storage.cannot_write", grow)
+
+    def shortage_on(self, place: str) -> int:
+        """Return the bytes that a disk with less than `min_free` needs to recover; else 0. This starts no disk. Blocking."""
+        folder = self._root / place
+        disk = self.measure(folder)
+        is_too_small = bool(place) and disk.total <= self.min_free()
+        if disk.free >= self.min_free() or is_too_small:
+            return 0
+        return math.ceil(RECOVERY_FACTOR * self.min_free()) - disk.free
+
     def check_write(self, folder: Path, length: int) -> None:
         """Raise `NoRoom` if writing `length` bytes would leave less than `min_free`. Blocking.
 
@@ -117,7 +167,15 @@ class DiskAccount:
 
     def still_lacks(self, refusal: NoRoom) -> bool:
         """Return whether the free space is still too small for the refused bytes. This starts no disk. Blocking."""
-        return self.measure(refusal.folder).free - refusal.min_free < refusal.needed
+        free = self.measure(refusal.folder).free + self.evictable.get(self._place_of(refusal), 0)
+        return free - refusal.min_free < refusal.needed
+
+    def _place_of(self, refusal: NoRoom) -> str:
+        """Return the key of `evictable` for the disk that has refused a reservation."""
+        if refusal.is_main_disk:
+            return ""
+        folder = refusal.folder.relative_to(self._root).as_posix()
+        return disk_for(folder, self.further_places()) or folder
 
     def forget(self, reservation: "Reservation") -> None:
         """Stop counting a reservation, which frees its space for others."""
@@ -222,12 +280,12 @@ class Reservation:
     async def grow_to(self, size: int) -> None:
         """Grow the reservation to `size` bytes, if it is smaller. Raises `NoRoom`."""
         if size > self.size:
-            await in_thread("storage.cannot_write", self.account.grow, self, size)
+            await self.account.with_room(lambda: self.account.grow(self, size))
 
     async def add(self, length: int) -> None:
         """Grow the reservation by `length` bytes. Raises `NoRoom`."""
         if length > 0:
-            await in_thread("storage.cannot_write", self.account.grow, self, 0, length)
+            await self.account.with_room(lambda: self.account.grow(self, more=length))
 
     async def add_up_to(self, length: int) -> int:
         """Grow the reservation by as many of `length` bytes as fit, and return their number."""

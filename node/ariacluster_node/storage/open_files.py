@@ -6,6 +6,7 @@ from collections.abc import Callable
 from ariacluster.domain.errors import Conflict
 from ariacluster.host.files import fstat, read_at
 from ariacluster_node.storage.download_folder import in_thread
+from ariacluster_node.storage.file_reads import Reader
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     DIGEST_BYTES,
@@ -24,6 +25,8 @@ class LocalFile:
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
+        self.reader: Reader | None = None
+        """Is told about each read and the end; see `FileReads.watch`."""
 
     async def read(self, offset: int, length: int) -> bytes:
         """Return up to `length` bytes, none only at the end of the file. `Unavailable` if the disk fails."""
@@ -32,6 +35,12 @@ class LocalFile:
 
     def pread(self, offset: int, length: int) -> bytes:
         """Return up to `length` bytes from `offset` on, like `read`, but blocking."""
+        data = self._pread(offset, length)
+        if self.reader:
+            self.reader.note_read(len(data))
+        return data
+
+    def _pread(self, offset: int, length: int) -> bytes:
         return read_at(self.descriptor, length, offset)
 
     async def is_deleted(self) -> bool:
@@ -40,6 +49,8 @@ class LocalFile:
 
     def close(self) -> None:
         """Close the file's descriptor."""
+        if self.reader:
+            self.reader.note_closed()
         os.close(self.descriptor)
 
 
@@ -68,17 +79,17 @@ class StoredFile(LocalFile):
         """Return whether the file still has the fingerprint with which it was opened."""
         return fingerprint_of(fstat(self.descriptor)) == self.fingerprint
 
-    def pread(self, offset: int, length: int) -> bytes:
+    def _pread(self, offset: int, length: int) -> bytes:
         number, at = divmod(offset, BLOCK_BYTES)
         if number != self._block_number:
-            data = super().pread(offset, length)
+            data = super()._pread(offset, length)
             if self.is_trusted and self.is_untouched():
                 return data
             if not (digest := self.entry.digests[number * DIGEST_BYTES :][:DIGEST_BYTES]):
                 if is_unchanged(fstat(self.descriptor), self.entry.size, self.entry.modified):
                     return data
                 raise self._changed()
-            block = super().pread(offset - at, min(BLOCK_BYTES, self.entry.size - offset + at))
+            block = super()._pread(offset - at, min(BLOCK_BYTES, self.entry.size - offset + at))
             if digest_of(block) != digest:
                 raise self._changed()
             self._block_number, self._block = number, block

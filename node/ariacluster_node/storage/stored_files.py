@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import split_path
-from ariacluster.host.files import delete, is_link
+from ariacluster.host.files import delete, is_link, lstat, stored_bytes
 from ariacluster.host.paths import valid_path
 from ariacluster_node.peers.status_report import Disk, disk_problem
 from ariacluster_node.storage.check_results import Depth, Findings, Proof
@@ -39,7 +39,7 @@ from ariacluster_node.storage.interface import (
     Rows,
     RowsRequest,
 )
-from ariacluster_node.storage.manifests import Manifest, Manifests, Owner
+from ariacluster_node.storage.manifests import Fate, Manifest, Manifests, Owner
 from ariacluster_node.storage.open_files import StoredFile
 from ariacluster_node.storage.pins import PINS, Pins
 from ariacluster_node.storage.publisher import Publisher
@@ -74,6 +74,7 @@ class StoredFiles(CheckedFiles):
         self.account = DiskAccount(folder.root)
         self.disks: dict[str, Disk] = {}
         """The further disks by their path below the download folder, as `measure_disks` has last found them."""
+        self.account.further_places = lambda: self.disks
         self.pins = Pins(folder, manifests)
         self._publisher = publisher
         self._deleter = FileDeleter(folder.root, manifests, publisher, self.open_now)
@@ -98,6 +99,25 @@ class StoredFiles(CheckedFiles):
         for numbers in pages:
             kept += await in_thread("storage.cannot_delete", self._deleter.delete, manifest_id, numbers, proof)
         return kept
+
+    async def space_of_lone_files(self, manifest_id: str, files: Mapping[int, ManifestFile]) -> dict[int, int]:
+        """Return the bytes that deleting each of these files would free, by number.
+
+        Files are left out if they have changed, if another task uses them, or if a hard link would keep their space.
+        """
+
+        def measure(file: ManifestFile) -> int | None:
+            path = f"{self._root}/{file.path}"
+            owners = self._manifests.owners_of(file.path)
+            is_shared = any(owner.head.id != manifest_id and owner.fate is Fate.LISTED for owner in owners)
+            with suppress(OSError):
+                if file.claim and not is_shared and self._publisher.is_as_written(file) and lstat(path).st_nlink == 1:
+                    # Some file systems allocate blocks only seconds after a write.
+                    return stored_bytes(path) or file.size
+            return None
+
+        measured = await read_in_thread(lambda: {number: measure(file) for number, file in files.items()})
+        return {number: size for number, size in measured.items() if size is not None}
 
     # -- files from other nodes -----------------------------------------------------------------------------------
 

@@ -493,6 +493,8 @@ class IncomingFiles(Incoming):
                 self._reservation.account.grow(self._reservation, needed_bytes)
             return arrived
 
+        if self._reservation:
+            return await self._reservation.account.with_room(work)
         return await in_thread("storage.cannot_write", work)
 
     async def write(self, number: int, offset: int, data: bytes) -> None:

@@ -1,7 +1,7 @@
 """Reserve the disk space for this node's single downloads and hand-offs, and give back the tasks that don't fit."""
 
-import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from ariacluster.domain.task import Task
@@ -52,15 +52,13 @@ class DownloadSpace:
         for task_id, refusal in list(self._refusals.items()):
             if task_id not in writing or writing[task_id].attempt != refusal.attempt:
                 del self._refusals[task_id]
-        growing = []
         for task in writing.values():
             if task.id not in self._reservations:
                 self._reservations[task.id] = Reservation(self._files.account, [])
             size, is_known = self._size_of(task, downloads.get(task.id))
             if size > self._reservations[task.id].size and task.id not in self._refusals:
-                growing.append(self._grower(task, size, is_known))
-        if growing:
-            await asyncio.to_thread(lambda: [grow() for grow in growing])
+                with suppress(NoRoom):
+                    await self.reserve(task, size, is_known)
         refused = list(self._refusals.items())
         commands = {
             task_id: self._commands(writing[task_id], refusal) for task_id, refusal in refused if task_id in writing
@@ -76,35 +74,29 @@ class DownloadSpace:
 
         `is_known` tells whether `size` is the final size, and not just a lower bound.
         """
-        if task.id not in self._reservations or size <= self._reservations[task.id].size:
+        reservation = self._reservations.get(task.id)
+        if reservation is None or size <= reservation.size:
             return
-        if error := await asyncio.to_thread(self._grower(task, size, is_known)):
-            raise error
+        has_changed_disk = False
+
+        def grow() -> None:
+            nonlocal has_changed_disk
+            current, wanted = self._files.stagings_of(task.id, task.spec.dir)
+            has_changed_disk = current != wanted
+            # The bytes that this node has followed need no room again, because they become the partial file.
+            reservation.folders = [current, *self._files.incoming_folders(task.id)]
+            reservation.account.grow(reservation, size)
+
+        try:
+            await reservation.account.with_room(grow)
+        except NoRoom as error:
+            self._refusals[task.id] = _Refusal(task.attempt, error, size if is_known else 0, has_changed_disk)
+            raise
 
     def close(self) -> None:
         """Release all reservations."""
         while self._reservations:
             self._reservations.popitem()[1].close()
-
-    def _grower(self, task: Task, size: int, is_known: bool) -> Callable[[], NoRoom | None]:
-        """Return a blocking function that grows the task's reservation to `size` bytes.
-
-        If they don't fit, the function records the refusal and returns the error.
-        """
-        reservation = self._reservations[task.id]
-
-        def grow() -> NoRoom | None:
-            current, wanted = self._files.stagings_of(task.id, task.spec.dir)
-            # The bytes that this node has followed need no room again, because they become the partial file.
-            reservation.folders = [current, *self._files.incoming_folders(task.id)]
-            try:
-                reservation.account.grow(reservation, size)
-            except NoRoom as error:
-                self._refusals[task.id] = _Refusal(task.attempt, error, size if is_known else 0, current != wanted)
-                return error
-            return None
-
-        return grow
 
     def _size_of(self, task: Task, download: Download | None) -> tuple[int, bool]:
         """Return the bytes that the task's files take at least, and whether that is their final size."""

@@ -329,7 +329,8 @@ class GroupRun:
                 continue
             known = await self._page(before, index) if index < len(before.pages) else {}
             entries = await self._page(listing, index)
-            added = {number: entry for number, entry in entries.items() if entry != known.get(number)}
+            changed = {number: entry for number, entry in entries.items() if entry != known.get(number)}
+            added = {number: entry for number, entry in changed.items() if not entry.is_dropped}
             await self._space.reservation.add(sum(entry.size or 0 for entry in added.values()))
             await self._start_files(downloads, index, added)
 
@@ -356,6 +357,8 @@ class GroupRun:
         else:
             await self._files.change_rows(self._transfer.head, dropped, as_removed)
         found.kept += (files[number] for number in findings.kept if number in wanted)
+        for number in await self._evicted(index):
+            wanted.pop(number, None)
         edited, lacking = findings.edited, {}
         fetches_edited = found is self._present and self._has_other_copies()
         for number, entry in wanted.items():
@@ -372,6 +375,13 @@ class GroupRun:
             else:
                 found.add(row)
         return lacking, {number for number, row in files.items() if row.error}
+
+    async def _evicted(self, index: int) -> list[int]:
+        """Return the numbers on a page that the hub mirror has dropped by now. It deletes a file only after that."""
+        current = self._replica.state.tasks.get(self._group.id, self._group).listing
+        if not self._group.is_for_hub_mirror or current is None or current == self._listing:
+            return []
+        return [number for number, entry in (await self._page(current, index)).items() if entry.is_dropped]
 
     def _has_other_copies(self) -> bool:
         """Return whether another folder needs this one to have the downloaded bytes: to fetch them, or to delete its own."""

@@ -7,6 +7,7 @@ import structlog
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import message
 from ariacluster.units import format_size
+from ariacluster_node.storage.disk_account import RECOVERY_FACTOR
 from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.machine import Machine
@@ -20,12 +21,6 @@ FULL_DIVISOR = 4
 """The disk counts as full when its free space falls to the setting `min_free` divided by this number.
 
 All downloads stop then, because the node must still be able to write its log.
-"""
-
-RECOVERY_FACTOR = 1.25
-"""A disk that was low on space counts as recovered once this multiple of the setting `min_free` is free.
-
-Without this hysteresis, the node would accept a new download each time that a file is moved away, and be low again.
 """
 
 EVACUATE_AFTER_S = 5.0

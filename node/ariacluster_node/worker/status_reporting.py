@@ -331,6 +331,7 @@ class StatusReporter:
             disk_total=stats.disk_total,
             disk_reserved=await self._reconciler.fetcher.context.files.account.reserved_besides_tasks(),
             disks=self._reconciler.fetcher.context.files.disks,
+            evictable=self._reconciler.fetcher.context.files.account.evictable,
             cpu=stats.cpu,
             memory=stats.memory,
             uptime=now - self._started_at,

@@ -311,7 +311,11 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     only_adds: bool = False
     """Whether the new listing only adds files. A running attempt then continues, and fetches the new files, too."""
     only_drops: bool = False
-    """For a scheduled sync: whether it only drops the files that a user has moved away. It may then interrupt a run."""
+    """For a scheduled sync: whether it only drops the files that a user has moved away. It may then interrupt a run.
+
+    For a group of the hub mirror, it drops files that are about to be evicted. That group doesn't run again, and is removed
+    with its last file.
+    """
     restores_files: bool = False
     """Whether a user has asked for files that were moved away from a keeper; see `Task.is_being_restored`."""
 

@@ -231,6 +231,8 @@ def _want_copy(state: ClusterState, task: Task, command: WantCopy, at: int) -> O
         return _OUTDATED
     if command.replaces and copy.replaces not in ("", command.replaces):
         return Refusal("conflict", message("file_error.moving", name=name_of(task)))
+    if task.is_for_hub_mirror and command.job is CopyJob.USER:
+        task = replace(task, is_claimed=True)
     task = keepers.with_stand_in_keepers(task, folders, at)
     task = keepers.with_job(task, command.folder, command.job, at, command.replaces)
     state.put(task if command.job is CopyJob.RULE else _after_request(task, folders, at))

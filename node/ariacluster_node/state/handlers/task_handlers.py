@@ -257,7 +257,7 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     is_latest = task.outdated_attempt < command.attempt == task.attempt
     if not is_latest or task.node is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
-    if command.files_hash not in (0, file_handlers.files_hash(task.spec)) or _has_outgrown(task, command.result):
+    if command.files_hash not in (0, file_handlers.files_hash(task.spec)) or _has_other_files(task, command.result):
         refusal = Refusal("conflict", message_about(task, "refused.edited"))
         return state.transition(task, "edit", at, reason="") if task.assigned_to else refusal
     reason = task.reason if task.assigned_to else ""
@@ -271,9 +271,9 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     return file_handlers.add_files(state, task, command.result, command.copy, at, is_seeding=command.is_seeding)
 
 
-def _has_outgrown(task: Task, result: Result) -> bool:
-    """Return whether the Hugging Face mirror has added files to the group that this result doesn't include."""
-    return task.is_for_hub_mirror and task.listing is not None and result.file_count < task.listing.file_count
+def _has_other_files(task: Task, result: Result) -> bool:
+    """Return whether the Hugging Face mirror has added or evicted files of the group since this result was counted."""
+    return task.is_for_hub_mirror and task.listing is not None and result.file_count != task.listing.file_count
 
 
 def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:
@@ -398,6 +398,8 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     old, new = task.spec, msgspec.structs.replace(command.spec, deliver_to=task.spec.deliver_to)
     if spec_hash(old) != command.expected_hash or not _is_same_group(old, new):
         return Refusal("conflict", "group.changed")
+    if command.only_drops and task.is_for_hub_mirror:
+        return _drop_evicted(state, task, new)
     if not command.is_scheduled:
         task = _without_sync_problem(task)
     elif not _takes_scheduled_sync(state, task, command):
@@ -420,6 +422,19 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
         task = keepers.with_request(task, named_folders(command.deliver_to, folders), at)
     _run_again(state, task, at)
     return state.transition(state.tasks[task.id], "pause", at, reason=pause_reason, not_before=0) if is_paused else None
+
+
+def _drop_evicted(state: ClusterState, group: Task, new: TaskSpec) -> Outcome:
+    """Give a group of the hub mirror a listing with fewer files, unless it has become a user's."""
+    if not group.is_cache or new.group is None:
+        return Refusal("conflict", "group.changed")
+    file_count, size = new.group.listing.file_count, max(0, new.group.listing.total_bytes)
+    if file_count <= 0:
+        state.drop(group, with_data=True)
+        return None
+    result = group.result and msgspec.structs.replace(group.result, file_count=file_count, total_bytes=size)
+    state.put(msgspec.structs.replace(group, spec=new, size=size, result=result))
+    return None
 
 
 def _takes_scheduled_sync(state: ClusterState, group: Task, command: Sync) -> bool:

@@ -1,0 +1,306 @@
+"""Evict files that only the hub mirror has fetched (`Task.is_cache`), when their disk is needed for something else.
+
+A file first leaves its group's listing, and is deleted only after the log has accepted that. So no check misses the file,
+and an eviction that a user's copy or move has overtaken is refused. A node without a leader evicts nothing.
+"""
+
+import asyncio
+import time
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
+from contextlib import closing, suppress
+from math import inf
+from typing import NamedTuple
+
+import structlog
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.listing import Entry, numbers_of_page
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import spec_hash
+from ariacluster_node.files.folder_reconciler import FolderReconciler
+from ariacluster_node.groups.plan import Draft
+from ariacluster_node.peers.status_report import disk_for
+from ariacluster_node.state.commands import Sync
+from ariacluster_node.state.file_locations import folders_of
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.storage.file_reads import READ_GAP_S, FileId
+from ariacluster_node.storage.interface import NO_FILE, ManifestFile
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import WakeEvent, in_turns, run_all, until_next
+from ariacluster_node.tasks.listings import Listings
+
+log = structlog.get_logger()
+
+INTERVAL_S = 1.0
+"""Seconds between two updates of the evictable bytes, which use no disk."""
+
+SCAN_INTERVAL_S = 300.0
+"""Seconds between two routine looks at all files, which users may have edited or linked. An idle node waits longer."""
+
+RUNNING_SCAN_INTERVAL_S = 10.0
+"""Seconds between two looks at the files of a running group, which publishes them without a change of the state."""
+
+MIN_FREE_INTERVAL_S = 4.0
+"""Seconds between two looks at the free space of the disks that have evictable files."""
+
+SAVE_INTERVAL_S = 10.0
+"""The fewest seconds between two writes of the read times. The disk is still spinning that long after a read."""
+
+QUIET_S = 3.0
+"""An eviction waits until a file has been unused for so many seconds. By then, all who have waited for it have opened it."""
+
+MAX_WAITS = 2
+"""How often one eviction waits for `QUIET_S`. After that, the files are being read again and again."""
+
+
+class _File(NamedTuple):
+    """An unchanged file of the cache, whose deletion would free `space` bytes."""
+
+    id: FileId
+    row: ManifestFile
+    space: int
+
+    @property
+    def published_at(self) -> float:
+        return self.row.claim / 1e9
+
+
+class MirrorCache:
+    """The service that reports the evictable bytes of this node's download folder to its `DiskAccount`, and frees them."""
+
+    def __init__(
+        self, replica: Replica, files: StoredFiles, listings: Listings, reconciler: FolderReconciler, clock: Clock
+    ) -> None:
+        self._replica = replica
+        self._files = files
+        self._reads = files.reads
+        self._listings = listings
+        self._reconciler = reconciler
+        self._clock = clock
+        self._groups: dict[str, list[_File]] = {}
+        """The files of each group of the cache in this folder, as they were last scanned, by the group's id."""
+        self._outdated: set[str] = set()
+        """The ids of the groups that must be scanned again."""
+        self._count_until = 0.0
+        """Until this time of the `CheckSchedule`, the evictable bytes may change without a further read or scan."""
+        self._changing = asyncio.Lock()
+        self._wake = WakeEvent()
+        self._reads.watched = self._groups
+        files.account.evict = self.evict
+        replica.watch(self._on_applied)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        self._on_applied(None)
+        try:
+            await run_all(self._scan_outdated(), self._follow_reads(), self._keep_min_free())
+        finally:
+            self._files.account.evictable = {}
+            if not self._reads.is_saved:
+                await asyncio.to_thread(self._reads.save)
+
+    async def evict(self, place: str, size: int) -> bool:
+        """Free `size` bytes on a disk, the least recently read files first. This implements `DiskAccount.evict`."""
+        if self._files.account.evictable.get(place, 0) < size:
+            return False
+        with suppress(AriaClusterError):
+            async with self._changing:
+                for _ in range(1 + MAX_WAITS):
+                    await asyncio.to_thread(self._reads.load)
+                    for group_id in list(self._groups):
+                        await self._scan(group_id)
+                    if not (files := self._least_recently_used(place, size)):
+                        return False
+                    if (unused_s := abs(time.time() - self._used_at(files[-1]))) >= QUIET_S:
+                        await self._drop_and_delete(files)
+                        return True
+                    await asyncio.sleep(QUIET_S - unused_s)
+        return False
+
+    async def _keep_min_free(self) -> None:
+        """Make room on a disk that another program has filled. Such a disk gets no task, so no reservation would do that."""
+        account = self._files.account
+        while True:
+            await asyncio.sleep(until_next(MIN_FREE_INTERVAL_S))
+            for place in account.evictable:
+                if shortage := await asyncio.to_thread(account.shortage_on, place):
+                    await self.evict(place, shortage)
+
+    # -- which files there are --------------------------------------------------------------------------------------
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        if applied is None:
+            task_ids = {*self._groups, *self._replica.state.groups}
+        else:
+            changed = (task for change in applied.changes for task in change)
+            task_ids = {task.id for task in changed if task and task.is_for_hub_mirror}
+        for task_id in task_ids:
+            if self._cached_group(task_id):
+                self._groups.setdefault(task_id, [])
+                self._outdated.add(task_id)
+                self._wake()
+            elif self._groups.pop(task_id, None):
+                self._count_soon()
+
+    def _cached_group(self, task_id: str) -> Task | None:
+        """Return the task if it is a group of the cache in this folder."""
+        task = self._replica.state.tasks.get(task_id)
+        return task if task and task.is_cache and task.copy_in(self._files.folder) else None
+
+    async def _scan_outdated(self) -> None:
+        schedule = self._reconciler.schedule
+        scanned_at = schedule.now()
+        while True:
+            await self._wake.wait(until_next(RUNNING_SCAN_INTERVAL_S), at_least=INTERVAL_S / 4)
+            running = filter(None, map(self._cached_group, self._groups))
+            self._outdated.update(group.id for group in running if group.assigned_to)
+            if schedule.is_due(scanned_at, SCAN_INTERVAL_S):
+                scanned_at = schedule.now()
+                self._outdated.update(self._groups)
+            while self._outdated and not self._replica.stale:
+                group_id = self._outdated.pop()
+                # After an error, the next routine look tries again.
+                with suppress(AriaClusterError):
+                    # This renews the fingerprints of files that have only lost a hard link, or got other permissions.
+                    await self._files.survey(group_id)
+                    await asyncio.to_thread(self._reads.load)
+                    async with self._changing:
+                        await self._scan(group_id)
+
+    async def _scan(self, group_id: str) -> None:
+        """Look at a group's files. Delete those that were dropped, but that a crash or a late reader has kept."""
+        found: list[_File] = []
+        try:
+            group = self._cached_group(group_id)
+            if group and group.listing:
+                for index in range(len(group.listing.pages)):
+                    found += await self._scan_page(group_id, index, await self._listings.page(group.listing, index))
+        finally:
+            if group_id in self._groups:
+                self._groups[group_id] = found
+                self._count_soon()
+
+    async def _scan_page(self, group_id: str, index: int, entries: dict[int, Entry]) -> list[_File]:
+        rows = await self._files.from_manifests(
+            lambda manifests: manifests.files_of(group_id, numbers_of_page(index), with_removed=True)
+        )
+        listed, evicted = {}, {}
+        for number, entry in entries.items():
+            row = rows.get(number, NO_FILE)
+            if not entry.is_dropped and row.is_for(entry):
+                listed[number] = row
+            elif entry.is_dropped and row.path and row.changed_at < entry.changed_at:
+                evicted[number] = row
+        await self._delete(group_id, evicted)
+        spaces = await self._files.space_of_lone_files(group_id, listed)
+        return [_File((group_id, number), listed[number], space) for number, space in spaces.items()]
+
+    # -- which of them may go ---------------------------------------------------------------------------------------
+
+    async def _follow_reads(self) -> None:
+        """Keep the evictable bytes up to date, and save the read times."""
+        schedule, saved_at = self._reconciler.schedule, -inf
+        while True:
+            await asyncio.sleep(until_next(INTERVAL_S))
+            if self._replica.stale or not self._reads.is_saved or self._reads.has_open_files:
+                self._count_soon()
+            if self._outdated:
+                self._wake()
+            if schedule.now() < self._count_until:
+                self._count()
+            if not self._reads.is_saved and schedule.now() >= saved_at + self._save_interval_s():
+                saved_at = schedule.now()
+                await asyncio.to_thread(self._reads.save)
+
+    def _save_interval_s(self) -> float:
+        """Return the time between two writes. In a shared folder, the other nodes must soon see what is being read."""
+        folder = folders_of(self._replica.state.members).get(self._files.folder)
+        return 0.0 if folder and len(folder.members) > 1 else SAVE_INTERVAL_S
+
+    def _count_soon(self) -> None:
+        self._count_until = self._reconciler.schedule.now() + READ_GAP_S + 2 * INTERVAL_S
+
+    def _count(self) -> None:
+        evictable: Counter[str] = Counter()
+        for file in self._unused_files():
+            evictable[self._place_of(file)] += file.space
+        self._files.account.evictable = dict(evictable)
+
+    def _unused_files(self) -> list[_File]:
+        """Return the files that may be evicted now."""
+        if self._replica.stale:
+            return []
+        files = (file for group in self._groups.values() for file in group)
+        return [file for file in files if not self._reads.is_in_use(file.id, file.published_at)]
+
+    def _least_recently_used(self, place: str, size: int) -> list[_File]:
+        """Return the files that free `size` bytes on a disk, the oldest first; none if all together free less."""
+        chosen = []
+        for file in sorted(self._unused_files(), key=self._used_at):
+            if size > 0 and self._place_of(file) == place:
+                chosen.append(file)
+                size -= file.space
+        return chosen if size <= 0 else []
+
+    def _used_at(self, file: _File) -> float:
+        return self._reads.used_at(file.id, file.published_at)
+
+    def _place_of(self, file: _File) -> str:
+        return disk_for(file.row.path, self._files.disks)
+
+    # -- evict ------------------------------------------------------------------------------------------------------
+
+    async def _drop_and_delete(self, files: Iterable[_File]) -> None:
+        """Drop the files from their groups, and delete those for which the log has accepted that."""
+        by_group: defaultdict[str, dict[int, ManifestFile]] = defaultdict(dict)
+        for (group_id, number), row, _ in files:
+            by_group[group_id][number] = row
+        groups = list(filter(None, map(self._cached_group, by_group)))
+        commands = [await self._drop_command(group, by_group[group.id]) for group in groups]
+        for group, refusal in zip(groups, await self._replica.propose_to_cluster(commands), strict=True):
+            if refusal is None:
+                rows = by_group[group.id]
+                log.info("files evicted", task=group.id, files=len(rows), bytes=sum(row.size for row in rows.values()))
+                await self._delete(group.id, rows)
+                await self._scan(group.id)
+        self._count()
+
+    async def _drop_command(self, group: Task, numbers: Collection[int]) -> Sync:
+        """Store a listing without these files, and return the command that gives it to the group."""
+        assert group.spec.group is not None
+        old = group.spec.group.listing
+        with closing(Draft(old, self._clock.now())) as draft:
+            async for page in self._listings.pages(old):
+                async for number, entry in in_turns(page.items()):
+                    if number in numbers:
+                        # The new version keeps the file on the disk from counting if a program asks for it again at once.
+                        draft.append(replace(entry, is_dropped=True, changed_at=draft.listed_at), is_changed=True)
+                    else:
+                        draft.append(entry, is_changed=False)
+            listing = await draft.store(self._listings)
+        spec = replace(group.spec, group=replace(group.spec.group, listing=listing))
+        return Sync(group.id, spec, spec_hash(group.spec), is_scheduled=True, only_drops=True)
+
+    async def _delete(self, group_id: str, dropped: dict[int, ManifestFile]) -> None:
+        """Delete files that have left their group, and their rows. One that somebody has begun to read is left for later."""
+        numbers = [
+            number for number, row in dropped.items() if not self._reads.is_in_use((group_id, number), row.claim / 1e9)
+        ]
+        if not numbers:
+            return
+        await self._files.delete(group_id, page=numbers)
+        for number in numbers:
+            self._reads.forget((group_id, number))
+
+        def without_file(number: int, row: ManifestFile | None) -> ManifestFile:
+            return row if row and row.changed_at > dropped[number].changed_at else NO_FILE
+
+        head = await self._files.from_manifests(lambda manifests: manifests.get(group_id))
+        if head and group_id in self._replica.state.tasks:
+            await self._files.change_rows(head, numbers, without_file)
+            # A check between the two steps has reported the files as missing.
+            self._reconciler.enqueue([group_id])
