@@ -268,6 +268,10 @@ class Wiring:
         task_ids = islice(state.by_state[TaskState.PENDING].values(), MAX_AWAITING_TASKS)
         return [state.tasks[task_id].spec.destination for task_id in task_ids]
 
+    async def _before_fetch(self, group_id: str) -> None:
+        await self.moved_files.before_fetch(group_id)
+        await self.mirror_cache.before_fetch(group_id)
+
     async def _keep_locked(self) -> None:
         await self.services.lock.keep_locked(self.settings.password)
 
@@ -449,10 +453,11 @@ class Wiring:
             settings.node_timeout,
             self.listings.page,
             self.hf_cache_reconciler.before_report,
-            # `moved_files` is created later, because it depends on the reconciler.
-            lambda group_id: self.moved_files.before_fetch(group_id),
+            self._before_fetch,
         )
-        self.mirror_cache = MirrorCache(replica, adapters.stored_files, self.listings, self.folder_reconciler, clock)
+        self.mirror_cache = MirrorCache(
+            replica, adapters.stored_files, self.listings, self.folder_reconciler, clock, self.hub_choice.default_hub
+        )
         adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
         # The catalog and the worker are created later, because they depend on the lookup.
         blobs = CachedBlobs(settings.hf_cache_folder, lambda kind, name: self.hub_catalog.is_public(kind, name))

@@ -156,6 +156,11 @@ class DiskAccount:
             return 0
         return math.ceil(RECOVERY_FACTOR * self.min_free()) - disk.free
 
+    def available_on(self, place: str) -> int:
+        """Return the bytes that a new reservation could get on a disk without an eviction. Blocking."""
+        folder = self._root / place
+        return self._balance(Reservation(self, [folder]), _device_of(folder), 0)[1]
+
     def check_write(self, folder: Path, length: int) -> None:
         """Raise `NoRoom` if writing `length` bytes would leave less than `min_free`. Blocking.
 

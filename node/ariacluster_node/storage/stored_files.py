@@ -314,7 +314,7 @@ class StoredFiles(CheckedFiles):
             if isinstance(faults.get(number), Unavailable) and valid_path(file.path) != file.path:
                 raise faults[number]
         displaced = {
-            number: NewFile(without_place(file), self._root / file.path)
+            number: self.as_new_file(file)
             for number, file in files.items()
             if file.is_displaced and number not in faults
         }
@@ -324,6 +324,10 @@ class StoredFiles(CheckedFiles):
         findings = await self.check(head.id, numbers=numbers)
         findings.faults.update({number: NotFound(error.message) for number, error in errors.items()})
         return findings
+
+    def as_new_file(self, file: ManifestFile) -> NewFile:
+        """Return a published file as an argument for `publish_part`, which then moves it to the path for its name."""
+        return NewFile(without_place(file), self._root / file.path)
 
     async def small_files(self, request: BatchRequest) -> dict[int, bytes]:
         """Return the contents of the requested small files by number, as far as they are intact and fit into a batch."""

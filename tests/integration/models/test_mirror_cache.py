@@ -1,5 +1,7 @@
 """Files that only the mirror has fetched make room on a small disk, and those of users don't."""
 
+import os
+import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -7,13 +9,15 @@ from typing import Any
 
 import pytest
 
-from tests.integration.files.steps import PATIENCE_S, ask, mounted, verify
+from tests.integration.files.steps import PATIENCE_S, ask, download, edit, mounted, verify
 from tests.integration.models.hub_mirror_steps import (
     MB,
     add_model,
     configure,
     fetch,
     new_bytes,
+    request,
+    resolve,
     settled,
     tasks,
     upstream,
@@ -51,19 +55,28 @@ def stored(disk: Path) -> list[str]:
     return sorted(path.name for path in disk.glob("**/[!.]*") if path.is_file() and ".ariacluster" not in str(path))
 
 
-async def has_room_for(node: Node, served: Hub, name: str) -> bool:
-    preview = await ask(node, "POST", "/groups/preview", {"url": f"hf://{served.repository}", "include": [name]})
-    return not preview["space_problem"]
+async def room_in(node: Node, served: Hub) -> int:
+    """Return the bytes that a user may add on the mirror's disk."""
+    preview = await ask(
+        node, "POST", "/groups/preview", {"url": f"hf://{served.repository}", "options": {"dir": "hf-mirror"}}
+    )
+    return int(preview["free_bytes"])
 
 
-async def read_all(cluster: Cluster, served: Hub, names: str) -> Any:
-    """Read files through the mirror in this order, and return its download once a further file would fit."""
+async def has_only(node: Node, task: Any) -> bool:
+    return [listed["id"] for listed in await tasks(node)] == [task["id"]]
+
+
+async def read_all(cluster: Cluster, served: Hub, names: str) -> None:
+    """Read files through the mirror in this order, and wait until all of them count as room."""
     for name in names:
         await fetch(cluster.nodes[0], served, name)
         await settled(cluster)
-    await until(lambda: has_room_for(cluster.nodes[0], served, "c"), "the room is reported", timeout=PATIENCE_S)
-    [download] = await tasks(cluster.nodes[0])
-    return download
+
+    async def is_reported() -> bool:
+        return 2 * SHARD < await room_in(cluster.nodes[0], served) < 3 * SHARD
+
+    await until(is_reported, "the room is reported", timeout=PATIENCE_S)
 
 
 @pytest.mark.slow
@@ -76,10 +89,10 @@ async def test_least_recently_read_file_makes_room_also_after_a_restart(tmp_path
         await node.ready()
         await read_all(cluster, served, "")
         assert await fetch(node, served, "c") == model["c"]
-        [download] = await settled(cluster)
-        download = await verify(node, download)
+        [row] = await settled(cluster)
+        row = await verify(node, row)
         assert stored(disk) == ["a", "c"]
-        assert (download["damaged"], download["result"]) == ([], {"total_bytes": 2 * SHARD, "file_count": 2})
+        assert (row["damaged"], row["result"]) == ([], {"total_bytes": 2 * SHARD, "file_count": 2})
         assert served.sent == {"a": SHARD, "b": SHARD, "c": SHARD}
         await read_all(cluster, served, "")
         assert await fetch(node, served, "b") == model["b"]
@@ -87,7 +100,6 @@ async def test_least_recently_read_file_makes_room_also_after_a_restart(tmp_path
         assert stored(disk) == ["b", "c"]
 
 
-@pytest.mark.slow
 async def test_download_of_a_user_evicts_the_cache_and_the_empty_row_goes(tmp_path: Path) -> None:
     async with small_node(tmp_path) as (cluster, disk), upstream(cluster, shards("abcde")) as served:
         [node] = cluster.nodes
@@ -97,5 +109,61 @@ async def test_download_of_a_user_evicts_the_cache_and_the_empty_row_goes(tmp_pa
         assert stored(disk) == ["a", "b"]
         added = await add_model(cluster, served, include=["c", "d"])
         assert stored(disk) == ["c", "d"]
-        assert [task["id"] for task in await tasks(node)] == [added["id"]]
-        assert not await has_room_for(node, served, "e")
+        assert await has_only(node, added)
+
+
+@pytest.mark.slow
+async def test_model_that_a_user_adds_after_the_mirror_is_stored_and_sent_once(tmp_path: Path) -> None:
+    """The disk has no room for a second copy."""
+    async with small_node(tmp_path) as (cluster, disk), upstream(cluster, model := shards("abc")) as served:
+        [node] = cluster.nodes
+        await read_all(cluster, served, "ab")
+        added = await add_model(cluster, served, include=["a", "b"])
+        await until(lambda: has_only(node, added), "the mirror's download is gone", timeout=PATIENCE_S)
+        assert stored(disk) == ["a", "b"]
+        assert await fetch(node, served, "a") == model["a"]
+        assert served.sent == {"a": SHARD, "b": SHARD}
+
+
+@pytest.mark.slow
+async def test_file_goes_once_a_download_of_a_user_has_a_copy(tmp_path: Path) -> None:
+    async with small_node(tmp_path) as (cluster, disk), upstream(cluster, shards("ac")) as served:
+        await read_all(cluster, served, "a")
+        added = await add_model(cluster, served, include=["a"])
+        await until(lambda: has_only(cluster.nodes[0], added), "the mirror's download is gone", timeout=PATIENCE_S)
+        assert (stored(disk), served.sent) == (["a"], {"a": SHARD})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("use", ["half read", "edited", "hard link"])
+async def test_oldest_file_stays_if_it_is_in_use(tmp_path: Path, use: str) -> None:
+    """A single download makes the room here."""
+    async with small_node(tmp_path) as (cluster, disk), upstream(cluster, shards("abc")) as served:
+        [node] = cluster.nodes
+        await read_all(cluster, served, "ab")
+        [oldest] = disk.glob("hf-mirror/**/a")
+        if use == "half read":
+            assert (await request(node, resolve(served, "a"), headers={"Range": "bytes=0-99"})).status == 206
+            await fetch(node, served, "b")
+        elif use == "edited":
+            edit(oldest)
+        else:
+            os.link(oldest, disk / ".backup")
+        await download(node, f"{served.site.url}/{resolve(served, 'c')}")
+        assert stored(disk) == ["a", "c"]
+
+
+@pytest.mark.slow
+async def test_second_disk_makes_its_own_room_also_if_another_program_fills_it(tmp_path: Path) -> None:
+    folder = tmp_path / "downloads"
+    async with (
+        small_disk(folder / "hf-mirror") as disk,
+        nodes.cluster(tmp_path, 1, downloads=folder) as cluster,
+        upstream(cluster, shards("abc")) as served,
+    ):
+        await configure(cluster, min_free=MB)
+        await read_all(cluster, served, "ab")
+        await read_all(cluster, served, "c")
+        assert stored(disk) == ["b", "c"]
+        (disk / ".other").write_bytes(bytes(shutil.disk_usage(disk).free - MB // 2))
+        await until(lambda: stored(disk) == ["c"], "the older file is evicted", timeout=PATIENCE_S)

@@ -314,7 +314,7 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     """For a scheduled sync: whether it only drops the files that a user has moved away. It may then interrupt a run.
 
     For a group of the hub mirror, it drops files that are about to be evicted. That group doesn't run again, and is removed
-    with its last file.
+    if it has neither files nor commits left.
     """
     restores_files: bool = False
     """Whether a user has asked for files that were moved away from a keeper; see `Task.is_being_restored`."""

@@ -429,7 +429,7 @@ def _drop_evicted(state: ClusterState, group: Task, new: TaskSpec) -> Outcome:
     if not group.is_cache or new.group is None:
         return Refusal("conflict", "group.changed")
     file_count, size = new.group.listing.file_count, max(0, new.group.listing.total_bytes)
-    if file_count <= 0:
+    if file_count <= 0 and not new.group.commits:
         state.drop(group, with_data=True)
         return None
     result = group.result and msgspec.structs.replace(group.result, file_count=file_count, total_bytes=size)
