@@ -19,7 +19,7 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotR
 from ariacluster.domain.file_names import split_path
 from ariacluster.host.files import delete, is_link, lstat, stored_bytes
 from ariacluster.host.paths import valid_path
-from ariacluster_node.peers.status_report import Disk, disk_problem
+from ariacluster_node.peers.status_report import Disk, disk_for, disk_problem
 from ariacluster_node.storage.check_results import Depth, Findings, Proof
 from ariacluster_node.storage.checked_files import CheckedFiles, read_in_thread
 from ariacluster_node.storage.disk_account import DiskAccount, allocated_bytes
@@ -111,7 +111,11 @@ class StoredFiles(CheckedFiles):
             owners = self._manifests.owners_of(file.path)
             is_shared = any(owner.head.id != manifest_id and owner.fate is Fate.LISTED for owner in owners)
             with suppress(OSError):
-                if file.claim and not is_shared and self._publisher.is_as_written(file) and lstat(path).st_nlink == 1:
+                if is_shared or not file.claim or not self._publisher.is_as_written(file) or lstat(path).st_nlink > 1:
+                    return None
+                # A symbolic link may lead the path to another disk than the one for which the space would count.
+                disk = self._root / disk_for(file.path, self.disks)
+                if os.stat(posixpath.dirname(path)).st_dev == os.stat(disk).st_dev:
                     # Some file systems allocate blocks only seconds after a write.
                     return stored_bytes(path) or file.size
             return None

@@ -58,7 +58,7 @@ def stored(disk: Path) -> list[str]:
 async def room_in(node: Node, served: Hub) -> int:
     """Return the bytes that a user may add on the mirror's disk."""
     preview = await ask(
-        node, "POST", "/groups/preview", {"url": f"hf://{served.repository}", "options": {"dir": "hf-mirror"}}
+        node, "POST", "/groups/preview", {"url": f"hf://{served.repository}", "defaults": {"dir": "hf-mirror"}}
     )
     return int(preview["free_bytes"])
 
