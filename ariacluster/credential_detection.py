@@ -52,6 +52,9 @@ The file server copyparty calls its keys `k`, and its password `pw`.
 _PASSKEY = re.compile(rf"(%2[Ff]|%3[Dd]|/|=)({_ENCRYPTED.pattern}|[A-Za-z0-9]{{16}}[A-Za-z0-9_-]*+)")
 """Matches the user's passkey in the URL of a private tracker. The groups are the `/` or `=` before it, and the passkey."""
 
+_HUB_VIEW = re.compile(r"/(?:resolve|tree)/")
+"""Matches the part of a link to Hugging Face that comes before the revision."""
+
 PUBLIC_HEADERS = frozenset(
     {"accept", "accept-language", "accept-encoding", "cache-control", "dnt", "pragma", "range", "referer", "user-agent"}
 )
@@ -295,6 +298,19 @@ def with_links(spec: TaskSpec, urls: Sequence[str], *, drops_secrets: bool = Fal
 def has_server_secrets(spec: TaskSpec) -> bool:
     """Return whether the headers or options hold a secret for the download server. A proxy's password doesn't count."""
     return with_links(spec, spec.urls, drops_secrets=True) != spec
+
+
+def is_public_request(spec: TaskSpec) -> bool:
+    """Return whether anybody could make the same request: it has no secret, no route of its own, and only plain links."""
+    has_secrets = bool(secret_fields(spec)) or has_server_secrets(spec)
+    return not has_secrets and has_same_route(spec, TaskSpec(urls=())) and all(map(_is_plain_link, spec.urls))
+
+
+def _is_plain_link(url: str) -> bool:
+    """Return whether the link has no login, no query, and no path that nobody can guess, as that of a share has."""
+    # A hub's link has the hash of a commit, which opens nothing.
+    is_guessable = _HUB_VIEW.search(url) is not None or not has_token(split(url).path)
+    return is_guessable and "?" not in url and without_login(url) == url
 
 
 def secrets_in_link(url: str) -> tuple[str, ...]:

@@ -67,12 +67,15 @@ else:
     from ariacluster.host.posix.files import sync_path
 
 if sys.platform == "linux":
-    from ariacluster.host.linux.files import boot_id, read_owner, release_cache, set_owner
+    from ariacluster.host.linux.files import boot_id, clone, read_owner, release_cache, set_owner
 else:
 
     def boot_id() -> str:
         """Return an empty string, because only Linux has such an id."""
         return ""
+
+    def clone(source: int, target: int) -> None:
+        """Do nothing, as Linux does on a disk without reflinks."""
 
     def read_owner(file: os.PathLike[str] | str | int) -> bytes | None:
         """Return None, as Linux does on a disk without extended attributes."""
@@ -89,6 +92,7 @@ __all__ = [
     "OpenFolder",
     "allow_holes",
     "boot_id",
+    "clone",
     "data_ranges",
     "delete",
     "fstat",

@@ -133,6 +133,7 @@ from ariacluster_node.worker.incidents import Incidents
 from ariacluster_node.worker.incoming_transfers import IncomingTransfers
 from ariacluster_node.worker.plan_execution import ActionRunner
 from ariacluster_node.worker.relays import RelayClient, RelayServer
+from ariacluster_node.worker.reuse import ContentSearch
 from ariacluster_node.worker.staging_index import StagingIndex
 from ariacluster_node.worker.status_reporting import StatusReporter
 from ariacluster_node.worker.usage_meter import UsageMeter
@@ -300,6 +301,13 @@ class Wiring:
         space = DownloadSpace(replica, adapters.stored_files)
         errors = TaskErrors(replica, fails=replica.is_assigned_here)
         wake = WakeEvent()
+        search = ContentSearch(
+            replica,
+            storage,
+            self.content_lookup,
+            self.bandwidth,
+            lambda task: origin_probe.probe(task.spec, local_servers=local_servers(task)),
+        )
         context = WorkerContext(
             replica=replica,
             downloader=self.group_downloads,
@@ -318,7 +326,9 @@ class Wiring:
             health=HealthMonitor(storage, adapters.create_machine(self.settings.download_folder), self.check_schedule),
             check_schedule=self.check_schedule,
             checks=BackgroundChecks(origin_probe, storage, local_servers, on_answer=wake),
-            transfers=IncomingTransfers(replica, storage, adapters.peer_client, self.bandwidth, errors, on_end=wake),
+            transfers=IncomingTransfers(
+                replica, storage, adapters.peer_client, self.bandwidth, search, errors, on_end=wake
+            ),
             errors=errors,
             wake=wake,
             on_staging_deleted=self.folder_reconciler.on_staging_deleted,
@@ -467,14 +477,16 @@ class Wiring:
             blobs,
             adapters.peer_client,
             self.node_status,
-            lambda checksums: (),
+            lambda checksums: [*self.worker.arriving(checksums), *self.group_downloads.arriving(checksums)],
         )
-        self.group_downloads = GroupDownloads(
+        self.group_downloads: GroupDownloads = GroupDownloads(
             adapters.downloader,
             adapters.small_files,
             adapters.storage,
             self.folder_reconciler.fetcher.context,
             self.listings,
+            self.content_lookup,
+            self.hub_choice.default_hub,
         )
         self.speed_shares = SpeedShares(replica, self.node_status, clock)
         self.upload_shares = UploadShares(replica, self.node_status, clock)

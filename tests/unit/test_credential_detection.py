@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from ariacluster.credential_detection import (
     check_inherited,
     display_option,
+    is_public_request,
     is_trusted,
     map_secrets,
     redact_message,
@@ -181,3 +182,20 @@ def test_exactly_the_hidden_text_is_encrypted(url: str, value: str) -> None:
     )
     assert restored == spec
     assert map_secrets(stored, lambda _: "***") == map_secrets(spec, lambda _: "***")
+
+
+@pytest.mark.parametrize(
+    ("spec", "is_public"),
+    [
+        (TaskSpec(urls=("https://host/a.iso",), headers=("User-Agent: me",)), True),
+        (TaskSpec(urls=(f"https://host/org/model/resolve/{'1a' * 20}/a.bin",)), True),
+        (TaskSpec(urls=("https://host/a.iso",), headers=("Cookie: a=b",)), False),
+        (TaskSpec(urls=("https://host/a.iso",), options={"http-user": "ada"}), False),
+        (TaskSpec(urls=("https://host/a.iso",), options={"all-proxy": "http://office:3128"}), False),
+        (TaskSpec(urls=("https://host/a.iso", "ftp://ada@host/a.iso")), False),
+        (TaskSpec(urls=("https://host/a.iso?e=1&h=2",)), False),
+        (TaskSpec(urls=("https://host/s/4fPq8Zr2Lm9Xw7Kd/a.iso",)), False),
+    ],
+)
+def test_request_is_public_only_if_anybody_could_make_it(spec: TaskSpec, is_public: bool) -> None:
+    assert is_public_request(spec) == is_public

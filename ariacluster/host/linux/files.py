@@ -10,6 +10,9 @@ from pathlib import Path
 
 assert sys.platform == "linux"
 
+_FICLONE = 0x40049409
+"""Python has this constant only from version 3.12 on."""
+
 _OWNER = "user.ariacluster"
 """The extended attribute that names the manifest of a published file."""
 
@@ -22,6 +25,15 @@ def sync(descriptor: int) -> None:
 def sync_data(descriptor: int) -> None:
     """Like `sync`, but quicker, because the file's times may be lost."""
     os.fdatasync(descriptor)
+
+
+def clone(source: int, target: int) -> None:
+    """Give the open file `target` the bytes of `source` without copying them, if the disk has reflinks. Else do nothing.
+
+    The two files share their blocks only until one of them is changed. See ioctl_ficlone(2).
+    """
+    with suppress(OSError):
+        fcntl.ioctl(target, _FICLONE, source)
 
 
 def release_cache(descriptor: int, offset: int, length: int) -> None:

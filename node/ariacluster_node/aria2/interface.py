@@ -85,6 +85,13 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     """For a group: the number of its files that have failed."""
     result: Result | None = None
     """The result of a group, once that is complete. The group's files are published already."""
+    waits_for: str = ""
+    """For a group: the id of another task with the same content, if the group only waits for that."""
+
+    @property
+    def progress_mark(self) -> int:
+        """A number that changes while bytes arrive or are checked."""
+        return self.completed + (self.checked or 0)
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):

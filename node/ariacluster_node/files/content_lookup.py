@@ -7,46 +7,54 @@ mirror may read anyway. Of other files, it offers only those that anybody could 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable
 from contextlib import aclosing, closing, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
-from ariacluster.domain.checksums import identifies_content, start_hash
-from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound
+from ariacluster.domain.checksums import identifies_content
+from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound
 from ariacluster.domain.member import Member
+from ariacluster.domain.task import Task
+from ariacluster.host.files import fstat
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.cached_blobs import CachedBlobs
+from ariacluster_node.files.content_copies import HeldFile, has_checksum, read_pieces
 from ariacluster_node.files.peer_transfers import PeerSource
 from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import drop_oldest
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.checked_files import read_in_thread
 from ariacluster_node.storage.interface import (
-    BLOCK_BYTES,
     MAX_CHECKSUMS,
     Arriving,
+    BatchRequest,
     ContentAnswer,
     ContentRequest,
     Holding,
-    Inventory,
     Source,
 )
 from ariacluster_node.storage.manifests import Fate, Manifests
 from ariacluster_node.storage.open_files import LocalFile
 from ariacluster_node.storage.stored_files import StoredFiles
-from ariacluster_node.storage.transfer import PIECE_BYTES, block_digests, whole_file
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.system.shared_calls import SharedCalls
-
-T = TypeVar("T")
 
 MIN_WAIT_S, MAX_WAIT_S = 2.0, 12.0
 """Seconds that a search waits for a node. A disk that has spun down needs about ten, which only pays for a large download."""
 
 BYTES_PER_WAIT_S = 100_000_000
 """A search waits one more second for each so many bytes that it may save."""
+
+POLL_S = 0.5
+"""Seconds between two searches of a task that waits for another download."""
+
+STUCK_S = 30.0
+"""A task stops waiting for other downloads once they have made no progress for this many seconds."""
+
+GONE_S = 2.0
+"""Seconds that a task goes on waiting after the other downloads have vanished. They may just be moving or reconnecting."""
 
 MAX_HOLDINGS = 3
 """The most files that a node offers from its download folder for one checksum."""
@@ -165,11 +173,35 @@ class ContentLookup:
                 return await self._peers.fetch_content(member, request)
         return ContentAnswer()
 
-    def source(self, holder: Holder) -> Source:
+    def source(self, holder: Holder) -> HeldFile | PeerSource:
         """Return a `Source` whose file 1 is the holder's. Its bytes may not have the checksum."""
         if holder.member.id == self._replica.node_id:
-            return _HeldFile(holder.size, lambda: self._open(holder.holding))
+            return self._held(holder.holding)
         return PeerSource(self._peers, lambda: (_ref_of(holder, FilesKind.CONTENT), [holder.member]))
+
+    async def small_files(self, member: Member, request: BatchRequest) -> dict[int, bytes]:
+        """Return the contents of small files of a manifest on any node, by number. They may not have their checksums."""
+        if member.id == self._replica.node_id:
+            return await self._files.small_files(request)
+        return await self._peers.fetch_batch(member, request)
+
+    async def unlisted_file(self, path: str, checksum: str) -> HeldFile | None:
+        """Return the user's own file at this path below the download folder, if it has the checksum and may be taken.
+
+        In a locked cluster, it may not: a token gives access to the downloads, but not to the other files in their folder.
+        """
+        if self._replica.state.lock is not None:
+            return None
+        with suppress(AriaClusterError):
+            size = await read_in_thread(self._size_of_unlisted, path)
+            file = HeldFile(size, lambda: self._files.open_unlisted(path))
+            if await has_checksum(file, size, checksum):
+                return file
+        return None
+
+    def _size_of_unlisted(self, path: str) -> int:
+        with closing(self._files.open_unlisted(path)) as file:
+            return fstat(file.descriptor).st_size
 
     async def read(self, holder: Holder, span: range) -> AsyncGenerator[bytes, None]:
         """Yield these bytes of a holder's file. Raises `AriaClusterError`, after which the caller may try another holder.
@@ -178,7 +210,7 @@ class ContentLookup:
         """
         if not holder.holding.is_proved:
             await self._ask_for_proof(holder)
-        async with aclosing(_pieces(self.source(holder), span)) as pieces:
+        async with aclosing(read_pieces(self.source(holder), span)) as pieces:
             async for piece in pieces:
                 yield piece
 
@@ -250,7 +282,10 @@ class ContentLookup:
             raise NotFound("peer.no_file")
         if ref.kind is FilesKind.PROVEN_CONTENT:
             await self._prove(holding)
-        return _HeldFile(holding.size, lambda: self._open(holding))
+        return self._held(holding)
+
+    def _held(self, holding: Holding) -> HeldFile:
+        return HeldFile(holding.size, lambda: self._open(holding))
 
     def _open(self, holding: Holding) -> LocalFile:
         """Open an offered file of this node. Raises `NotFound` if its place has other content by now. Blocking."""
@@ -270,67 +305,37 @@ class ContentLookup:
             raise Conflict("failure.checksum")
 
     async def _hash(self, holding: Holding) -> None:
-        hashed, expected = start_hash(holding.checksum, holding.size)
-        async with aclosing(
-            _pieces(_HeldFile(holding.size, lambda: self._open(holding)), range(holding.size))
-        ) as pieces:
-            async for piece in pieces:
-                await asyncio.to_thread(hashed.update, piece)
-        self._verdicts[holding] = hashed.hexdigest() == expected
+        self._verdicts[holding] = await has_checksum(self._held(holding), holding.size, holding.checksum)
         drop_oldest(self._verdicts, MAX_VERDICTS)
 
 
-class _HeldFile(Source):
-    """A `Source` for one file of this node. `open_file` blocks, and is called for each read, so that it notices changes."""
+class Turn:
+    """Decides, from one search after the other, whether a task waits for another download of the same content.
 
-    def __init__(self, size: int, open_file: Callable[[], LocalFile]) -> None:
-        self._size = size
-        self._open_file = open_file
+    It waits for those that already use their server, and for those that were added before it. So no two wait for each other.
+    """
 
-    async def inventory(self) -> Inventory:
-        return Inventory(files=(whole_file("file", self._size),))
+    def __init__(self, task: Task) -> None:
+        self.waits_for = ""
+        """The id of the task that is waited for; empty for none."""
+        self._task = task
+        self._ahead: set[Arriving] = set()
+        self._deadline = 0.0
 
-    async def read(self, number: int, offset: int, length: int) -> bytes:
-        if not (data := await self._with_file(lambda file: file.pread(offset, length))):
-            raise InvalidInput("peer.range", most=length, field="length")
-        return data
-
-    async def digests(self, number: int, first: int) -> bytes:
-        if first * BLOCK_BYTES >= self._size:
-            raise NotFound("peer.no_file")
-        return await self._with_file(lambda file: block_digests(file.descriptor, self._size, first, 1))
-
-    def distrust(self) -> None:
-        """Do nothing, because the receiver compares the whole file with its checksum."""
-
-    async def _with_file(self, work: Callable[[LocalFile], T]) -> T:
-        def run() -> T:
-            with closing(self._open_file()) as file:
-                return work(file)
-
-        return await read_in_thread(run)
+    def must_wait(self, arriving: Iterable[Arriving]) -> bool:
+        """Note the downloads of the content that a search has found, and return whether the task goes on waiting."""
+        others = (other for other in arriving if other.task != self._task.id)
+        ahead = {other for other in others if other.uses_origin or other.seq < self._task.seq}
+        if not ahead:
+            self._deadline = min(self._deadline, loop_time() + GONE_S)
+        elif ahead != self._ahead:
+            self._deadline = loop_time() + STUCK_S
+            self.waits_for = min(ahead, key=lambda other: (not other.uses_origin, other.seq)).task
+        self._ahead = ahead
+        if loop_time() >= self._deadline:
+            self.waits_for = ""
+        return bool(self.waits_for)
 
 
 def _ref_of(holder: Holder, kind: FilesKind) -> FilesRef:
     return FilesRef("content", kind, msgspec.json.encode(holder.holding).decode())
-
-
-async def _pieces(source: Source, span: range) -> AsyncGenerator[bytes, None]:
-    """Yield these bytes of the source's file 1. Each piece is requested while the caller handles the one before."""
-
-    def request(offset: int) -> asyncio.Task[bytes]:
-        return asyncio.create_task(source.read(1, offset, min(PIECE_BYTES, span.stop - offset)))
-
-    if not span:
-        return
-    offset, reading = span.start, request(span.start)
-    try:
-        while offset < span.stop:
-            piece = await reading
-            offset += len(piece)
-            if offset < span.stop:
-                reading = request(offset)
-            yield piece
-    finally:
-        reading.cancel()
-        await asyncio.gather(reading, return_exceptions=True)

@@ -30,12 +30,14 @@ from ariacluster_node.storage.interface import (
     MAX_BATCH_BYTES,
     MAX_BATCH_FILES,
     BatchRequest,
+    Incoming,
     Inventory,
     InventoryFile,
     ManifestFile,
     NewFile,
     Rows,
     RowsRequest,
+    Source,
 )
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.stored_files import StoredFiles
@@ -173,6 +175,8 @@ class GroupTransfer:
         self.published_files = self.published_bytes = 0
         self.begun: dict[int, _Begun] = {}
         """The large files that are arriving, by their numbers at the senders."""
+        self._others: list[Transfer] = []
+        """The running transfers of `receive`."""
         self._context = context
         self._group = group
         self._check_wanted = check_wanted
@@ -181,7 +185,8 @@ class GroupTransfer:
     @property
     def completed(self) -> int:
         """The bytes that have arrived so far, including those of unfinished files."""
-        return self.published_bytes + sum(file.transfer.completed for file in self.begun.values())
+        transfers = (*(file.transfer for file in self.begun.values()), *self._others)
+        return self.published_bytes + sum(transfer.completed for transfer in transfers)
 
     @property
     def speed(self) -> int:
@@ -226,9 +231,9 @@ class GroupTransfer:
         # A batch is sent in one piece and can't be throttled, so batches are only used without speed limits.
         unlimited = [member for member in senders.members if not member.limits.upload_limit]
         if unlimited and not self._context.bandwidth.throttle.is_active:
-            for batch in _batches(offers, self.space.bytes_at_once(MAX_BATCH_BYTES)):
+            for batch in batches(offers, self.space.bytes_at_once(MAX_BATCH_BYTES)):
                 arrived = await self._fetch_batch(senders._replace(members=unlimited), batch)
-                errors |= await self._publish(arrived, on_published)
+                errors |= await self.publish(arrived, on_published)
                 for number in arrived:
                     del left[number]
         # Fetch the rest one by one. That includes small files that a batch has lacked, because a single transfer tries
@@ -238,7 +243,7 @@ class GroupTransfer:
             file = await self._fetch_file(senders, offer)
             silent_files = silent_files + 1 if isinstance(file, Unavailable) else 0
             if isinstance(file, NewFile):
-                errors |= await self._publish({number: file}, on_published)
+                errors |= await self.publish({number: file}, on_published)
                 continue
             errors[number] = Unavailable("copy.source_error", error=file.message)
             if silent_files == MAX_SILENT_FILES:
@@ -302,6 +307,25 @@ class GroupTransfer:
                 with self._context.bandwidth.used_by(transfer):
                     await transfer.prefetch(source.known)
 
+    async def receive(self, source: Source, into: Incoming) -> Inventory:
+        """Run a transfer of a file from outside the group, which counts for the progress and obeys the limits."""
+        context = self._context
+        throttles = [context.bandwidth.throttle] if isinstance(source, PeerSource) else []
+        transfer = Transfer(source, into, throttles=throttles, slots=context.slots, meter=self._received)
+        self._others.append(transfer)
+        try:
+            with context.bandwidth.used_by(transfer):
+                return await transfer.run()
+        finally:
+            self._others.remove(transfer)
+
+    async def borrow(self, number: int, wanted: ManifestFile) -> bool:
+        """Take the user's own file at the path of `wanted` if it has that size and checksum, and return whether it has."""
+        if is_borrowed := await self._context.files.borrow(self.head, number, wanted):
+            self.published_files += 1
+            self.published_bytes += wanted.size
+        return is_borrowed
+
     def _begin(
         self, senders: Senders, number: int, file: InventoryFile, incoming: Path, *, is_complete: bool
     ) -> _Begun:
@@ -319,7 +343,7 @@ class GroupTransfer:
         self.begun[number].source.generation = generation_in(inventory)
         return self.begun[number]
 
-    async def _publish(
+    async def publish(
         self, files: Mapping[int, NewFile], on_published: Callable[[set[int]], object]
     ) -> Mapping[int, AriaClusterError]:
         """Publish files that have arrived, update the progress and the reservation, and return the errors by file number."""
@@ -345,7 +369,7 @@ class GroupTransfer:
         return with_version(own, row)
 
 
-def _batches(offers: Mapping[int, Offer], max_bytes: int) -> Iterator[dict[int, Offer]]:
+def batches(offers: Mapping[int, Offer], max_bytes: int) -> Iterator[dict[int, Offer]]:
     """Split the offers of at most one block into batches of up to `max_bytes` and `MAX_BATCH_FILES`."""
     batch: dict[int, Offer] = {}
     room = max_bytes

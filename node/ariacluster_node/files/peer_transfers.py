@@ -186,7 +186,12 @@ class StoredSource(Source):
             self._on_fault()
             raise NotFound("failure.copy")
         files = (
-            replace(whole_file(f.name, f.size, f.modified, f.digests), fingerprint=f.fingerprint)
+            replace(
+                whole_file(f.name, f.size, f.modified, f.digests),
+                checksum=f.checksum,
+                is_public=f.is_public,
+                fingerprint=f.fingerprint,
+            )
             for f in manifest.files
         )
         return Inventory(files=tuple(files))

@@ -33,6 +33,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """For a group: the number of files that the attempt has given up."""
     checked: int | None = None
     """While the work only waits for a check of its files: the bytes that have been checked. Else None."""
+    waits_for: str = ""
+    """The id of another task that is downloading the same content, if this one only waits for that."""
 
 
 class Disk(msgspec.Struct, frozen=True, array_like=True, kw_only=True):

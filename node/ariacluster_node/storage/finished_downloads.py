@@ -271,7 +271,9 @@ class FinishedDownloads:
             digests = [_digest_of(data / file.path, size) for file, size in zip(staged, sizes, strict=True)]
         names, checksum = _names_of(request, staged), (request.checksum or "") if len(staged) == 1 else ""
         files = (
-            ManifestFile(name=name, size=size, modified=0, digests=hashed, checksum=checksum)
+            ManifestFile(
+                name=name, size=size, modified=0, digests=hashed, checksum=checksum, is_public=request.is_public
+            )
             for name, size, hashed in zip(names, sizes, digests, strict=True)
         )
         manifest = Manifest(

@@ -117,6 +117,10 @@ class InventoryFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The modification time in ns since the epoch; 0 if it doesn't matter."""
     digests: bytes = b""
     """The concatenated digests of the first blocks, as far as they are known."""
+    checksum: str = ""
+    """For a finished file: as in `ManifestFile`."""
+    is_public: bool = False
+    """For a finished file: as in `ManifestFile`."""
     fingerprint: str = ""
     """For a finished file: its fingerprint on the sender's disk."""
     generation: Generation | None = None
@@ -378,6 +382,9 @@ class Incoming(Protocol):
     async def read(self, number: int, offset: int, length: int) -> bytes:
         """Return written bytes of a file from `offset` on: at least one, and up to `length`."""
 
+    def clone(self, number: int, descriptor: int) -> None:
+        """Create a file as a reflink of this open file, if it is missing and the disk can do that. Blocking; never raises."""
+
     async def digest(self, number: int, size: int, block: int) -> bytes:
         """Return the digest of a block, as if the file were filled up to `size` with zeros."""
 
@@ -425,6 +432,8 @@ class PublishRequest(NamedTuple):
     files_hash: int = 0
     """A hash of the task's fields that say which files it must have, and where. See `Complete`."""
     naming: Naming = Naming()
+    is_public: bool = False
+    """See `ManifestFile.is_public`."""
 
 
 class DownloadStorage(Protocol):

@@ -40,11 +40,12 @@ from ariacluster_node.storage.interface import (
     RowsRequest,
 )
 from ariacluster_node.storage.manifests import Fate, Manifest, Manifests, Owner
-from ariacluster_node.storage.open_files import StoredFile
+from ariacluster_node.storage.open_files import LocalFile, StoredFile
 from ariacluster_node.storage.pins import PINS, Pins
 from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.storage.safe_paths import (
     missing_folders,
+    open_regular,
     read_all,
     remove,
 )
@@ -218,7 +219,10 @@ class StoredFiles(CheckedFiles):
             if known.files and numbers is None:  # Another node of this folder has published the copy first.
                 raise NotReady("file_error.outdated")
             files = list(known.files) or [
-                ManifestFile(name=file.path, size=file.size, modified=0) for file in inventory.files
+                ManifestFile(
+                    name=file.path, size=file.size, modified=0, checksum=file.checksum, is_public=file.is_public
+                )
+                for file in inventory.files
             ]
             staged = {n: incoming / str(n) for n in range(1, len(files) + 1) if numbers is None or n in numbers}
             for number in staged:
@@ -258,6 +262,10 @@ class StoredFiles(CheckedFiles):
                             remove(path)
 
         await in_thread("storage.cannot_delete", discard)
+
+    async def discard_arrived(self, folder: Path) -> None:
+        """Delete a folder inside an `incoming_folder`, with its files."""
+        await in_thread("storage.cannot_delete", remove, folder)
 
     async def discard_incoming(self, task_id: str) -> None:
         """Delete the task's files that have arrived from other nodes but are not published."""
@@ -429,8 +437,11 @@ class StoredFiles(CheckedFiles):
         rows = await read_in_thread(lambda: self._manifests.files_of(group_id, numbers, with_removed=True))
         return [row for row in rows.values() if row.claim]
 
-    async def borrow(self, head: Manifest, number: int, wanted: ManifestFile) -> None:
-        """Record the file at the path of `wanted` as borrowed, if it has that size and checksum and no manifest knows it."""
+    async def borrow(self, head: Manifest, number: int, wanted: ManifestFile) -> bool:
+        """Record the file at the path of `wanted` as borrowed, if it has that size and checksum and no manifest knows it.
+
+        Return whether it was.
+        """
 
         def open_unknown() -> StoredFile | None:
             path = GroupPaths(self._folder, self._manifests, head).path_of(wanted.name)
@@ -443,12 +454,20 @@ class StoredFiles(CheckedFiles):
             return None
 
         if (file := await read_in_thread(open_unknown)) is None:
-            return
+            return False
         with closing(file):
             is_same = await self._has_checksum(file)
         if is_same:
             borrowed = replace(file.entry, fingerprint=file.fingerprint, is_borrowed=True)
             await in_thread("storage.cannot_write", self._manifests.save_part, head, {number: borrowed})
+        return is_same
+
+    def open_unlisted(self, path: str) -> LocalFile:
+        """Open a file of the user, which no manifest knows. Raises `NotFound` for any other, and `OSError`. Blocking."""
+        split_path(path)  # This refuses a path that leaves the download folder, or leads to its hidden folders.
+        if self._manifests.owner_of(path):
+            raise self.unknown()
+        return LocalFile(open_regular(self._root, path))
 
     async def unchanged_at(self, head: Manifest, paths: Sequence[str]) -> list[Owner]:
         """Check the files at these paths, and return the rows that `SupersededFiles.unchanged_at` finds."""

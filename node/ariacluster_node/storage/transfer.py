@@ -10,7 +10,7 @@ import heapq
 import os
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
@@ -19,7 +19,16 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, Unavailable
-from ariacluster.host.files import allow_holes, is_in_use, open_no_link, read_at, release_cache, sync_path, truncate
+from ariacluster.host.files import (
+    allow_holes,
+    clone,
+    is_in_use,
+    open_no_link,
+    read_at,
+    release_cache,
+    sync_path,
+    truncate,
+)
 from ariacluster.timing import loop_time
 from ariacluster_node.storage import followed_files
 from ariacluster_node.storage.disk_account import Reservation
@@ -509,6 +518,10 @@ class IncomingFiles(Incoming):
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
         return await in_thread("storage.cannot_read", _read_file, self._folder, str(number), offset, length)
+
+    def clone(self, number: int, descriptor: int) -> None:
+        with suppress(OSError), open(self._folder / str(number), "xb", opener=open_no_link) as file:
+            clone(descriptor, file.fileno())
 
     async def digest(self, number: int, size: int, block: int) -> bytes:
         def work() -> bytes:

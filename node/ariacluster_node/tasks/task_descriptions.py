@@ -7,7 +7,16 @@ from msgspec.structs import replace
 
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import Member, RemovedMember
-from ariacluster.domain.task import ASSIGNED, DOWNLOADED, SYNCED_ON_SCHEDULE, Checkpoint, Task, TaskState, Trouble
+from ariacluster.domain.task import (
+    ASSIGNED,
+    DOWNLOADED,
+    SYNCED_ON_SCHEDULE,
+    Checkpoint,
+    Task,
+    TaskState,
+    Trouble,
+    name_of,
+)
 from ariacluster.domain.task_spec import GroupSpec, sync_delay_ms
 from ariacluster.messages import message, text_fields
 from ariacluster.protocol.cluster_resources import NamedId
@@ -149,6 +158,8 @@ class TaskResources:
             code = "seeding.active" if progress else "seeding.waiting"
             uploaded = format_size(max(task.uploaded, progress.uploaded if progress else 0))
             return message(code if task.seeder else "seeding.paused", size=uploaded)
+        if task.assigned_to and progress and (other := self._state.tasks.get(progress.waits_for)):
+            return message("waiting.same_content", name=name_of(other), id=other.id)
         if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
             return stall_reason(60 * progress.stalled_for, progress.connections)
         if (node := task.assigned_to) and (problem := next((c.problem for c in self._candidates if c.id == node), "")):

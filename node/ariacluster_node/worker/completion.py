@@ -9,6 +9,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
+from ariacluster.credential_detection import is_public_request
 from ariacluster.domain.aria2_options import keeping_page
 from ariacluster.domain.causes import Cause, cause_of, causes_in
 from ariacluster.domain.errors import AriaClusterError, Unavailable
@@ -152,6 +153,8 @@ class Completion:
             task.spec.checksum,
             files_hash(task.spec),
             self._naming(task),
+            # A file that aria2 has not downloaded may be a copy of a private one.
+            is_public=bool(download and task.spec.checksum) and is_public_request(task.spec),
         )
 
     def _naming(self, task: Task) -> Naming:

@@ -1,16 +1,17 @@
 """Present each group to the worker as a single download, so that the worker starts, stops and reports it like any other."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Downloader, Job
+from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.group_transfer import TransferContext
 from ariacluster_node.gateway.interface import SmallFileClients
-from ariacluster_node.storage.interface import DownloadStorage
+from ariacluster_node.storage.interface import Arriving, DownloadStorage
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.worker.group_origin import FILE_GID_PREFIX, OriginContext
 from ariacluster_node.worker.group_run import GroupRun
@@ -29,12 +30,15 @@ class GroupDownloads(Downloader):
         storage: DownloadStorage,
         transfers: TransferContext,
         listings: Listings,
+        lookup: ContentLookup,
+        default_hub: str,
     ) -> None:
         self._aria2 = aria2
         self._transfers = transfers
         self._listings = listings
+        self._lookup = lookup
         self._origins = OriginContext(
-            aria2, small_files, storage, lambda: transfers.replica.state.settings, self._notify
+            aria2, small_files, storage, lambda: transfers.replica.state.settings, self._notify, default_hub
         )
         self._runs: dict[str, GroupRun] = {}
         """The groups that have been added, by task id, in the order in which they get a slot."""
@@ -54,6 +58,13 @@ class GroupDownloads(Downloader):
             await asyncio.Event().wait()
         finally:
             await self._stop(list(self._runs))
+
+    def arriving(self, checksums: Collection[str]) -> Iterator[Arriving]:
+        """Yield the files with these checksums that the running groups are about to bring."""
+        for gid, work in self._started.items():
+            if not work.done():
+                run = self._runs[gid]
+                yield from run.content.arriving(checksums, run.status().progress_mark)
 
     @property
     def version(self) -> str:
@@ -77,7 +88,7 @@ class GroupDownloads(Downloader):
         await self._stop([job.gid for job in jobs])
         for job in jobs:
             if job.group:
-                self._runs[job.gid] = GroupRun(self._transfers, self._listings, self._origins, job)
+                self._runs[job.gid] = GroupRun(self._transfers, self._listings, self._origins, self._lookup, job)
                 self._notify()
         others = [job for job in jobs if not job.group]
         errors = iter(await self._aria2.add_all(others) if others else [])

@@ -106,6 +106,8 @@ class OriginContext:
     settings: Callable[[], ClusterSettings]
     on_change: Callable[[], None]
     """Called when a group has changed, so that the worker polls the downloads soon."""
+    default_hub: str
+    """The value of `HF_ENDPOINT` in this node's environment."""
 
 
 class _Scopes(NamedTuple):

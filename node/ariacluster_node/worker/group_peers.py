@@ -1,24 +1,50 @@
-"""Get the files of a running group from other nodes, so that its servers only send what the cluster lacks."""
+"""Get the files of a running group from disks at home, so that its servers only send what the cluster lacks.
 
-from collections.abc import Callable, Mapping
+`GroupPeers` takes them from the group's other copies, and `GroupContent` finds them anywhere by their checksums.
+"""
+
+import asyncio
+import posixpath
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 
 from msgspec.structs import replace
 
+from ariacluster.credential_detection import is_public_request
 from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.checksums import identifies_content, start_hash
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
-from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
+from ariacluster_node.files.content_copies import copy_content
+from ariacluster_node.files.content_lookup import ContentLookup, Found, Holder, Turn
+from ariacluster_node.files.group_transfer import (
+    MAX_SILENT_FILES,
+    GroupTransfer,
+    Offer,
+    Senders,
+    TransferContext,
+    batches,
+)
+from ariacluster_node.models.provenance import genuine_repository
+from ariacluster_node.state import trust
 from ariacluster_node.state.file_locations import folders_of, senders_of
-from ariacluster_node.state.origin_servers import origins_of
-from ariacluster_node.storage.interface import NO_FILE, ManifestFile, RowsRequest
-from ariacluster_node.tasks.listings import Listings
-
-MAX_RELATED_PAGES = 10
-"""Other groups from the same server are searched for identical files only if their listing has at most this many pages."""
-
+from ariacluster_node.storage.download_folder import in_thread
+from ariacluster_node.storage.interface import (
+    MAX_BATCH_BYTES,
+    NO_FILE,
+    Arriving,
+    BatchRequest,
+    Holding,
+    ManifestFile,
+    NewFile,
+    RowsRequest,
+)
+from ariacluster_node.storage.transfer import IncomingFiles
+from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.tasks.listings import file_spec
 
 _Choose = Callable[[Mapping[int, ManifestFile]], dict[int, Offer]]
 """A function that picks the files to fetch from another node.
@@ -30,12 +56,11 @@ It gets that node's intact files by their numbers there, and returns the wanted 
 class GroupPeers:
     """Copies files of a running group from other nodes, for one attempt. The methods raise `Unavailable` if this disk fails."""
 
-    def __init__(self, context: TransferContext, listings: Listings, group: Task) -> None:
+    def __init__(self, context: TransferContext, group: Task) -> None:
         self.transfer = GroupTransfer(context, group)
         self._group = group
         self._replica = context.replica
         self._files = context.files
-        self._listings = listings
         self._silent_nodes: set[str] = set()
         """The ids of the nodes that have failed to answer. They are not asked again in this attempt."""
 
@@ -48,8 +73,8 @@ class GroupPeers:
         own = await self._own_rows(index)
         if not own:
             return
-        for member in self._senders(self._group):
-            if await self._fetch(self._group.id, member, index, partial(_newer, own)):
+        for member in self._senders():
+            if await self._fetch(member, index, partial(_newer, own)):
                 own = await self._own_rows(index)
 
     async def _own_rows(self, index: int) -> dict[int, ManifestFile]:
@@ -58,7 +83,7 @@ class GroupPeers:
         )
 
     async def take_lacking(self, index: int, lacking: dict[int, Entry]) -> None:
-        """Copy the `lacking` files of one listing page that the cluster has already, and remove them from `lacking`."""
+        """Copy the `lacking` files of one listing page that other copies of the group have, and remove them from `lacking`."""
 
         def same_entries(theirs: Mapping[int, ManifestFile]) -> dict[int, Offer]:
             # A node that has synced the group without a leader may have the files under other numbers.
@@ -69,72 +94,45 @@ class GroupPeers:
                     offers[number] = Offer(their_number, file)
             return offers
 
-        wanted = {number: row_for(self._group, entry, NO_FILE) for number, entry in lacking.items() if entry.checksum}
-        for number in await self.transfer.inherit(wanted):
-            del lacking[number]
-        group = self._replica.state.tasks.get(self._group.id, self._group)
-        await self._take(group, index, same_entries, lacking)
-        for related in self._related_groups():
-            await self._take_by_checksum(related, lacking)
+        if self._may_inherit():
+            wanted = {n: row_for(self._group, entry, NO_FILE) for n, entry in lacking.items() if entry.checksum}
+            for number in await self.transfer.inherit(wanted):
+                del lacking[number]
+        for member in self._senders():
+            if lacking:
+                for number in await self._fetch(member, index, same_entries):
+                    del lacking[number]
 
-    async def _take_by_checksum(self, related: Task, lacking: dict[int, Entry]) -> None:
-        """Copy the `lacking` files that another group has with the same checksum, and remove them from `lacking`."""
-        assert related.listing is not None
-        by_checksum = {entry.checksum: number for number, entry in lacking.items() if entry.checksum}
+    def _may_inherit(self) -> bool:
+        """Return whether a checksum in the listing proves that the group may have a file that a removed group has left.
 
-        def same_checksums(theirs: Mapping[int, ManifestFile]) -> dict[int, Offer]:
-            offers = {}
-            for their_number, file in theirs.items():
-                if (number := by_checksum.get(file.checksum, 0)) in lacking:
-                    offers[number] = Offer(their_number, row_for(self._group, lacking[number], file))
-            return offers
-
-        if not by_checksum:
-            return
-        for index in range(len(related.listing.pages)):
-            try:
-                entries = await self._listings.page(related.listing, index)
-            except AriaClusterError:
-                return
-            if any(entry.checksum in by_checksum for entry in entries.values()):
-                await self._take(related, index, same_checksums, lacking)
-
-    def _related_groups(self) -> list[Task]:
-        """Return the other groups from the same server, such as another selection of the same model."""
-        state, origins = self._replica.state, origins_of(self._group.spec)
-        others = (state.tasks[task_id] for task_id in state.groups if task_id != self._group.id)
-        small = (other for other in others if other.listing and len(other.listing.pages) <= MAX_RELATED_PAGES)
-        return [other for other in small if origins and origins_of(other.spec) == origins]
-
-    def _senders(self, source: Task) -> list[Member]:
-        """Return one node for each download folder that has files of the group `source`.
-
-        This node's folder is included only if `source` is another group than the running one.
+        It does only if the server of both has listed it. In a named list, a user has entered it.
         """
+        state = self._replica.state
+        is_forged = trust.may_be_forged(self._group, state.members, is_locked=state.lock is not None)
+        return bool(self._group.spec.urls) and not is_forged
+
+    def _senders(self) -> list[Member]:
+        """Return one node for each other download folder that has files of the group."""
         if self._replica.standalone:
             return []
-        senders = senders_of(source, folders_of(self._replica.state.members), self._replica.no_path_to)
+        state = self._replica.state
+        group = state.tasks.get(self._group.id, self._group)
+        senders = senders_of(group, folders_of(state.members), self._replica.no_path_to)
         by_folder = {member.folder: member for member in senders}
-        if source.id == self._group.id:
-            by_folder.pop(self._files.folder, None)
+        by_folder.pop(self._files.folder, None)
         return list(by_folder.values())
 
-    async def _take(self, source: Task, index: int, choose: _Choose, lacking: dict[int, Entry]) -> None:
-        """Ask one node after the other for the chosen files of a page of `source`, until none is `lacking` any more."""
-        for member in self._senders(source):
-            if not lacking:
-                return
-            for number in await self._fetch(source.id, member, index, choose):
-                del lacking[number]
-
-    async def _fetch(self, source_id: str, member: Member, index: int, choose: _Choose) -> set[int]:
+    async def _fetch(self, member: Member, index: int, choose: _Choose) -> set[int]:
         """Fetch the chosen files of one page from one node, and return the numbers of those that have arrived."""
         arrived: set[int] = set()
         if member.id in self._silent_nodes:
             return arrived
-        senders = Senders(source_id, [member])
+        senders = Senders(self._group.id, [member])
         try:
-            page = await self.transfer.rows(senders, RowsRequest(task=source_id, first=numbers_of_page(index).start))
+            page = await self.transfer.rows(
+                senders, RowsRequest(task=self._group.id, first=numbers_of_page(index).start)
+            )
             intact = {number: row.file for number, row in page.rows.items() if not row.fault}
             await self.transfer.fetch(senders, choose(intact), on_published=arrived.update)
         except Unavailable as error:
@@ -142,6 +140,176 @@ class GroupPeers:
                 raise
             self._silent_nodes.add(member.id)
         return arrived
+
+
+class GroupContent:
+    """Finds the files of one attempt of a group by their checksums. The methods raise `Unavailable` if this disk fails.
+
+    The secrets of `group` must be decrypted. `default_hub` is the node's `HF_ENDPOINT`.
+    """
+
+    def __init__(
+        self, context: TransferContext, lookup: ContentLookup, transfer: GroupTransfer, group: Task, default_hub: str
+    ) -> None:
+        self._context = context
+        self._lookup = lookup
+        self._transfer = transfer
+        self._group = group
+        self._default_hub = default_hub
+        self._wanted: dict[str, bool] = {}
+        """The checksums of the files in progress, each with whether it is left to the server."""
+        self._turns: dict[int, Turn] = {}
+        """The turns of the files that wait for other downloads, by number."""
+        self._failed: set[Holding] = set()
+        self._silences: Counter[str] = Counter()
+        """How often each node has failed to answer, by id."""
+
+    @property
+    def waits_for(self) -> str:
+        """The id of a task that one of the files waits for; empty for none."""
+        return next((turn.waits_for for turn in self._turns.values()), "")
+
+    def arriving(self, checksums: Collection[str], progress: int) -> Iterator[Arriving]:
+        """Yield those of the checksums whose files are in progress."""
+        for checksum in self._wanted.keys() & checksums:
+            yield Arriving(checksum, self._group.id, self._group.seq, self._wanted[checksum], progress)
+
+    def release(self, checksum: str | None) -> None:
+        """Note that a file has been published or given up, so that no other download waits for it any more."""
+        self._wanted.pop(checksum or "", None)
+
+    def is_public(self, entry: Entry) -> bool:
+        """Return `ManifestFile.is_public` for a file that has come from its server. Without a checksum, it doesn't matter."""
+        spec = self._group.spec
+        return bool(entry.checksum) and is_public_request(spec) and is_public_request(file_spec(spec, entry))
+
+    async def borrow(self, lacking: dict[int, Entry]) -> None:
+        """Take the user's own files that have the paths and checksums of `lacking` files, and remove those from `lacking`.
+
+        A token gives no access to the user's files. So in a locked cluster, a trusted hub must have listed the checksums.
+        """
+        state = self._context.replica.state
+        if state.lock is not None and not genuine_repository(self._group, state, self._default_hub):
+            return
+        in_the_way = (await self._transfer.space.forecast(await _identified(lacking))).overlaps
+        for number in in_the_way:
+            wanted = row_for(self._group, lacking[number], replace(NO_FILE, size=lacking[number].size or 0))
+            if await self._transfer.borrow(number, wanted):
+                del lacking[number]
+
+    async def take(self, lacking: dict[int, Entry]) -> dict[int, Entry]:
+        """Copy the `lacking` files that are at home, and return those that other downloads are about to bring.
+
+        Both kinds are removed from `lacking`. The caller downloads the rest, and calls `release` for each.
+        """
+        entries = await _identified(lacking)
+        checksums = {number: entry.checksum or "" for number, entry in entries.items()}
+        for checksum in checksums.values():
+            self._wanted.setdefault(checksum, False)
+        found = await self._lookup.find(checksums.values(), sum(entry.size or 0 for entry in entries.values()))
+        holders = {}
+        async for number, checksum in in_turns(checksums.items()):
+            size = entries[number].size
+            if fitting := [holder for holder in found.holders.get(checksum, ()) if size in (None, holder.size)]:
+                holders[number] = fitting
+            else:
+                # This is decided at once, because the result of the search is outdated after a long copy.
+                self._choose_turn(number, checksum, found)
+        copied = await self._copy_all(entries, holders)
+        for number in holders.keys() - copied:
+            self._choose_turn(number, checksums[number], found)
+        for number in copied:
+            self._turns.pop(number, None)
+            self.release(lacking.pop(number).checksum)
+        return {number: lacking.pop(number) for number in entries if number in self._turns}
+
+    def _choose_turn(self, number: int, checksum: str, found: Found) -> None:
+        """Let a file that is not at home wait for another download, or leave it to its server."""
+        turn = self._turns.pop(number, None) or Turn(self._group)
+        # A group of the hub mirror never waits, because a program is reading its files while they arrive.
+        if not self._group.is_for_hub_mirror and turn.must_wait(found.arriving.get(checksum, ())):
+            self._turns[number] = turn
+        else:
+            self._wanted[checksum] = True
+
+    async def _copy_all(self, entries: Mapping[int, Entry], holders: Mapping[int, list[Holder]]) -> set[int]:
+        """Copy each file from its first holder that sends the right content. Return the numbers of the published ones."""
+        copied: set[int] = set()
+        by_manifest: dict[tuple[str, str], dict[int, Offer]] = {}
+        async for number, (first, *_) in in_turns(holders.items()):
+            if self._may_batch(first):
+                offer = Offer(first.holding.number, self._row(entries[number], first))
+                by_manifest.setdefault((first.member.id, first.holding.manifest), {})[number] = offer
+        for offers in by_manifest.values():
+            for batch in batches(offers, self._transfer.space.bytes_at_once(MAX_BATCH_BYTES)):
+                files = await self._fetch_batch(holders[next(iter(batch))][0], batch)
+                await self._transfer.publish(files, copied.update)
+        for number in sorted(holders.keys() - copied):
+            for holder in holders[number]:
+                if number not in copied and self._is_usable(holder):
+                    copied |= await self._copy(number, entries[number], holder)
+        return copied
+
+    def _is_usable(self, holder: Holder) -> bool:
+        return holder.holding not in self._failed and self._silences[holder.member.id] < MAX_SILENT_FILES
+
+    def _may_batch(self, holder: Holder) -> bool:
+        """Return whether the file may come in a batch if it is small. A batch can't be throttled."""
+        is_limited = bool(holder.member.limits.upload_limit) or self._context.bandwidth.throttle.is_active
+        is_local = holder.member.id == self._context.replica.node_id
+        return bool(holder.holding.manifest) and self._is_usable(holder) and (is_local or not is_limited)
+
+    def _row(self, entry: Entry, holder: Holder) -> ManifestFile:
+        # The copy of a private file stays private, whatever link this group has.
+        return row_for(self._group, entry, replace(NO_FILE, size=holder.size, is_public=holder.holding.is_public))
+
+    async def _fetch_batch(self, holder: Holder, offers: Mapping[int, Offer]) -> dict[int, NewFile]:
+        """Fetch small files of the holder's manifest in one request, and return those that have their checksums."""
+        await self._transfer.space.check_write(sum(offer.row.size for offer in offers.values()))
+        request = BatchRequest(holder.holding.manifest, [offer.number for offer in offers.values()])
+        try:
+            sent = await self._lookup.small_files(holder.member, request) if self._is_usable(holder) else {}
+        except AriaClusterError:
+            self._silences[holder.member.id] += 1
+            return {}
+
+        def verify() -> dict[int, NewFile]:
+            files = {number: NewFile(row, sent[theirs]) for number, (theirs, row) in offers.items() if theirs in sent}
+            return {number: file for number, file in files.items() if _fits(sent[offers[number].number], file.row)}
+
+        return await asyncio.to_thread(verify)
+
+    async def _copy(self, number: int, entry: Entry, holder: Holder) -> set[int]:
+        """Copy and publish one file. Return its number if that has worked."""
+        files, row, source = self._context.files, self._row(entry, holder), self._lookup.source(holder)
+        published: set[int] = set()
+        try:
+            parent = posixpath.dirname(f"{self._group.spec.path}/{entry.path}")
+            folder = await files.incoming_folder(self._group.id, parent) / f"found-{number}"
+        except Unavailable:  # The download will hit the same error, and record it for this file only.
+            return published
+        await in_thread("storage.cannot_prepare", lambda: folder.mkdir(exist_ok=True))
+        incoming = IncomingFiles(folder, self._transfer.space.reservation)
+        file = await copy_content(source, row.checksum, incoming, lambda: self._transfer.receive(source, incoming))
+        if file and file.size == row.size:
+            new = NewFile(replace(row, digests=file.digests), folder / "1")
+            await self._transfer.publish({number: new}, published.update)
+        if not published:
+            self._failed.add(holder.holding)
+            self._silences[holder.member.id] += isinstance(source.error, Unavailable)
+        await files.discard_arrived(folder)
+        return published
+
+
+async def _identified(entries: Mapping[int, Entry]) -> dict[int, Entry]:
+    """Return the entries whose checksum identifies their content."""
+    return {number: entry async for number, entry in in_turns(entries.items()) if identifies_content(entry.checksum)}
+
+
+def _fits(data: bytes, row: ManifestFile) -> bool:
+    hashed, expected = start_hash(row.checksum, len(data))
+    hashed.update(data)
+    return len(data) == row.size and hashed.hexdigest() == expected
 
 
 def _newer(own: Mapping[int, ManifestFile], theirs: Mapping[int, ManifestFile]) -> dict[int, Offer]:

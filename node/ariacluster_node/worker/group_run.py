@@ -19,6 +19,7 @@ from ariacluster.domain.task import FailureKind, Result
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.files import model_folder
+from ariacluster_node.files.content_lookup import POLL_S, ContentLookup
 from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files
 from ariacluster_node.files.running_files import MAX_OPEN_FILES
 from ariacluster_node.gateway.errors import GatewayError
@@ -32,7 +33,7 @@ from ariacluster_node.system.check_meter import CheckMeter
 from ariacluster_node.system.concurrency import WakeEvent, run_all
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.worker.group_origin import GroupOrigin, Held, OriginContext
-from ariacluster_node.worker.group_peers import GroupPeers, row_for
+from ariacluster_node.worker.group_peers import GroupContent, GroupPeers, row_for
 
 log = structlog.get_logger()
 
@@ -85,7 +86,9 @@ class _Share:
 class GroupRun:
     """One attempt of a group on this node. The secrets of `job.group` must be decrypted."""
 
-    def __init__(self, context: TransferContext, listings: Listings, origins: OriginContext, job: Job) -> None:
+    def __init__(
+        self, context: TransferContext, listings: Listings, origins: OriginContext, lookup: ContentLookup, job: Job
+    ) -> None:
         group = job.group
         assert group is not None
         assert group.listing is not None
@@ -97,8 +100,9 @@ class GroupRun:
         self._files = context.files
         self._before_report = context.before_report
         self._listings = listings
-        self._peers = GroupPeers(context, listings, group)
+        self._peers = GroupPeers(context, group)
         self._transfer = self._peers.transfer
+        self.content = GroupContent(context, lookup, self._transfer, group, origins.default_hub)
         self._space = self._transfer.space
         self._shares: dict[int, _Share] = {}
         self._refusal: NoRoom | None = None
@@ -156,6 +160,7 @@ class GroupRun:
             connections=self.origin.connections,
             completed_files=min(files, self._listing.file_count),
             failed_files=self._failed_files,
+            waits_for="" if self._download_count else self.content.waits_for,
         )
 
     def _checked(self, completed: int) -> int | None:
@@ -295,7 +300,24 @@ class GroupRun:
         self, downloads: asyncio.TaskGroup, index: int, lacking: dict[int, Entry], failed_before: Collection[int] = ()
     ) -> None:
         """Take the `lacking` files of a page from other nodes if possible, and start the downloads of the others."""
+        await self.content.borrow(lacking)
         await self._peers.take_lacking(index, lacking)
+        if awaited := await self.content.take(lacking):
+            downloads.create_task(self._wait_for_others(downloads, awaited))
+        await self._start_downloads(downloads, lacking, failed_before)
+
+    async def _wait_for_others(self, downloads: asyncio.TaskGroup, awaited: dict[int, Entry]) -> None:
+        """Copy the files that other downloads are bringing once they are there, and download those that don't come."""
+        while awaited:
+            await asyncio.sleep(POLL_S)
+            lacking = awaited
+            awaited = await self.content.take(lacking)
+            if lacking:
+                await self._start_downloads(downloads, lacking)
+
+    async def _start_downloads(
+        self, downloads: asyncio.TaskGroup, lacking: dict[int, Entry], failed_before: Collection[int] = ()
+    ) -> None:
         overlaps = (await self._space.forecast(lacking)).overlaps
         # The user may have deleted files since the group's space was reserved.
         await self._space.reservation.grow_to(
@@ -394,6 +416,7 @@ class GroupRun:
         try:
             file = await self.origin.download(number, entry, self._part_has_room, has_failed=has_failed)
             row = row_for(self._group, entry, replace(NO_FILE, modified=file.modified, validator=file.validator))
+            row = replace(row, is_public=self.content.is_public(entry))
             if isinstance(file.content, bytes):
                 new = NewFile(replace(row, size=len(file.content)), file.content)
             else:
@@ -420,6 +443,7 @@ class GroupRun:
                 self._wake_publisher()
                 self.wake()
             if number not in self._part:
+                self.content.release(entry.checksum)
                 self._space.return_overlap(self._shares.pop(number).overlap)
 
     def _postpone(self, error: GatewayError) -> None:
@@ -500,6 +524,7 @@ class GroupRun:
             self._space.note_published(file.row.size, overlap)
             self._space.return_overlap(overlap)
             self.origin.unpublished_bytes -= file.row.size
+            self.content.release(file.row.checksum)
             if (error := errors.get(number)) is None:
                 self._published.add(file.row)
                 continue

@@ -1,10 +1,11 @@
 """Run the transfers that bring a task's data from another node instead of from its server, and track their progress.
 
-A transfer is either a hand-off of a partial download (`handoff.py`) or the reuse of a finished file (`reuse.py`).
+A transfer is either a hand-off of a partial download (`handoff.py`) or the reuse of a finished file (`reuse.py`), which may
+have to be searched for first.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 import msgspec
@@ -18,12 +19,12 @@ from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage import transfer
-from ariacluster_node.storage.interface import DownloadStorage, Inventory, Source
+from ariacluster_node.storage.interface import DownloadStorage, Incoming, Inventory, Source
 from ariacluster_node.system.check_meter import CheckMeter
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.worker.handoff import HandoffTarget
 from ariacluster_node.worker.reconcile import StartTransfer, Transfer
-from ariacluster_node.worker.reuse import FileReuse
+from ariacluster_node.worker.reuse import ContentSearch, FileReuse, can_search
 
 log = structlog.get_logger()
 
@@ -40,6 +41,7 @@ class IncomingTransfers:
         storage: DownloadStorage,
         peers: PeerClient,
         bandwidth: Bandwidth,
+        search: ContentSearch,
         errors: TaskErrors,
         on_end: Callable[[], None],
     ) -> None:
@@ -48,6 +50,9 @@ class IncomingTransfers:
         self._storage = storage
         self._handoff = HandoffTarget(replica, storage, peers)
         self._reuse = FileReuse(replica, storage, peers, bandwidth)
+        self._search = search
+        self._searched: set[tuple[str, int]] = set()
+        """The attempts that have not found their content at home, each as task id and number."""
         self._bandwidth = bandwidth
         self._group: asyncio.TaskGroup | None = None
         self._states: dict[str, Transfer] = {}
@@ -66,16 +71,40 @@ class IncomingTransfers:
 
     def states(self) -> dict[str, Transfer]:
         """Return the state of each transfer by task id, including ended ones until they are dropped."""
-        return self._states | {
-            task_id: msgspec.structs.replace(
-                self._states[task_id],
-                total=self._whole_size(task_id, running.total),
-                completed=running.completed,
-                speed=running.speed,
-                checked=self._checks[task_id].checked,
-            )
-            for task_id, running in self._running.items()
+        waiting = {
+            task_id: msgspec.structs.replace(self._states[task_id], waits_for=turn.waits_for)
+            for task_id, turn in self._search.turns.items()
         }
+        return (
+            self._states
+            | waiting
+            | {
+                task_id: msgspec.structs.replace(
+                    self._states[task_id],
+                    total=self._whole_size(task_id, running.total),
+                    completed=running.completed,
+                    speed=running.speed,
+                    checked=self._checks[task_id].checked,
+                )
+                for task_id, running in self._running.items()
+            }
+        )
+
+    def received(self, task_id: str) -> int:
+        """Return the bytes that the task's running transfer has brought; 0 if it has none."""
+        return self._running[task_id].completed if task_id in self._running else 0
+
+    def searches(self, task: Task) -> bool:
+        """Return whether the task's attempt has yet to look for its content at home, or is doing so."""
+        return (task.id, task.attempt) not in self._searched and can_search(task)
+
+    def end_search(self, task: Task) -> None:
+        """Note that the task's attempt has not found its content at home."""
+        self._searched.add((task.id, task.attempt))
+
+    def keep_only(self, tasks: Iterable[Task]) -> None:
+        """Forget the searches of all attempts but the current ones of these tasks."""
+        self._searched &= {(task.id, task.attempt) for task in tasks}
 
     def _whole_size(self, task_id: str, transfer_bytes: int) -> int:
         """Return the full size of the task's files in bytes, or 0 if it is unknown.
@@ -83,10 +112,10 @@ class IncomingTransfers:
         For a hand-off, this is more than `transfer_bytes`, because only the downloaded part is transferred.
         """
         task = self._replica.state.tasks.get(task_id)
-        return task.size if task and not task.source else transfer_bytes
+        return task.size if task and task.holder and not task.source else transfer_bytes
 
     def begin(self, task: Task, name: str = "") -> None:
-        """Start a transfer: reuse the file of `task.source` if the task has a source, or else fetch its partial download.
+        """Start a transfer: reuse the file of `task.source`, or else fetch the task's partial download, or else search.
 
         `name` is the name under which a reused file will be published.
         """
@@ -106,7 +135,8 @@ class IncomingTransfers:
         try:
             try:
                 length = await self._fetch(task, name)
-                log.info("transfer complete", task=task.id, holder=task.holder, bytes=length)
+                if length is not None:
+                    log.info("transfer complete", task=task.id, holder=task.holder, bytes=length)
             except AriaClusterError as error:
                 log.warning("transfer abandoned", task=task.id, holder=task.holder, reason=error.detail)
                 length = None
@@ -124,13 +154,16 @@ class IncomingTransfers:
         finally:
             self._on_end()
 
-    async def _fetch(self, task: Task, name: str) -> int:
+    async def _fetch(self, task: Task, name: str) -> int | None:
+        """Return the bytes that the transfer has brought; None if a search has found nothing."""
         receive = partial(self._receive, task)
         self._checks[task.id] = CheckMeter()
         try:
             with self._checks[task.id].measuring():
                 if task.source:
                     return await self._reuse.fetch(task, name, receive)
+                if task.holder is None:
+                    return await self._search.fetch(task, partial(self._transfer, task))
                 return await self._handoff.fetch(task, receive)
         finally:
             self._running.pop(task.id, None)
@@ -139,6 +172,11 @@ class IncomingTransfers:
     async def _receive(self, task: Task, source: Source, throttles: tuple[Throttle, ...] = ()) -> Inventory:
         """Copy the files of `source` into the task's staging folder, and return their list."""
         incoming = await self._storage.begin_receiving(task.id, task.spec.destination)
+        return await self._transfer(task, source, incoming, throttles)
+
+    async def _transfer(
+        self, task: Task, source: Source, incoming: Incoming, throttles: tuple[Throttle, ...]
+    ) -> Inventory:
         running = self._running[task.id] = transfer.Transfer(source, incoming, throttles=throttles, slots=self._slots)
         with self._bandwidth.used_by(running):
             return await running.run()

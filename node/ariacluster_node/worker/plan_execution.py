@@ -295,6 +295,10 @@ class ActionRunner:
         """Start the hand-off or the reuse of a task's data. If its server was last unreachable, check the server first."""
         if task.source:
             return self._start_reuse(task)
+        if task.holder is None:
+            if self._replica.is_assigned_here(task):
+                self._transfers.begin(task)
+            return []
         if task.spec.urls and task.failures and task.failures[-1].kind is FailureKind.UNREACHABLE:
             answer = self._checks.result(CheckKind.SERVERS, task)
             if answer is None:
@@ -320,6 +324,9 @@ class ActionRunner:
     async def _stop_transfers(self, actions: Sequence[StopTransfer]) -> list[Outcome]:
         for action in actions:
             await self._transfers.drop(action.task_id)
+            # A search may have created a staging folder.
+            if action.task_id not in self._staging.entries:
+                self._staging.invalidate()
         return [[] for _ in actions]
 
     async def _report_transferred(self, actions: Sequence[ReportTransferred]) -> list[Outcome]:
@@ -328,14 +335,17 @@ class ActionRunner:
     async def _end_transfer(self, task: Task) -> list[Command]:
         """Return the commands that follow an ended transfer.
 
-        If a reuse has failed, the task downloads from its server instead.
+        If a reuse or a search has failed, the task downloads from its server instead.
         """
-        if not task.source:
+        if task.holder is not None and not task.source:
             return [HandoffDone(task.id, task.attempt)]
-        if not self._transfers.states()[task.id].succeeded:
+        if self._transfers.states()[task.id].succeeded:
+            self._staging.invalidate()  # The next scan finds the complete download, which is then published.
+        elif task.source:
             return [UseOrigin(task.id, task.attempt, "failure.copy")]
+        else:
+            self._transfers.end_search(task)
         await self._transfers.drop(task.id)
-        self._staging.invalidate()  # The next scan finds the complete download, which is then published.
         self._wake_worker()
         return []
 

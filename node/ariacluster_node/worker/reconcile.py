@@ -48,6 +48,8 @@ class Transfer(msgspec.Struct, frozen=True, kw_only=True):
     speed: int = 0
     checked: int | None = None
     """As in `Download.checked`."""
+    waits_for: str = ""
+    """The id of another task that is downloading the same content, while this one waits for that."""
 
 
 class AddDownload(NamedTuple):
@@ -65,7 +67,10 @@ class RemoveDownload(NamedTuple):
 
 
 class StartTransfer(NamedTuple):
-    """Fetch the task's partial data, or the finished file of `Task.source`, from another node into an empty staging folder."""
+    """Fetch the task's partial data, or the finished file of `Task.source`, from another node into an empty staging folder.
+
+    A task that has neither looks for its content by its checksum.
+    """
 
     task: Task
 
@@ -183,6 +188,7 @@ def plan(
     transfers: Mapping[str, Transfer],
     *,
     held: Collection[str] = (),
+    searching: Collection[str] = (),
     probes: Collection[str] = (),
     full: bool = False,
     guard: TaskGuard = nullcontext,
@@ -197,6 +203,7 @@ def plan(
         tasks: All tasks of the cluster, to decide about data of tasks that are not assigned here.
         transfers: The transfers from other nodes by task id.
         held: The ids of tasks that must not be added to aria2 now.
+        searching: The ids of tasks that look for their content at home before they turn to their server.
         probes: The ids of tasks that test whether an unreachable server is back.
         full: Whether the disk is full or the data cap is reached. Complete downloads are still published.
         guard: Catches an error in the planning of one task, so that the other tasks are still planned.
@@ -214,6 +221,10 @@ def plan(
             if task.holder is not None or task.source:
                 fetching.add(task.id)
                 actions.extend(_fetch(task, folder, download, transfers.get(task.id), full))
+                continue
+            if task.id in searching:
+                fetching.add(task.id)
+                actions.extend(_search(task, download, transfers.get(task.id), full))
                 continue
             is_published = folder is not None and folder.receipt is not None
             if is_published or download is None or attempts.get(task.id) != task.attempt:
@@ -274,6 +285,14 @@ def _fetch(
         yield DeleteStaging(task.id)
     if not full:
         yield StartTransfer(task)
+
+
+def _search(task: Task, download: Download | None, transfer: Transfer | None, full: bool) -> Iterable[Action]:
+    """Yield the actions for a task that looks for its content at home. Its staging folder stays, because it may resume."""
+    yield from _fetch(task, None, download, transfer, full)
+    is_copying = transfer is not None and transfer.attempt == task.attempt and transfer.total and not transfer.ended
+    if transfer and is_copying and task.state is TaskState.QUEUED:
+        yield ReportStarted(task, transfer.total)
 
 
 def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable[Action]:

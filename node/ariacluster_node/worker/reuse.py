@@ -1,22 +1,49 @@
-"""Reuse the finished file of another task with the same request, instead of downloading it from its server again."""
+"""Take a task's file from a disk at home: that of another task with the same request, or any with the same checksum."""
 
+import asyncio
+import posixpath
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from msgspec.structs import replace
 
 from ariacluster.domain import aria2_options
-from ariacluster.domain.errors import NotFound
+from ariacluster.domain.checksums import identifies_content
+from ariacluster.domain.errors import AriaClusterError, NotFound
+from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
+from ariacluster.domain.task_validation import is_one_file
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
+from ariacluster_node.files.content_copies import HeldFile, copy_content
+from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Turn
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage import transfer
-from ariacluster_node.storage.interface import DownloadStorage, Inventory, PublishRequest, Source, StagedFile
+from ariacluster_node.storage.interface import (
+    DownloadStorage,
+    Holding,
+    Incoming,
+    Inventory,
+    InventoryFile,
+    PublishRequest,
+    Source,
+    StagedFile,
+)
 from ariacluster_node.system.concurrency import Throttle
+from ariacluster_node.worker.background_checks import CHECK_TIMEOUT_S
 from ariacluster_node.worker.reconcile import content_hash
 
 _STAGED_PATH = "file"
 """The path of a reused file in the staging folder."""
+
+USUAL_BYTES = 300_000_000
+"""The size that a search assumes for a file whose server has not been asked yet; see `ContentLookup.find`."""
+
+_RunTransfer = Callable[[Source, Incoming, tuple[Throttle, ...]], Awaitable[Inventory]]
+"""A function that runs a task's transfer within the given speed limits."""
 
 
 class FileReuse:
@@ -46,18 +73,106 @@ class FileReuse:
             senders = senders_of(current, folders_of(self._replica.state.members), self._replica.no_path_to)
             return FilesRef(current.id, FilesKind.STORED, result.manifest), senders
 
-        def limit() -> int:
-            # The user can change the speed limit without starting a new attempt, so it is read each time.
-            options = self._replica.state.tasks.get(task.id, task).spec.options
-            return int(aria2_options.size().normalize(options.get("max-download-limit", "0")))
-
-        inventory = await receive(PeerSource(self._peers, locate), (Throttle(limit), self._bandwidth.throttle))
+        inventory = await receive(PeerSource(self._peers, locate), _throttles(self._replica, task, self._bandwidth))
         received = [(file.size, file.length) for file in inventory.files]
         if result is None or received != [(result.total_bytes, result.total_bytes)]:
             raise NotFound("failure.copy")
         modified = inventory.files[0].modified if task.spec.options.get("remote-time") == "true" else 0
-        inventory = Inventory(files=(transfer.whole_file(_STAGED_PATH, result.total_bytes, modified),))
-        await self._storage.finish_receiving(task.id, inventory, task.spec.checksum)
-        files = (StagedFile(_STAGED_PATH, name),)
-        await self._storage.sync(PublishRequest(task.id, task.attempt, "", content_hash(task.spec), files=files))
+        await _stage(self._storage, task, transfer.whole_file(name, result.total_bytes, modified), task.spec.checksum)
         return inventory.length
+
+
+class ContentSearch:
+    """Looks for a file with a task's checksum at home, or waits for another download of it, and copies that."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        storage: DownloadStorage,
+        lookup: ContentLookup,
+        bandwidth: Bandwidth,
+        probe: Callable[[Task], Awaitable[Probe | None]],
+    ) -> None:
+        """`probe` asks the task's server about the file."""
+        self.turns: dict[str, Turn] = {}
+        """The turns of the tasks that are searching, by task id."""
+        self._replica = replica
+        self._storage = storage
+        self._lookup = lookup
+        self._bandwidth = bandwidth
+        self._probe = probe
+
+    async def fetch(self, task: Task, run: _RunTransfer) -> int | None:
+        """Stage the content as the complete download of `task`, and return its size. None if its server must send it."""
+        checksum = task.spec.checksum or ""
+        # A partial download is resumed, because a copy would replace it and might turn out to be damaged.
+        with suppress(AriaClusterError):
+            if task.data_node and await self._storage.completed_bytes(task.id):
+                return None
+        path = posixpath.join(task.spec.dir, _name_without_server(task))
+        own = await self._lookup.unlisted_file(path, checksum)
+        if own and (size := await self._copy(task, own, run)) is not None:
+            return size
+        turn = self.turns[task.id] = Turn(task)
+        tried: set[Holding] = set()
+        try:
+            while True:
+                found = await self._lookup.find([checksum], task.size or USUAL_BYTES)
+                for holder in found.holders.get(checksum, ()):
+                    if holder.holding not in tried:
+                        tried.add(holder.holding)
+                        if (size := await self._copy(task, self._lookup.source(holder), run)) is not None:
+                            return size
+                if not turn.must_wait(found.arriving.get(checksum, ())):
+                    return None
+                await asyncio.sleep(POLL_S)
+        finally:
+            del self.turns[task.id]
+
+    async def _copy(self, task: Task, source: HeldFile | PeerSource, run: _RunTransfer) -> int | None:
+        """Stage the source's file and return its size, or return None if it fails or has other content."""
+        incoming = await self._storage.begin_receiving(task.id, task.spec.destination)
+        throttles = _throttles(self._replica, task, self._bandwidth) if isinstance(source, PeerSource) else ()
+        file = await copy_content(source, task.spec.checksum or "", incoming, lambda: run(source, incoming, throttles))
+        if file is None:
+            await self._storage.open(task.id, discard_existing=True, dir=task.spec.destination)
+            return None
+        await _stage(self._storage, task, transfer.whole_file(await self._name_of(task), file.size), checksum=None)
+        return file.size
+
+    async def _name_of(self, task: Task) -> str:
+        """Return the name that a download from the task's server would give the file."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CHECK_TIMEOUT_S):
+                if not task.spec.out and (probe := await self._probe(task)):
+                    return probe.name
+        return _name_without_server(task)
+
+
+def can_search(task: Task) -> bool:
+    """Return whether any file with the task's checksum would complete it."""
+    spec = task.spec
+    if task.is_group or not identifies_content(spec.checksum):
+        return False
+    return is_one_file(spec) and task.linked_document is None and spec.options.get("dry-run") != "true"
+
+
+def _name_without_server(task: Task) -> str:
+    link = task.spec.urls[0]
+    return task.spec.out or name_after_redirect(link, link) or DEFAULT_NAME
+
+
+def _throttles(replica: Replica, task: Task, bandwidth: Bandwidth) -> tuple[Throttle, ...]:
+    def limit() -> int:
+        # The user can change the speed limit without starting a new attempt, so it is read each time.
+        options = replica.state.tasks.get(task.id, task).spec.options
+        return int(aria2_options.size().normalize(options.get("max-download-limit", "0")))
+
+    return Throttle(limit), bandwidth.throttle
+
+
+async def _stage(storage: DownloadStorage, task: Task, file: InventoryFile, checksum: str | None) -> None:
+    """Make the received file the task's complete download, to be published as `file.path`. A `checksum` is verified."""
+    await storage.finish_receiving(task.id, Inventory(files=(replace(file, path=_STAGED_PATH),)), checksum)
+    files = (StagedFile(_STAGED_PATH, file.path),)
+    await storage.sync(PublishRequest(task.id, task.attempt, "", content_hash(task.spec), files=files))

@@ -6,7 +6,7 @@ round uses their results.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 import structlog
 
@@ -28,6 +28,7 @@ from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.retry import BAD_OPTION
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import attempt_failed
+from ariacluster_node.storage.interface import Arriving
 from ariacluster_node.worker import attempt_results, reconcile
 from ariacluster_node.worker.checkpoints import Checkpoints
 from ariacluster_node.worker.completion import CompletionRate
@@ -141,6 +142,7 @@ class Worker:
                 seeders=download.seeders,
                 completed_files=download.completed_files,
                 failed_files=download.failed_files,
+                waits_for=download.waits_for,
                 stalled_for=int(self._stalls.stalled_for(AttemptRef(gid, self._aria2.attempts[gid]), now) // 60),
             )
             for gid, download in self._aria2.downloads.items()
@@ -154,8 +156,19 @@ class Worker:
                 checked=transfer.checked,
                 speed=transfer.speed,
                 active=not transfer.ended,
+                waits_for=transfer.waits_for,
             )
         return progress
+
+    def arriving(self, checksums: Collection[str]) -> Iterator[Arriving]:
+        """Yield this node's single downloads with these checksums, unless they wait for a slot."""
+        for task in self._replica.state.assigned_to(self._replica.node_id):
+            if task.is_group or not task.spec.checksum or task.spec.checksum not in checksums:
+                continue
+            download = self._aria2.downloads.get(task.id)
+            if download is None or download.status != "waiting":
+                progress = download.progress_mark if download else self._transfers.received(task.id)
+                yield Arriving(task.spec.checksum, task.id, task.seq, not self._transfers.searches(task), progress)
 
     @property
     def spares(self) -> dict[str, int]:
@@ -353,6 +366,7 @@ class Worker:
     def _keep_only(self, tasks: Sequence[Task]) -> None:
         """Cancel the background checks and forget the bookkeeping of tasks that this node no longer works on."""
         self._runner.keep_only({task.id for task in tasks})
+        self._transfers.keep_only(tasks)
         # Complete downloads are synced and published even if their task is no longer assigned here.
         folders = self._staging.entries.items()
         complete = (self._replica.state.tasks.get(id) for id, folder in folders if folder.content_hash is not None)
@@ -375,6 +389,7 @@ class Worker:
             self._replica.state.tasks,
             self._transfers.states(),
             held=held,
+            searching={task.id for task in tasks if self._transfers.searches(task)},
             probes={outage.probe for outages in self._replica.state.outages.values() for outage in outages.values()},
             full=not self._health.writable or bool(self._cap_problem),
             guard=self._errors.guard,

@@ -12,7 +12,7 @@ from ariacluster.domain.errors import Duplicate, InvalidInput
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_ui.actions.submit_downloads import add_hub_files
-from tests.integration.groups.test_hugging_face import PAGE, TORRENT, content
+from tests.integration.groups.test_hugging_face import PAGE, TORRENT, content, delete_all
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.hub import MIN_LFS_BYTES, TOKEN, Hub, hub
@@ -29,6 +29,11 @@ async def node(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Node]:
     async with nodes.cluster(tmp_path_factory.mktemp("hub"), 1) as made:
         await made.nodes[0].call("PATCH", "/settings", {"max_attempts": 1})
         yield made.nodes[0]
+
+
+@pytest_asyncio.fixture(autouse=True, loop_scope="module")
+async def empty_list(node: Node) -> None:
+    await delete_all(node)
 
 
 def client_of(node: Node) -> NodeClient:

@@ -38,6 +38,17 @@ def node(cluster: Cluster) -> Node:
     return cluster.nodes[0]
 
 
+@pytest_asyncio.fixture(autouse=True, loop_scope="module")
+async def empty_list(cluster: Cluster) -> None:
+    await delete_all(cluster.nodes[0])
+
+
+async def delete_all(node: Node) -> None:
+    """Delete the downloads of earlier tests, whose files would otherwise be copied instead of those of the hub."""
+    for task in (await node.get("/tasks"))[1]:
+        await node.call("DELETE", f"/tasks/{task['id']}?data=true")
+
+
 def content(folder: Path) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 

@@ -278,6 +278,9 @@ class MemoryIncoming:
     async def read(self, number: int, offset: int, length: int) -> bytes:
         return bytes(self.files[number][offset : offset + length])
 
+    def clone(self, number: int, descriptor: int) -> None:
+        """Memory has no reflinks."""
+
     async def digest(self, number: int, size: int, block: int) -> bytes:
         return digest_of(bytes(self.files[number].ljust(size, b"\0")[block * BLOCK_BYTES :][:BLOCK_BYTES]))
 

@@ -17,7 +17,7 @@ async def test_group_is_verifying_once_nothing_downloads(speed: int, checked: in
     assert GROUP.group is not None
     spec = replace(GROUP, group=replace(GROUP.group, listing=replace(GROUP.group.listing, total_bytes=10)))
     group = Task(id="g", spec=spec, seq=0, created_at=0, updated_at=0)
-    run = GroupRun(Mock(), Mock(), Mock(), Job(gid="g", urls=(), folder=Path(), group=group))
+    run = GroupRun(Mock(), Mock(), Mock(), Mock(), Job(gid="g", urls=(), folder=Path(), group=group))
     run.origin.unpublished_bytes = 5
     for status in (
         Download(gid="1", status="active", total=4, completed=4, checked=1),

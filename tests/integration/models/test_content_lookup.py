@@ -1,0 +1,198 @@
+"""Content with a known checksum comes from a disk at home, but a checksum is no permission."""
+
+import asyncio
+import hashlib
+import secrets
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from tests.integration.files.steps import add, ask, completed, download, edit, stored_on, task_when
+from tests.integration.groups.test_hf_cache import folder_of, running
+from tests.integration.models.hub_mirror_steps import LARGE, WEIGHTS, add_model, fetch, new_bytes, new_model, upstream
+from tests.support.folders import files_in
+from tests.support.nodes import Cluster, Node
+from tests.support.processes import until
+from tests.support.servers.hub import Hub, hub
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
+    async with running(tmp_path_factory.mktemp("content"), 2) as made:
+        yield made
+
+
+def checksum_of(content: bytes) -> str:
+    return f"sha-256={hashlib.sha256(content).hexdigest()}"
+
+
+def link_of(served: Hub, path: str = WEIGHTS) -> str:
+    return f"{served.site.url}/{served.repository}/resolve/main/{path}"
+
+
+def single(content: bytes) -> dict[str, Any]:
+    """Return the fields of a single download with this content, in a folder of its own."""
+    return {"checksum": checksum_of(content), "dir": secrets.token_hex(4), "force": True}
+
+
+def model_folder(node: Node, served: Hub, dir: str = "") -> Path:
+    return node.downloads / dir / served.repository.partition("/")[2]
+
+
+def put_blob(node: Node, served: Hub, content: bytes, stored: bytes) -> None:
+    blobs = folder_of(node, served) / "blobs"
+    blobs.mkdir(parents=True, exist_ok=True)
+    (blobs / hashlib.sha256(content).hexdigest()).write_bytes(stored)
+
+
+async def add_on(node: Node, cluster: Cluster, served: Hub, **fields: Any) -> Any:
+    return await add_model(cluster, served, defaults={"node": node.name, **fields})
+
+
+async def remove(cluster: Cluster, task: Any, query: str = "") -> None:
+    await ask(cluster.nodes[0], "DELETE", f"/tasks/{task['id']}{query}")
+
+    async def is_gone() -> bool:
+        return all([(await node.get(f"/tasks/{task['id']}"))[0] == 404 for node in cluster.nodes])
+
+    await until(is_gone, "all nodes have removed the task", timeout=20)
+
+
+async def is_at_home(node: Node, content: bytes) -> bool:
+    """Return whether a download gets this content from a link that doesn't have it."""
+    async with hub("org/decoy", {}) as decoy:
+        task = await ask(
+            node, "POST", "/tasks", {"url": link_of(decoy), "node": node.name, "checksum": checksum_of(content)}
+        )
+        ended = await task_when(node, task, lambda found: found["status"] in ("completed", "failed"), "it has ended")
+    await ask(node, "DELETE", f"/tasks/{task['id']}?data=true")
+    return bool(ended["status"] == "completed")
+
+
+async def has_begun(served: Hub) -> None:
+    async def sends() -> bool:
+        return served.sent[WEIGHTS] > 0
+
+    await until(sends, "the hub sends the weights", timeout=20)
+
+
+async def waiting(node: Node, task: Any, other: Any) -> None:
+    await task_when(node, task, lambda found: other["id"] in (found["reason"] or ""), "it waits for the other download")
+
+
+@pytest.mark.parametrize("index", [0, 1])
+async def test_removed_model_is_copied_instead_of_downloaded(cluster: Cluster, index: int) -> None:
+    files, node = new_model(), cluster.nodes[index]
+    async with upstream(cluster, files) as served:
+        await remove(cluster, await add_on(cluster.nodes[0], cluster, served))
+        sent = served.sent.copy()
+        await add_on(node, cluster, served, dir="again")
+        assert served.sent == sent
+        assert files_in(model_folder(node, served, "again")) == files
+        assert not (model_folder(node, served, "again") / WEIGHTS).samefile(
+            model_folder(cluster.nodes[0], served) / WEIGHTS
+        )
+
+
+async def test_single_files_and_models_share_content(cluster: Cluster) -> None:
+    files, (first, second) = new_model(), cluster.nodes
+    async with upstream(cluster, files) as served:
+        # Only the delivered copy stays, so that one must know its checksum.
+        task = await download(first, link_of(served), deliver_to=second.name, **single(files[WEIGHTS]))
+        await stored_on(task, second)
+        await remove(cluster, task)
+        await add_on(first, cluster, served)
+        task = await download(second, link_of(served, "tokenizer.json"), **single(files["tokenizer.json"]))
+        assert cluster.path(task).name == "tokenizer.json"
+        assert cluster.path(task).read_bytes() == files["tokenizer.json"]
+        assert served.sent[WEIGHTS] < 1.01 * LARGE
+        assert served.sent["tokenizer.json"] < 1.01 * len(files["tokenizer.json"])
+
+
+async def test_damaged_blob_and_edited_file_give_way_to_an_intact_blob(cluster: Cluster) -> None:
+    files, (first, second) = new_model(), cluster.nodes
+    async with upstream(cluster, files) as served:
+        task = await download(first, link_of(served), **single(files[WEIGHTS]))
+        edit(cluster.path(task), keep_time=True)
+        put_blob(first, served, files[WEIGHTS], new_bytes(LARGE))
+        put_blob(second, served, files[WEIGHTS], files[WEIGHTS])
+        served.sent.clear()
+        await add_on(first, cluster, served)
+        assert files_in(model_folder(first, served)) == files
+        assert not served.sent[WEIGHTS]
+
+
+async def test_users_file_at_the_destination_is_taken(cluster: Cluster) -> None:
+    files, node = new_model(), cluster.nodes[0]
+    async with upstream(cluster, files) as served:
+        model, alone = model_folder(node, served) / WEIGHTS, node.downloads / "own" / "tokenizer.json"
+        for path in (model, alone):
+            path.parent.mkdir()
+            path.write_bytes(files[path.name])
+        task = await download(node, link_of(served, alone.name), **single(files[alone.name]) | {"dir": "own"})
+        await remove(cluster, await add_on(node, cluster, served), "?data=true")
+        assert cluster.path(task).read_bytes() == files[alone.name]
+        assert not served.sent[WEIGHTS]
+        assert served.sent[alone.name] < 100
+        assert model.read_bytes() == files[WEIGHTS]
+
+
+async def test_private_content_is_offered_only_while_it_is_listed(cluster: Cluster) -> None:
+    files, (first, second) = new_model(), cluster.nodes
+    async with upstream(cluster, files) as served:
+        defaults = {"node": first.name, "headers": ["Authorization: Bearer secret"]}
+        private = await add_model(cluster, served, hub=served.site.url, defaults=defaults)
+        assert await is_at_home(second, files[WEIGHTS])
+        # These two have no secret, but their files come from the private download.
+        copies = [await add_on(second, cluster, served, dir="copy")]
+        copies.append(await download(second, link_of(served), **single(files[WEIGHTS])))
+        for task in (private, *copies):
+            await remove(cluster, task)
+        assert not await is_at_home(second, files[WEIGHTS])
+
+
+async def test_blobs_of_gated_and_unknown_repositories_stay_private(cluster: Cluster) -> None:
+    content, (first, second) = new_bytes(1000), cluster.nodes
+    async with upstream(cluster, {}) as served:
+        served.is_gated = True
+        put_blob(first, served, content, content)
+        put_blob(first, Hub("org/private"), content, content)
+        assert not await is_at_home(second, content)
+
+
+async def test_model_waits_for_the_hub_mirrors_download(cluster: Cluster) -> None:
+    files, (first, second) = new_model(), cluster.nodes
+    async with upstream(cluster, files) as served:
+        with served.holding(LARGE // 2):
+            reading = asyncio.create_task(fetch(first, served, WEIGHTS))
+            await has_begun(served)
+            [mirrors] = await ask(first, "GET", "/tasks")
+            task = (
+                await ask(
+                    second, "POST", "/groups", {"url": f"hf://{served.repository}", "defaults": {"node": second.name}}
+                )
+            )["task"]
+            await waiting(second, task, mirrors)
+        assert await reading == files[WEIGHTS]
+        await completed(second, task)
+        assert files_in(model_folder(second, served)) == files
+        assert served.sent[WEIGHTS] < 1.1 * LARGE
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_single_file_waits_only_while_the_other_download_runs(cluster: Cluster, is_paused: bool) -> None:
+    files, (first, second) = new_model(), cluster.nodes
+    async with upstream(cluster, files) as served:
+        with served.holding(LARGE // 2):
+            earlier = await add(first, link_of(served), **single(files[WEIGHTS]))
+            later = await add(second, link_of(served) + "?download=true", **single(files[WEIGHTS]))
+            await waiting(second, later, earlier)
+            if is_paused:
+                await ask(first, "POST", f"/tasks/{earlier['id']}/pause")
+        assert cluster.path(await completed(second, later)).read_bytes() == files[WEIGHTS]
+        assert is_paused or served.sent[WEIGHTS] < 1.1 * LARGE
