@@ -117,14 +117,14 @@ class InventoryFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The modification time in ns since the epoch; 0 if it doesn't matter."""
     digests: bytes = b""
     """The concatenated digests of the first blocks, as far as they are known."""
-    checksum: str = ""
-    """For a finished file: as in `ManifestFile`."""
-    is_public: bool = False
-    """For a finished file: as in `ManifestFile`."""
     fingerprint: str = ""
     """For a finished file: its fingerprint on the sender's disk."""
     generation: Generation | None = None
     """For a file that is still being downloaded: the generation of its `segments`."""
+    checksum: str = ""
+    """For a finished file: as in `ManifestFile`."""
+    is_public: bool = False
+    """For a finished file: as in `ManifestFile`."""
 
     @property
     def ranges(self) -> Ranges:

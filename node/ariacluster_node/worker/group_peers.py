@@ -33,6 +33,7 @@ from ariacluster_node.state import trust
 from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import (
+    BLOCK_BYTES,
     MAX_BATCH_BYTES,
     NO_FILE,
     Arriving,
@@ -214,20 +215,26 @@ class GroupContent:
                 holders[number] = fitting
             else:
                 # This is decided at once, because the result of the search is outdated after a long copy.
-                self._choose_turn(number, checksum, found)
+                self._choose_turn(number, entries[number], found)
         copied = await self._copy_all(entries, holders)
         for number in holders.keys() - copied:
-            self._choose_turn(number, checksums[number], found)
+            self._choose_turn(number, entries[number], found)
         for number in copied:
             self._turns.pop(number, None)
             self.release(lacking.pop(number).checksum)
         return {number: lacking.pop(number) for number in entries if number in self._turns}
 
-    def _choose_turn(self, number: int, checksum: str, found: Found) -> None:
+    def _choose_turn(self, number: int, entry: Entry, found: Found) -> None:
         """Let a file that is not at home wait for another download, or leave it to its server."""
-        turn = self._turns.pop(number, None) or Turn(self._group)
+        checksum, turn = entry.checksum or "", self._turns.pop(number, None) or Turn(self._group)
+        arriving = found.arriving.get(checksum, ())
+        # The search counts, too, because a file that was published since is not among its holders yet.
+        is_coming = self._wanted.get(checksum) or any(
+            other.uses_origin for other in arriving if other.task == self._group.id
+        )
+        has_large_twin = is_coming and (entry.size or 0) > BLOCK_BYTES
         # A group of the hub mirror never waits, because a program is reading its files while they arrive.
-        if not self._group.is_for_hub_mirror and turn.must_wait(found.arriving.get(checksum, ())):
+        if not self._group.is_for_hub_mirror and (has_large_twin or turn.must_wait(arriving)):
             self._turns[number] = turn
         else:
             self._wanted[checksum] = True

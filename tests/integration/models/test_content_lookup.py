@@ -99,6 +99,14 @@ async def test_removed_model_is_copied_instead_of_downloaded(cluster: Cluster, i
         )
 
 
+async def test_content_that_a_model_has_twice_is_downloaded_once(cluster: Cluster) -> None:
+    files, node = dict.fromkeys(["a.bin", "b.bin"], new_bytes(LARGE)), cluster.nodes[0]
+    async with upstream(cluster, files) as served:
+        await add_on(node, cluster, served)
+        assert files_in(model_folder(node, served)) == files
+        assert served.sent.total() < 1.01 * LARGE
+
+
 async def test_single_files_and_models_share_content(cluster: Cluster) -> None:
     files, (first, second) = new_model(), cluster.nodes
     async with upstream(cluster, files) as served:
