@@ -295,6 +295,7 @@ class ContentLookup:
         if (file.entry.checksum, file.entry.size) != (holding.checksum, holding.size):
             file.close()
             raise NotFound("peer.no_file")
+        file.reader = self._files.reads.watch(holding.manifest, holding.number, holding.size)
         return file
 
     async def _prove(self, holding: Holding) -> None:
