@@ -73,6 +73,7 @@ class Cluster(FakeCluster):
         self.truth = ClusterState()
         self.machines: dict[str, Machine] = {}
         self.probes: dict[str, Probe | None] = {}
+        self.new_downloader: Callable[[Cluster, Process], FakeDownloader] = _Downloader
         self.damage = 0.0
         self.stalled: set[str] = set()
         """The machines that get no bytes from others, by name. With `SERVER`, aria2 gets none."""
@@ -150,8 +151,8 @@ class Node(Wiring):
         self.peers = _Peers(machine)
         self.hardware = FakeMachine()
         adapters = Adapters(
-            clock=ClusterClock(_Clock()),
-            downloader=_Downloader(machine.cluster, self.process),
+            clock=ClusterClock(Clock()),
+            downloader=machine.cluster.new_downloader(machine.cluster, self.process),
             storage=self.storage,
             stored_files=self.storage.files,
             data_folder=DataFolder(machine.data),
@@ -208,7 +209,7 @@ class Node(Wiring):
         asyncio.get_running_loop().call_soon(self.storage.close)
 
 
-class _Clock:
+class Clock:
     def now(self) -> int:
         return int(time.time() * 1000)
 

@@ -42,6 +42,8 @@ class Origin:
         """By path, the commit that has changed each file last."""
         self.models: dict[str, dict[str, bytes]] = {}
         """The model's files by commit id, and then by a path like `model/config`."""
+        self.sent_bytes = 0
+        """The bytes of large files that have been sent. Only the rounds with followers count them."""
         self._rolled_back: set[tuple[str, int]] = set()
         """The paths and commits that have brought the content of the first commit back."""
         self._first_commits: dict[tuple[str, bytes], int] = {}
@@ -104,6 +106,10 @@ class Origin:
         if url not in self._links or self._links[url][0] in self.bad:
             return status_error(404, "origin", 0)
         return self._links[url][1]
+
+    def has_served(self, content: bytes) -> bool:
+        """Return whether any file has ever had exactly these bytes."""
+        return any(served == content for _, served in self._commits)
 
     def commit_of(self, path: str, content: bytes | None) -> int:
         """Return the latest commit that has written these bytes to a path like `model/config`; 0 if none has."""

@@ -45,6 +45,8 @@ _SMALL = {
 }
 """With these limits, a few hundred bytes are a large file, and a round settles soon."""
 
+_LIMITED_PACKAGES = tuple(f"ariacluster_node.{name}" for name in ("storage", "files", "worker", "state.file_locations"))
+
 
 class Round(Timeline):
     """`script`: the names of steps to repeat; by default, the seed chooses them."""
@@ -166,7 +168,7 @@ class Round(Timeline):
         patch.setattr(secrets, "_sysrand", random.Random(self._rng.random()))
         patch.setattr(download_folder, "_is_other_disk", lambda _above, folder: folder.name == USB)
         for name, module in list(sys.modules.items()):
-            if name.startswith(("ariacluster_node.storage", "ariacluster_node.files", "ariacluster_node.worker")):
+            if name.startswith(_LIMITED_PACKAGES):
                 for limit in _SMALL.keys() & vars(module).keys():
                     patch.setattr(module, limit, _SMALL[limit])
         self._disks.watch(patch)

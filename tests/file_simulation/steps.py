@@ -310,6 +310,15 @@ class Steps:
         machine.set_cut(True)
         self._for_a_while(f"{machine.name} is cut off", lambda: machine.set_cut(False))
 
+    def sleep(self) -> None:
+        """Stop the disk and the network of a node, which later goes on with what it knew before."""
+        node = self._victim()
+        if node.machine.is_cut:
+            return
+        node.process.hangs_until = time.monotonic() + self._rng.choice((2, 20))
+        node.machine.set_cut(True)
+        self._for_a_while(f"{node.me.name} sleeps", lambda: node.machine.set_cut(False))
+
     def lag(self) -> None:
         node = self._rng.choice([one.id for one in self._machines() if one.id != self._cluster.leader])
         self._cluster.stuck.add(node)

@@ -89,15 +89,6 @@ class GroupSteps(Steps):
         finally:
             self._cluster.machines[keeper.name].start()
 
-    def sleep(self) -> None:
-        """Stop the disk and the network of a node, which later goes on with what it knew before."""
-        node = self._victim()
-        if node.machine.is_cut:
-            return
-        node.process.hangs_until = time.monotonic() + self._rng.choice((2, 20))
-        node.machine.set_cut(True)
-        self._for_a_while(f"{node.me.name} sleeps", lambda: node.machine.set_cut(False))
-
     def exclude(self) -> None:
         self._sync(SyncRequest(exclude=sorted(self._origin.bad) or ["q4"], force=True))
 

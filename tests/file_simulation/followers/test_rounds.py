@@ -1,0 +1,83 @@
+"""Random rounds publish no mixed file unless a safeguard is taken out, and a download loses little with its node."""
+
+import asyncio
+
+import pytest
+
+from ariacluster.domain.task import TaskState
+from tests.file_simulation.cluster import Machine, answered
+from tests.file_simulation.origin import INDEX, SIZES
+from tests.file_simulation.test_rounds import MUTATED_ROUNDS
+from tests.file_simulation.timeline import Broken
+from tests.support.seeds import seeds
+
+from .mutations import MUTATIONS
+from .rounds import FollowerRound
+from .steps import FILE, LARGE_FILES, new_download
+
+LOST_AT_SHARE = 0.8
+
+MAX_SENT_SHARE = 1.25
+"""Followers lag by about a second, in which a tenth of these small files arrives. Without them, this would be 1.8."""
+
+
+class LostDownloader(FollowerRound):
+    """A download for three nodes loses its node `a`, which never returns."""
+
+    def __init__(self, kind: str, fault: str) -> None:
+        super().__init__(seed=1)
+        self._kind, self._fault = kind, fault
+
+    async def _play(self) -> None:
+        cluster = self._cluster
+        for name, folder in zip("abc", self._disks.folders, strict=False):
+            cluster.machines[name] = Machine(cluster, name, folder, {"name": name})
+        for machine in cluster.machines.values():
+            machine.start()
+        await asyncio.sleep(2)
+        node = cluster.machines["b"].node
+        assert node
+        await answered(node, new_download(self._kind, copies="all", prefer_tags={"name": "a"})(node))
+        size = sum(SIZES[path] for path in (LARGE_FILES[:1] if self._kind == FILE else LARGE_FILES))
+        while self._origin.sent_bytes < LOST_AT_SHARE * size:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        self._lose(cluster.machines["a"])
+        await self._settle(quiet_s=1)
+
+        [task] = cluster.truth.tasks.values()
+        assert (task.state, task.attempt) == (TaskState.COMPLETED, 2)
+        assert size <= self._origin.sent_bytes <= MAX_SENT_SHARE * size
+
+    def _lose(self, downloader: Machine) -> None:
+        if self._fault == "sleep":
+            assert downloader.node
+            downloader.node.process.hangs_until = self._loop.time() + 3600
+            downloader.set_cut(True)
+        elif self._fault == "kill":
+            downloader.kill()
+        else:
+            for machine in self._cluster.machines.values():
+                self._disks.cut_power(machine, self._rng)
+                if machine is not downloader:
+                    machine.start()
+
+
+@pytest.mark.parametrize("fault", ["kill", "sleep", "power cut of all nodes"])
+@pytest.mark.parametrize("kind", [FILE, pytest.param(INDEX, marks=pytest.mark.slow)])
+def test_origin_sends_little_again_after_the_downloader_is_lost(kind: str, fault: str) -> None:
+    LostDownloader(kind, fault).play()
+
+
+@pytest.mark.parametrize("seed", seeds(20, in_ci=2))
+def test_round_keeps_all_promises(seed: int) -> None:
+    FollowerRound(seed).play()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MUTATIONS)
+def test_missing_safeguard_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mutation = MUTATIONS[name]
+    mutation.apply(monkeypatch)
+    with pytest.raises(Broken, match=mutation.promise):  # noqa: PT012
+        for seed in range(mutation.seed, mutation.seed + MUTATED_ROUNDS):
+            FollowerRound(seed, script=mutation.script.split()).play()
