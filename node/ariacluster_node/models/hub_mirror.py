@@ -260,16 +260,16 @@ class _Reading:
         request = self._request
         while (start := self._offset) < stop:
             try:
-                await self._copy(self._hub_mirror.hub_ranges.read(request.address, request.size, range(start, stop)))
+                source = self._hub_mirror.hub_ranges.read(request.address, request.size, range(start, stop))
+                await self._copy(source, start)
             except Unavailable:
                 if self._offset == start:
                     raise
             if self._offset == start:
                 raise Unavailable("failure.no_resume")
 
-    async def _copy(self, source: AsyncGenerator[bytes, None], *, is_checked: bool = False) -> None:
-        """Add the blocks of a source that begins at the current offset. `is_checked` says that a node has verified its file."""
-        position = self._offset
+    async def _copy(self, source: AsyncGenerator[bytes, None], position: int, *, is_checked: bool = False) -> None:
+        """Add the blocks of a source that begins at `position`. `is_checked` says that a node has verified its file."""
         async with aclosing(source) as blocks:
             async for block in blocks:
                 # `_bridge_wait` may have brought the first bytes meanwhile.
@@ -307,7 +307,7 @@ class _Reading:
             source = hub_mirror.content_lookup.read(holder, self._rest)
         self._is_intact = True
         if self._rest:
-            await race(self._copy(source, is_checked=True), self._until_unreachable(node))
+            await race(self._copy(source, self._offset, is_checked=True), self._until_unreachable(node))
 
     async def _follow_download(self) -> None:
         """Read from the downloads that list the file until the bytes are complete, and add one if none has new bytes."""
@@ -365,7 +365,7 @@ class _Reading:
         source = self._hub_mirror.task_files.read(place.group, place.number, place.entry.changed_at, node, rest)
         until_lost = self._until_unreachable(node) if has_intact_file else self._until_halted(node)
         try:
-            await race(self._copy(source, is_checked=has_intact_file), until_lost)
+            await race(self._copy(source, rest.start, is_checked=has_intact_file), until_lost)
         finally:
             if self._offset > rest.start and place.group.is_for_hub_mirror and not has_intact_file:
                 self._awaited_id = place.group.id
