@@ -181,7 +181,8 @@ class _Reading:
         self._hub_mirror = hub_mirror
         self._request = request
         self._offset = request.span.start
-        self._began_at = loop_time()
+        self._progress_at = loop_time()
+        """When the request began, or last got bytes (loop time)."""
         self._output = output
         self._is_intact = False
         """Whether the node that was last read from has the finished, checked file."""
@@ -281,6 +282,7 @@ class _Reading:
                 if self._hash:
                     self._hash.update(unsent)
                 self._offset += len(unsent)
+                self._progress_at = loop_time()
                 self.obstacle = ""
                 await self._output.add(unsent)
 
@@ -385,10 +387,7 @@ class _Reading:
             await asyncio.sleep(1)
 
     def _can_reach(self, node: str) -> bool:
-        replica = self._hub_mirror.replica
-        return node == replica.node_id or (
-            self._hub_mirror.node_status.is_reachable(node) and node not in replica.no_path_to
-        )
+        return self._hub_mirror.node_status.is_reachable(node) and node not in self._hub_mirror.replica.no_path_to
 
     async def _ensure_download(self, places: list[Place], problems: dict[str, str]) -> str:
         """Have the hub mirror download the file, unless it already does. Return why the download is held up, if it is.
@@ -425,7 +424,7 @@ class _Reading:
         # In a longer listing, the download may not get to the file for hours.
         if is_running and group.listing.file_count <= MAX_OPEN_FILES:
             return True
-        return loop_time() < self._began_at + START_WAIT_S
+        return loop_time() < self._progress_at + START_WAIT_S
 
     async def _leave_full_disk(self, group: Task) -> str:
         """Give up a download whose disk has filled up, so that another node may take the file.
