@@ -12,6 +12,7 @@ Invariants:
   same source.
 - One check decides whether a finished file is intact (`checked_files.py`). A file that fails it belongs to the user, and is not
   sent, overwritten or deleted.
+- Bytes that were copied from a running download are resumed only with their generation (`followed_files.py`).
 - If a disk's marker file is missing, the disk counts as unmounted, and its files never count as deleted.
 - No path leads out of the download folder (`safe_paths.py`).
 - Several nodes can share a download folder, because each writes only its own staging folder and journal.

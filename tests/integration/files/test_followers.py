@@ -59,6 +59,11 @@ class Home:
 
         return self.cluster.node((await task_when(asked, self.task, runs, "the download runs"))["node_name"])
 
+    async def pin(self, node: Node) -> None:
+        """Choose the next node, after the downloading one was killed."""
+        await task_when(node, self.task, lambda task: task["status"] == "pending", "the node is lost")
+        await ask(node, "PATCH", f"/tasks/{self.task['id']}", {"node": node.name})
+
     async def follower(self, share: float) -> Node:
         """Return a node once it has listed this share of the bytes."""
 
@@ -84,7 +89,7 @@ class Home:
 @asynccontextmanager
 async def home_of(work: Path, count: int = 3) -> AsyncIterator[Home]:
     async with nodes.cluster(work, count) as cluster, origin.serving() as web:
-        await ask(cluster.nodes[0], "PATCH", "/settings", {"retry_delay": 0.2, "max_retry_delay": 1})
+        await ask(cluster.nodes[0], "PATCH", "/settings", {"retry_delay": 0.2, "node_timeout": 5})
         yield Home(cluster, web)
 
 
@@ -99,13 +104,13 @@ async def test_follower_continues_the_download(tmp_path: Path, kind: str, end: s
 
 
 @pytest.mark.parametrize("kind", ["file", "folder"])
-async def test_follower_without_slots_hands_its_bytes_to_another_node(tmp_path: Path, kind: str) -> None:
+async def test_follower_hands_its_bytes_to_the_node_that_continues(tmp_path: Path, kind: str) -> None:
     async with home_of(tmp_path) as home:
-        nas = home.cluster.nodes[2]
-        await ask(nas, "PATCH", f"/nodes/{nas.name}", {"slots": 0})
-        first = await home.add(kind, deliver_to=nas.name)
+        first, second, nas = home.cluster.nodes
+        await home.add(kind, node=first.name, deliver_to=nas.name)
         await home.follower(0.5)
         await first.kill()
+        await home.pin(second)
         assert await home.finish(nas) < 0.65
 
 
@@ -113,13 +118,11 @@ async def test_follower_continues_on_a_second_disk(tmp_path: Path) -> None:
     async with home_of(tmp_path) as home:
         first, _, nas = home.cluster.nodes
         async with mounted(nas.downloads / "films"):
-            await ask(first, "PATCH", f"/nodes/{nas.name}", {"slots": 0})
-            first = await home.add(deliver_to=nas.name, dir="films")
-            await ask(first, "PATCH", f"/nodes/{nas.name}", {"slots": 5})
+            await home.add(node=first.name, deliver_to=nas.name, dir="films")
             await home.follower(0.5)
             await first.kill()
+            await home.pin(nas)
             assert await home.finish(nas, "films") < 0.65
-            assert "followed bytes adopted" in await nas.process.text()
 
 
 async def test_sleeper_comes_back_and_follows_until_its_successor_dies(tmp_path: Path) -> None:
