@@ -16,7 +16,7 @@ from ariacluster.units import format_size, format_wait
 from ariacluster_node.peers.status_report import NodeView, StatusReport, disk_for, disk_problem
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.file_locations import is_followed
+from ariacluster_node.state.followers import following_folders
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries
@@ -181,8 +181,8 @@ class Candidate(NamedTuple):
     def has_space(self, requirements: Requirements) -> bool:
         """Return whether the node's disk has the space that a task with these requirements needs.
 
-        A node that already has partial data, or keeps the group, always qualifies, until it has reported itself how much it
-        needs.
+        A node that already has partial data, follows the task or keeps the group always qualifies, until it has reported
+        itself how much it needs.
         """
         free = self.free_for(requirements.dir)
         for node, needed in requirements.needed_space:
@@ -386,7 +386,8 @@ def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object,
     """Return the key by which nodes are compared for a task. The node with the lowest key gets it.
 
     In this order, it prefers few penalties, a path to the partial data, a free slot, and a machine that is always on. Then the
-    strategy decides. The default one prefers the node with partial data, then the least work, and then much more free space.
+    strategy decides. The default one prefers the node with partial data, then a follower, then the least work, and then much
+    more free space.
     """
     starts_over = task.data_node in candidate.view.no_path_to
     first = (*penalties(task, candidate), starts_over, candidate.is_full, candidate.sleeps)
@@ -399,17 +400,11 @@ def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object,
     return (
         *first,
         (task.data_node or task.node) != candidate.id,
-        not _has_followed(task, candidate),
+        candidate.view.member.folder not in following_folders(task),
         _weight(task, candidate),
         -max(0, candidate.free_for(task.spec.destination)).bit_length(),
         candidate.id,
     )
-
-
-def _has_followed(task: Task, candidate: Candidate) -> bool:
-    """Return whether the node has been copying the task's partial download, and so can continue it."""
-    copy = task.copy_in(candidate.view.member.folder)
-    return task.data_node is not None and copy is not None and bool(copy.job) and is_followed(task)
 
 
 def _weight(task: Task, candidate: Candidate) -> float:

@@ -13,6 +13,7 @@ from sortedcontainers import SortedDict, SortedList
 
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import Priority
+from ariacluster_node.state.followers import following_folders
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.retry import counts_tries
 
@@ -103,7 +104,7 @@ class Requirements(NamedTuple):
     counts_tries: bool = False
     """Whether the task must be tried even if its server is busy or unreachable; see `retry.counts_tries`."""
     keepers: tuple[str, ...] = ()
-    """The folders that keep the task, if it is a group. They need no `room`, because they may have most files already."""
+    """The folders that keep a group, or have followed a file. They need no `room`, because they may have most bytes already."""
     needed_space: tuple[tuple[str, int], ...] = ()
     """The nodes that have given the task back for lack of space, each with the bytes that it needs there instead of `room`."""
     deliver_to: str | None = None
@@ -124,13 +125,14 @@ def requirements_of(task: Task) -> Requirements:
     if not (task.size or task.needed_space or names_nodes or task.spec.from_rpc or task.spec.dir):
         return NO_REQUIREMENTS
     room = room_for(task.size)
+    keepers = [copy.folder for copy in task.copies if copy.is_keeper] if task.is_group else following_folders(task)
     return Requirements(
         tuple(sorted(task.spec.tags.items())),
         task.spec.node,
         room,
         task.data_node if room else None,
         counts_tries(task),
-        tuple(sorted(copy.folder for copy in task.copies if copy.is_keeper)) if task.is_group else (),
+        tuple(sorted(keepers)),
         task.needed_space,
         task.spec.deliver_to,
         tuple(sorted(task.spec.prefer_tags.items())),

@@ -190,6 +190,12 @@ def test_choose(what: str, wanted: Task, crew: list[Candidate], chosen: str | No
         assert (choice and choice.node) == chosen
 
 
+def test_follower_is_preferred_and_needs_no_room_for_the_whole_file() -> None:
+    followed = msgspec.structs.replace(task(size=10**12, data_node="a"), copies=(Copy(folder="c", job=CopyJob.RULE),))
+    choice = choose(followed, [node("b", disk_free=10**13), node("c", 1)])
+    assert choice is not None and choice.node == "c"
+
+
 def test_round_robin() -> None:
     crew = [node("a", 1, last_assignment=7), node("b", last_assignment=8), node("c", 2, last_assignment=0)]
     assert picks(task(), crew, Strategy.ROUND_ROBIN) == "a", "given one longest ago, of those that have a slot free"

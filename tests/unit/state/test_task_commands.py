@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FailureKind, Result, Task, TaskState, name_of
+from ariacluster.domain.task import CopyJob, FailureKind, Result, Task, TaskState, name_of
 from ariacluster.domain.task_spec import Document, Priority, TaskSpec, spec_hash, spec_size
 from ariacluster.messages import message, to_text
 from ariacluster_node.state.cluster_state import Change, ClusterState
@@ -30,6 +30,8 @@ from ariacluster_node.state.commands import (
     Start,
     Submit,
     UseSpare,
+    WantCopy,
+    Withdraw,
 )
 from ariacluster_node.state.handlers import task_handlers
 from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
@@ -572,3 +574,18 @@ def test_lost_node_keeps_its_data_as_a_spare(
 ) -> None:
     row = Life(*STARTED_OVER, *commands).row
     assert (row.data_node, row.spare_nodes) == (data_node, spare_nodes)
+
+
+@pytest.mark.parametrize(
+    ("end", "node", "data_node"),
+    [
+        (Release("t", 1, "Lost."), "a", "a"),
+        (Release("t", 1, "Lost."), "b", "b"),
+        (Release("t", 1, "Lost."), "c", "b"),
+        (Withdraw("t", 1, "The file has changed.", discard=True), "b", None),
+    ],
+)
+def test_follower_has_the_partial_data_unless_that_is_discarded(end: Command, node: str, data_node: str | None) -> None:
+    life = Life(given(1, "a"), Start("t", 1, 10**9))
+    assert life.commit(WantCopy("t", "b", CopyJob.USER), end, given(2, node)) is None
+    assert life.row.data_node == data_node
