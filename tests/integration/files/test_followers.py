@@ -145,7 +145,7 @@ async def test_sleeper_comes_back_and_follows_until_its_successor_dies(tmp_path:
         assert await home.finish(sleeper) < 0.55
 
 
-async def testfollowed_bytes_outlast_the_end_of_all_nodes(tmp_path: Path) -> None:
+async def test_followed_bytes_outlast_the_end_of_all_nodes(tmp_path: Path) -> None:
     async with home_of(tmp_path) as home:
         first = await home.add(copies=2)
         follower = await home.follower(0.5)
