@@ -574,6 +574,13 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return self.data_node if self.state in ASSIGNED and self.data_node != self.node else None
 
     @property
+    def following_folders(self) -> list[str]:
+        """The folders that may have copied the partial data during the download, those without an error first."""
+        if self.data_node is None or self.document is not None:
+            return []
+        return [copy.folder for copy in sorted(self.copies, key=lambda copy: bool(copy.error)) if copy.job]
+
+    @property
     def progress_node(self) -> str | None:
         """The node whose bytes count as the progress of the download, if any.
 

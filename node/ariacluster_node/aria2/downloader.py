@@ -113,11 +113,26 @@ class _Running:
     is_dry: bool = False
     """Whether the job is complete without any file, as in a dry run."""
     obstacle: Obstacle | None = None
+    last_detail: Detail | None = None
 
     @property
     def is_checking(self) -> bool:
         """Whether the job has a checksum that its file has yet to pass."""
         return self.checksum is not None and not self.checksum.has_passed
+
+    @property
+    def current_detail(self) -> Detail | None:
+        """The `last_detail`, with what the gateway knows now about the version of the bytes."""
+        if (detail := self.last_detail) is None:
+            return None
+        if self.job.document is None and len(detail.files) == len(self.gateway.files) == 1:
+            generation = self.gateway.files[0].generation(detail.piece_length)
+            detail = replace(detail, files=(replace(detail.files[0], generation=generation),))
+        if any(file.is_in_doubt for file in self.gateway.files):
+            # The file may have changed at its server, so report no piece as finished: clients that read the running download
+            # must wait until the checksum has passed.
+            detail = replace(detail, pieces="0" * len(detail.pieces))
+        return detail
 
     @property
     def plain_file(self) -> StagedFile | None:
@@ -477,17 +492,15 @@ class Aria2Downloader(Downloader):
         if (detail := await detail_of(self._supervisor.rpc, gid, job, is_checking=running.is_checking)) is None:
             return None
         detail = replace(detail, files=running_files(running.job, detail.files, members, running.plain_file))
-        if job.document is None and len(detail.files) == len(running.gateway.files) == 1:
-            generation = running.gateway.files[0].generation(detail.piece_length)
-            detail = replace(detail, files=(replace(detail.files[0], generation=generation),))
-        if any(file.is_in_doubt for file in running.gateway.files):
-            # The file may have changed at its server, so report no piece as finished: clients that read the running download
-            # must wait until the checksum has passed.
-            detail = replace(detail, pieces="0" * len(detail.pieces))
         servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
         shares = running.gateway.uplinks.shares.items()
         nodes = {node: (share.downloaded, share.current_speed) for node, share in shares if share.downloaded}
-        return replace(detail, nodes=nodes, servers=servers, trackers=tuple(filter(None, map(reveal, detail.trackers))))
+        trackers = tuple(filter(None, map(reveal, detail.trackers)))
+        running.last_detail = replace(detail, nodes=nodes, servers=servers, trackers=trackers)
+        return running.current_detail
+
+    async def last_detail(self, gid: str) -> Detail | None:
+        return self._running[gid].current_detail if gid in self._running else None
 
     async def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         if (running := self._running.get(gid)) is None:

@@ -253,6 +253,12 @@ class Downloader(Protocol):
     async def detail(self, gid: str) -> Detail | None:
         """Return the details of a download, None if it is not running."""
 
+    async def last_detail(self, gid: str) -> Detail | None:
+        """Return the result of the job's last `detail`, with the current generation of its file.
+
+        This doesn't wait for aria2, which answers nobody while it syncs a file. A job never loses a finished piece.
+        """
+
     def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         """Make a running download prefer the byte `start` of the file `path`, for a client that waits to read there.
 

@@ -19,12 +19,12 @@ from ariacluster_node.state.file_locations import (
     is_awaited,
     is_awaited_in,
     is_delivered,
+    is_followed,
     readers_of,
     size_of,
     stored_keepers,
     target_folders,
 )
-from ariacluster_node.state.followers import is_followed
 from ariacluster_node.state.handlers.file_handlers import needs_download
 
 _ALL_PATHS = DeliveryPaths()

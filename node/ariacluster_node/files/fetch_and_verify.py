@@ -30,6 +30,7 @@ from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.commands import ReportCopy, Sync
 from ariacluster_node.state.file_locations import (
     INCOMPLETE,
+    MIN_FOLLOWED_BYTES,
     Folders,
     copy_hash,
     differing_paths,
@@ -37,7 +38,6 @@ from ariacluster_node.state.file_locations import (
     senders_of,
     size_of,
 )
-from ariacluster_node.state.followers import MIN_FOLLOWED_BYTES
 from ariacluster_node.state.handlers.file_handlers import MAX_LOST_FILES, files_hash
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS

@@ -5,6 +5,7 @@ import posixpath
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import starmap
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -42,12 +43,16 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
+from ariacluster_node.system.concurrency import run_all
 from ariacluster_node.system.speed_meter import SpeedMeter
 
 T = TypeVar("T")
 
 MAX_SILENT_FILES = 3
 """If the senders fail to answer for this many files in a row, the transfer gives up the remaining files."""
+
+MAX_PREFETCHED_FILES = 4
+"""How many running files are followed at a time, so that they wait for their syncs together."""
 
 BeforeReport = Callable[[Task, bool], Awaitable[None]]
 """A hook that is awaited before this node reports on a group's copy: a change to the cluster, or its state to a user.
@@ -297,15 +302,20 @@ class GroupTransfer:
 
     async def prefetch(self, senders: Senders, running: Mapping[int, InventoryFile]) -> None:
         """Fetch what the sender has of files that it is still downloading. `fetch` compares these bytes with the digests."""
-        if self.space.is_tight:
+        if self.space.is_tight or not running:
             return
-        for number, file in running.items():
+        slots = asyncio.Semaphore(MAX_PREFETCHED_FILES)
+
+        async def prefetch_file(number: int, file: InventoryFile) -> None:
             # The download may have ended meanwhile. If anything else is wrong, `fetch` will say so.
             with suppress(AriaClusterError):
-                incoming = await self._context.files.incoming_folder(self.head.task, self._group.spec.path)
-                transfer, source, _ = self._begin(senders, number, file, incoming, is_complete=False)
-                with self._context.bandwidth.used_by(transfer):
-                    await transfer.prefetch(source.known)
+                async with slots:
+                    incoming = await self._context.files.incoming_folder(self.head.task, self._group.spec.path)
+                    transfer, source, _ = self._begin(senders, number, file, incoming, is_complete=False)
+                    with self._context.bandwidth.used_by(transfer):
+                        await transfer.prefetch(source.known)
+
+        await run_all(*starmap(prefetch_file, running.items()))
 
     async def receive(self, source: Source, into: Incoming) -> Inventory:
         """Run a transfer of a file from outside the group, which counts for the progress and obeys the limits."""

@@ -217,7 +217,7 @@ class RunningSource(Source):
 
     async def _check(self, gid: str, offset: int, length: int) -> str:
         """Raise `Conflict` unless aria2 has these bytes in the follower's generation. Return the path of their file."""
-        detail = await self._downloader.detail(gid)
+        detail = await self._downloader.last_detail(gid)
         if not (detail and detail.files and is_same_generation(detail.files[0].generation, self._generation)):
             raise Conflict("file_error.outdated")
         # A node that has continued the download may have fewer pieces of the same generation.

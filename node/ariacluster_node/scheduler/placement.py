@@ -16,7 +16,6 @@ from ariacluster.units import format_size, format_wait
 from ariacluster_node.peers.status_report import NodeView, StatusReport, disk_for, disk_problem
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.followers import following_folders
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries
@@ -400,7 +399,7 @@ def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object,
     return (
         *first,
         (task.data_node or task.node) != candidate.id,
-        candidate.view.member.folder not in following_folders(task),
+        candidate.view.member.folder not in task.following_folders,
         _weight(task, candidate),
         -max(0, candidate.free_for(task.spec.destination)).bit_length(),
         candidate.id,

@@ -9,14 +9,17 @@ import msgspec
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Task, TaskState
+from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.state.delivery_rules import ALL, targets
-from ariacluster_node.state.followers import following_folders
 
 HAS_FILES = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY)
 """States of copies that have all files, as far as anybody knows."""
 
 INCOMPLETE = (CopyState.WANTED, CopyState.PARTIAL)
 """States of copies that have never had all files of the task's result."""
+
+MIN_FOLLOWED_BYTES = 8_000_000
+"""Downloads of at least this size are copied while they still run. Smaller ones finish too soon for that to help."""
 
 
 class Folder(NamedTuple):
@@ -137,9 +140,18 @@ def senders_of(task: Task, folders: Folders, no_path_to: Collection[str] = ()) -
     return [reader for reader in readers if not (_is_lost(reader) or reader.vote_released or reader.folder in away)]
 
 
+def is_followed(task: Task) -> bool:
+    """Return whether the task's keepers copy its unfinished files while it downloads, so that these survive its node.
+
+    The files of a torrent or Metalink have no `Generation`, and so are copied only once they are complete.
+    """
+    return task.size >= MIN_FOLLOWED_BYTES and task.document is None and not has_document_link(task.spec)
+
+
 def followers_of(task: Task, folders: Folders) -> list[str]:
-    """Return the ids of the available nodes of the `following_folders`, except for the downloader's own folder."""
-    available = (folders[name] for name in following_folders(task) if name in folders and folders[name].takes_files)
+    """Return the ids of the available nodes that have followed the task's partial download, those without an error first."""
+    names = task.following_folders if is_followed(task) else []
+    available = (folders[name] for name in names if name in folders and folders[name].takes_files)
     others = (folder for folder in available if all(member.id != task.data_node for member in folder.members))
     return [folder.node_for(task).id for folder in others]
 

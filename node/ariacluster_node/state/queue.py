@@ -13,7 +13,6 @@ from sortedcontainers import SortedDict, SortedList
 
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import Priority
-from ariacluster_node.state.followers import following_folders
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.retry import counts_tries
 
@@ -125,7 +124,7 @@ def requirements_of(task: Task) -> Requirements:
     if not (task.size or task.needed_space or names_nodes or task.spec.from_rpc or task.spec.dir):
         return NO_REQUIREMENTS
     room = room_for(task.size)
-    keepers = [copy.folder for copy in task.copies if copy.is_keeper] if task.is_group else following_folders(task)
+    keepers = [copy.folder for copy in task.copies if copy.is_keeper] if task.is_group else task.following_folders
     return Requirements(
         tuple(sorted(task.spec.tags.items())),
         task.spec.node,

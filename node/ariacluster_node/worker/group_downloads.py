@@ -180,6 +180,12 @@ class GroupDownloads(Downloader):
             return None if number else await self._aria2.detail(gid)
         return await (run.origin.file_detail(int(number)) if number else run.origin.detail())
 
+    async def last_detail(self, gid: str) -> Detail | None:
+        task_id, _, number = gid.partition("/")
+        if number and task_id in self._runs:
+            return await self._runs[task_id].origin.last_file_detail(int(number))
+        return await self._aria2.last_detail(gid)
+
     def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         task_id, _, number = gid.partition("/")
         # aria2 knows a group's file under another GID, and by its path within the file's own staging subfolder.

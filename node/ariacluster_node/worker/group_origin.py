@@ -187,9 +187,9 @@ class GroupOrigin:
         """Return aria2's details of all large files in progress, combined as if they were one download."""
         files, servers = [], list[tuple[str, int]]()
         nodes: dict[str, tuple[int, int]] = {}
-        for gid, file in list(self.large_files.items()):
-            if (detail := await self._detail_of(gid, file)) is None:
-                continue
+        # The requests go out together, because aria2 answers only between its syncs.
+        details = await asyncio.gather(*(self._detail_of(gid, file) for gid, file in self.large_files.items()))
+        for detail in filter(None, details):
             [running] = detail.files
             available = next_gap(pieces_of(detail), detail.piece_length, running)
             files.append(replace(running, available=available, segments=segments_of(detail)))
@@ -214,9 +214,16 @@ class GroupOrigin:
         gid = self.gid_of(number)
         return await self._detail_of(gid, self.large_files[gid]) if gid else None
 
+    async def last_file_detail(self, number: int) -> Detail | None:
+        """Return `Downloader.last_detail` of one file."""
+        gid = self.gid_of(number)
+        return self._in_group(self.large_files[gid], await self._context.aria2.last_detail(gid)) if gid else None
+
     async def _detail_of(self, gid: str, file: _LargeFile) -> Detail | None:
+        return self._in_group(file, await self._context.aria2.detail(gid))
+
+    def _in_group(self, file: _LargeFile, detail: Detail | None) -> Detail | None:
         """Return aria2's details, in which the file has the path, name and number that it has in the group."""
-        detail = await self._context.aria2.detail(gid)
         if detail is None or not detail.files:
             return None
         running = replace(

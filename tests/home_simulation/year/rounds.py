@@ -11,7 +11,7 @@ import pytest
 
 from ariacluster.client.transport import Transport
 from ariacluster.domain.task import Task
-from ariacluster_node.state import followers
+from ariacluster_node.state import file_locations
 from tests.file_simulation.loop import PROCESS
 from tests.home_simulation.checks import Checks
 from tests.home_simulation.machine import current_node
@@ -56,7 +56,7 @@ class Year(Round):
         super()._simulate(patch)
         patch.setattr(Transport, "_connect", command_line.connect)
         patch.setattr(random, "uniform", random.Random(self.seed).uniform)  # the jitter of the client
-        patch.setattr(followers, "MIN_FOLLOWED_BYTES", SHARD_BYTES)
+        patch.setattr(file_locations, "MIN_FOLLOWED_BYTES", SHARD_BYTES)
         patch.setattr(os, "statvfs", _statvfs)
         patch.setattr(os, "fsync", _fsync)
 

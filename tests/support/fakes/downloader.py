@@ -99,6 +99,9 @@ class FakeDownloader:
             files=files, servers=servers, piece_length=download.total // PIECES, piece_count=PIECES, pieces=pieces
         )
 
+    async def last_detail(self, gid: str) -> Detail | None:
+        return await self.detail(gid)
+
     def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         raise Unavailable("failure.no_resume")
 
