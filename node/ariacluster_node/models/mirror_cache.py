@@ -354,7 +354,9 @@ class MirrorCache:
             return [(head.task, head.id, found[head.id]) for head in heads]
 
         kept: set[str] = set()
-        for task_id, manifest_id, numbers in await self._files.from_manifests(find) if checksums else ():
+        if not checksums:
+            return kept
+        for task_id, manifest_id, numbers in await self._files.from_manifests(find):
             task = self._replica.state.tasks.get(task_id)
             if task and self._has_checksums_here(task):
                 rows, faults, unsure = await self._files.look(manifest_id, numbers)

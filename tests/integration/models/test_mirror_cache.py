@@ -1,5 +1,6 @@
 """Files that only the mirror has fetched make room on a small disk, and those of users don't."""
 
+import asyncio
 import os
 import shutil
 from collections.abc import AsyncIterator
@@ -9,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.files.steps import PATIENCE_S, ask, download, edit, mounted, verify
+from tests.integration.files.steps import PATIENCE_S, ask, copy, download, edit, guest, mounted, verify
 from tests.integration.models.hub_mirror_steps import (
     MB,
     add_model,
@@ -167,3 +168,36 @@ async def test_second_disk_makes_its_own_room_also_if_another_program_fills_it(t
         assert stored(disk) == ["b", "c"]
         (disk / ".other").write_bytes(bytes(shutil.disk_usage(disk).free - MB // 2))
         await until(lambda: stored(disk) == ["c"], "the older file is evicted", timeout=PATIENCE_S)
+
+
+@pytest.mark.slow
+async def test_running_download_evicts_its_own_file_and_does_not_fetch_it_again(tmp_path: Path) -> None:
+    model = shards("abc") | {"a": new_bytes(SHARD // 2), "d": new_bytes(SHARD // 2)}
+    async with small_node(tmp_path) as (cluster, disk), upstream(cluster, model) as served:
+        [node] = cluster.nodes
+        await read_all(cluster, served, "ad")
+        with served.holding(SHARD - MB):
+            first = asyncio.create_task(fetch(node, served, "b"))
+            await until(lambda: served.sent["b"], "the attempt runs", timeout=PATIENCE_S)
+            [before] = await tasks(node)
+            second = asyncio.create_task(fetch(node, served, "c"))
+            await until(lambda: served.sent["c"], "the second file has room", timeout=PATIENCE_S)
+        assert (await first, await second) == (model["b"], model["c"])
+        [row] = await settled(cluster)
+        assert (stored(disk), row["attempt"], row["result"]["file_count"]) == (["b", "c", "d"], before["attempt"], 3)
+        assert served.sent == {name: len(content) for name, content in model.items()}
+
+
+@pytest.mark.slow
+async def test_files_that_a_user_has_copied_are_no_room(tmp_path: Path) -> None:
+    async with small_node(tmp_path) as (cluster, disk), upstream(cluster, shards("ab")) as served:
+        [node] = cluster.nodes
+        await read_all(cluster, served, "ab")
+        async with guest(cluster) as other:
+            await copy((await tasks(node))[0], node, other)
+
+        async def has_no_room() -> bool:
+            return await room_in(node, served) < SHARD
+
+        await until(has_no_room, "the files are the user's", timeout=PATIENCE_S)
+        assert stored(disk) == ["a", "b"]
