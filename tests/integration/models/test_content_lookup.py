@@ -12,7 +12,17 @@ import pytest_asyncio
 
 from tests.integration.files.steps import add, ask, completed, download, edit, stored_on, task_when
 from tests.integration.groups.test_hf_cache import folder_of, running
-from tests.integration.models.hub_mirror_steps import LARGE, WEIGHTS, add_model, fetch, new_bytes, new_model, upstream
+from tests.integration.models.hub_mirror_steps import (
+    LARGE,
+    WEIGHTS,
+    add_model,
+    fetch,
+    new_bytes,
+    new_model,
+    request,
+    resolve,
+    upstream,
+)
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
@@ -204,3 +214,27 @@ async def test_single_file_waits_only_while_the_other_download_runs(cluster: Clu
                 await ask(first, "POST", f"/tasks/{earlier['id']}/pause")
         assert cluster.path(await completed(second, later)).read_bytes() == files[WEIGHTS]
         assert is_paused or served.sent[WEIGHTS] < 1.1 * LARGE
+
+
+async def test_mirror_serves_a_removed_model(cluster: Cluster) -> None:
+    async with upstream(cluster, files := new_model()) as served:
+        await remove(cluster, await add_on(cluster.nodes[0], cluster, served))
+        served.sent.clear()
+        for node in cluster.nodes:
+            assert await fetch(node, served, WEIGHTS) == files[WEIGHTS]
+    assert not served.sent
+
+
+@pytest.mark.parametrize("headers", [{}, {"Range": "bytes=0-99"}], ids=["whole", "range"])
+async def test_mirror_serves_a_cached_blob_only_if_it_is_intact(cluster: Cluster, headers: dict[str, str]) -> None:
+    first, second = cluster.nodes
+    async with upstream(cluster, files := {"intact": new_bytes(LARGE), "damaged": new_bytes(LARGE)}) as served:
+        put_blob(first, served, files["intact"], files["intact"])
+        put_blob(first, served, files["damaged"], new_bytes(LARGE))
+        for path, content in files.items():
+            reply = await request(second, resolve(served, path), headers=headers)
+            assert reply.body == content[: 100 if headers else None]
+        assert list(served.sent) == ["damaged"]
+        served.is_gated = True
+        later = served.commit(files)
+        assert (await request(second, resolve(served, "intact", later), headers=headers)).error[1] == "GatedRepo"

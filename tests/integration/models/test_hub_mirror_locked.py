@@ -92,6 +92,8 @@ async def test_stored_token_opens_a_gated_model_and_stays_secret(cluster: Cluste
         assert (await node.call("PATCH", "/settings", {"hf_token": HUB_TOKEN}, user))[0] == 403
         await configure(cluster, hf_token=HUB_TOKEN)
         try:
+            look = await request(node, resolve(served, WEIGHTS), headers=user | {"Range": "bytes=0-99"})
+            assert (look.body, served.sent[WEIGHTS]) == (model[WEIGHTS][:100], 100)
             assert (await request(node, resolve(served, WEIGHTS), headers=user)).body == model[WEIGHTS]
             shown = [await node.call("GET", path, None, user) for path in ("/settings", "/tasks", "/history")]
         finally:
