@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from tests.integration.groups.test_hugging_face import delete_all
 from tests.support import nodes, processes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
@@ -27,7 +28,8 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
 
 
 @pytest_asyncio.fixture(loop_scope="module")
-async def model(tmp_path: Path) -> AsyncIterator[Hub]:
+async def model(cluster: Cluster, tmp_path: Path) -> AsyncIterator[Hub]:
+    await delete_all(cluster.nodes[0])
     async with hub(f"org/{tmp_path.name}", MODEL) as served:
         yield served
 
