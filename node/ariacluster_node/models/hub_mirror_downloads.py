@@ -64,6 +64,9 @@ Clients retry by themselves within this time, and would otherwise undo the user'
 COMMIT_CHARS = 8
 """A commit's files lie in a subfolder that is named after this many characters of its id."""
 
+MAX_OBSOLETE_BYTES = 1_000_000
+"""Files up to this size are deleted with the last commit that has them. Larger ones stay until their room is needed."""
+
 RECORD_TRIES = 5
 """How often a node tries to record a commit while other nodes change the same download."""
 
@@ -195,8 +198,8 @@ class HubMirrorDownloads:
         return [group for group, _ in self.known.groups_of(commit.repository) if self._is_download_of(commit, group)]
 
     def _is_download_of(self, commit: Commit, group: Task) -> bool:
-        """Return whether the group is the hub mirror's download of this commit's model, and not of a fork or another hub."""
-        return group.is_for_hub_mirror and group.spec.urls[0].lower() == _link_of(commit).lower()
+        """Return whether the hub mirror adds to this group for the commit's model. It leaves a user's copy alone."""
+        return group.is_cache and group.spec.urls[0].lower() == _link_of(commit).lower()
 
     async def restart(self, place: Place) -> None:
         """Begin a new attempt of a running download, which fetches this file again. Its other files resume."""
@@ -374,33 +377,51 @@ class HubMirrorDownloads:
         assert group is not None
         if commit:
             group = with_commit(group, commit)
-        listing = await self._extended_listing(known, group.listing, files, only_adds=only_adds)
+        listing = await self._extended_listing(known, group, files, only_adds=only_adds)
         spec = replace(self.credentials.decrypt(known.spec), headers=self.hub_choice.hub_mirror_headers())
         spec = self.credentials.encrypt(replace(spec, group=replace(group, listing=listing)))
         await self.replica.change(Sync(known.id, spec, spec_hash(known.spec), only_adds=only_adds))
 
     async def _extended_listing(
-        self, known: Task, listing: StoredListing, files: Mapping[str, Entry], *, only_adds: bool
+        self, known: Task, group: GroupSpec, files: Mapping[str, Entry], *, only_adds: bool
     ) -> StoredListing:
-        """Store and return a listing with these files added. If `known` has ended or gets none, drop those that it lacks."""
-        new_files = dict(files)
+        """Store and return a listing with these files added. If `known` has ended or gets none, drop those that it lacks.
+
+        `group` has the commits that `known` will have. The files of other commits give way, so that the listing doesn't grow
+        with each commit: small ones are dropped, and new files get the numbers of dropped ones.
+        """
+        listing, new_files, has_ended = group.listing, dict(files), known.state in FINAL
+        subfolders = {commit.id[:COMMIT_CHARS] for commit in group.commits}
         with closing(Draft(listing, self.clock.now())) as draft:
             for index in range(len(listing.pages)):
                 lacking = _Lacking(set(), set()) if only_adds else await self._lacking(known, index)
                 async for number, old in in_turns((await self.listings.page(listing, index)).items()):
                     entry = old
                     is_requested = new_files.pop(old.url, None) is not None
+                    is_forgotten = has_ended and old.path.partition("/")[0] not in subfolders
                     if is_requested:
                         # A file that the user has edited stays, and is only downloaded again if it counts as a new version.
                         changed_at = draft.listed_at if number in lacking.faulty else old.changed_at
                         entry = replace(old, is_dropped=False, changed_at=changed_at)
-                    elif number in lacking.numbers and (known.state in FINAL or not files):
+                    elif is_forgotten and old.is_dropped and new_files:
+                        entry = replace(new_files.popitem()[1], changed_at=draft.listed_at)
+                    elif number in lacking.numbers and (has_ended or not files):
                         # The file has failed, or was canceled or deleted. It is fetched again when a program asks for it.
                         entry = replace(old, is_dropped=True)
-                    draft.append(entry, is_changed=entry != old)
+                    elif is_forgotten and await self._is_obsolete(old, group):
+                        # With a new version, the entry counts as evicted, and its keeper deletes the file.
+                        entry = replace(old, is_dropped=True, changed_at=draft.listed_at)
+                    draft.append(entry, is_changed=entry != old, is_new=entry.url != old.url)
             for file in new_files.values():
                 draft.append_new(file)
             return await draft.store(self.listings)
+
+    async def _is_obsolete(self, file: Entry, group: GroupSpec) -> bool:
+        """Return whether a small file is known to be in none of a group's commits. The latest may have no tree yet."""
+        trees = [commit.tree for commit in group.commits[1:]]
+        if (file.size or 0) > MAX_OBSOLETE_BYTES or not all(trees):
+            return False
+        return not any([await self.known.may_have(tree, file) for tree in trees])
 
     async def _lacking(self, group: Task, index: int) -> _Lacking:
         """Ask the group's node which files it lacks on the listing's page with this index."""

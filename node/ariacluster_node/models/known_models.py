@@ -156,6 +156,11 @@ class KnownModels:
                 found.add(file.url)
         return found
 
+    async def may_have(self, tree: str, file: Entry) -> bool:
+        """Return whether a stored tree has a file with this content, or can't be read now."""
+        page = await self._page(tree)
+        return not page or (oid_of(file) or file.url) in page
+
     async def _read_commit(self, name: HubFolder, found: Record) -> Commit:
         """Return a commit with its whole tree, or if that is absent, with the files that its group lists."""
         repository = name._replace(revision=found.commit.id, path="")
