@@ -10,6 +10,9 @@ DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, 
 GIT_BLOB = "git-sha-1"
 """The kind of checksum that is a file's id in Git. It also covers a header with the file's size."""
 
+EMPTY_BLOB = f"{GIT_BLOB}=e69de29bb2d1d6434b8b29ae775ad8c2e48c5391"
+"""The checksum of an empty file in Git."""
+
 _IDENTIFYING = re.compile(rf"sha-256=[0-9a-f]{{64}}|{GIT_BLOB}=[0-9a-f]{{40}}")
 
 

@@ -22,6 +22,7 @@ from ariacluster.credential_detection import secrets_in_link, without_login
 from ariacluster.domain import aria2_options, task_validation
 from ariacluster.domain.aria2_options import live_options
 from ariacluster.domain.causes import http_status_in
+from ariacluster.domain.checksums import EMPTY_BLOB
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.settings import ClusterSettings
@@ -252,6 +253,9 @@ class GroupOrigin:
             try:
                 file = await self._fetch(number, entry, scopes, has_room, tries)
             except GatewayError as error:
+                # The hub mirror stores no empty files, but a model that has one must complete without the internet.
+                if (entry.size, entry.checksum) == (0, EMPTY_BLOB):
+                    return Downloaded(b"")
                 if error.kind in retry.SERVER_PROBLEMS or error.code == retry.LOGIN_FAILED:
                     scope = scopes.folder if error.code == retry.LOGIN_FAILED else scopes.server
                     self._count_refusal(scope, error, is_news=not has_failed)
