@@ -39,7 +39,7 @@ def adapt_to_disk(document: DocumentFile, destination: Path) -> DocumentFile:
     folder = escaped if has_control_file else "".join(f"{portable_name(name)}/" for name in names)
     if folder == document.folder:
         return document
-    files = tuple(StagedFile(folder + path.removeprefix(document.folder), name) for path, name in document.files)
+    files = tuple(file._replace(path=folder + file.path.removeprefix(document.folder)) for file in document.files)
     moved = frozenset(range(1, len(files) + 1))
     return replace(document, folder=folder, files=files, moved=moved, has_control_file=has_control_file)
 
@@ -116,8 +116,8 @@ def running_files(
         known = {**members, **{file.path: file for file in active}}
         unwritten = DetailFile("", "", 0, 0, selected=True, available=0)
         return tuple(
-            replace(known.get(path, unwritten), path=path, name=name, number=0)
-            for path, name in _metalink_files(document, members)
+            replace(known.get(file.path, unwritten), path=file.path, name=file.name, number=0)
+            for file in _metalink_files(document, members)
         )
     if document:
         return tuple(replace(file, name=document.files[file.number - 1].name) for file in active)
@@ -132,6 +132,6 @@ def _metalink_files(document: DocumentFile, members: Collection[str]) -> list[St
     """
     chosen = [file for file in document.files if file.path in members]
     signed = (file for file in chosen if file.path in document.signed and f"{file.path}.sig" not in members)
-    chosen = [*chosen, *(StagedFile(f"{path}.sig", f"{name}.sig") for path, name in signed)]
+    chosen = [*chosen, *(StagedFile(f"{file.path}.sig", f"{file.name}.sig") for file in signed)]
     named = map(StagedFile, (file.path for file in chosen), logical_paths(file.name for file in chosen))
     return sorted(named, key=lambda file: file.name.split("/"))

@@ -272,9 +272,15 @@ class FinishedDownloads:
         names, checksum = _names_of(request, staged), (request.checksum or "") if len(staged) == 1 else ""
         files = (
             ManifestFile(
-                name=name, size=size, modified=0, digests=hashed, checksum=checksum, is_public=request.is_public
+                name=name,
+                size=size,
+                modified=0,
+                digests=hashed,
+                checksum=checksum,
+                is_public=request.is_public,
+                is_from_home=file.is_from_home,
             )
-            for name, size, hashed in zip(names, sizes, digests, strict=True)
+            for file, name, size, hashed in zip(staged, names, sizes, digests, strict=True)
         )
         manifest = Manifest(
             id=secrets.token_hex(8),
@@ -312,6 +318,7 @@ class FinishedDownloads:
             files=tuple(FileEntry(at + file.name, file.size) for file in listed),
             manifest=manifest.id,
             attempt=manifest.attempt,
+            home_bytes=sum(file.size for file in manifest.files if file.is_from_home),
         )
         paths = tuple(file.path for file in listed)
         return Receipt(

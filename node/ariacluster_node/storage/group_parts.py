@@ -380,7 +380,7 @@ def with_error(row: ManifestFile | None, wanted: ManifestFile, error: str) -> Ma
 
 
 def with_version(row: ManifestFile, other: ManifestFile) -> ManifestFile:
-    """Return `row` with the version, attempt, validator and checksum of `other`, which has the same bytes."""
+    """Return `row` with the version, checksum and origin of `other`, which has the same bytes."""
     return replace(
         row,
         changed_at=other.changed_at,
@@ -388,6 +388,7 @@ def with_version(row: ManifestFile, other: ManifestFile) -> ManifestFile:
         validator=other.validator,
         checksum=other.checksum,
         is_public=row.is_public or other.is_public,
+        is_from_home=other.is_from_home,
         error="",
     )
 

@@ -173,6 +173,8 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     """The checksum that the download was verified with, as `TYPE=DIGEST`. It is used until the file has its `digests`."""
     is_public: bool = False
     """Whether the content is known to have come from its server without a secret, so that anybody could download it."""
+    is_from_home: bool = False
+    """Whether the task has found the content on a disk at home, instead of downloading it."""
     path: str = ""
     """The actual path below the download folder."""
     claim: int = 0
@@ -411,6 +413,8 @@ class StagedFile(NamedTuple):
     """Where the file is now, relative to the task's data folder."""
     name: str
     """The relative path that the file is meant to have once it is published."""
+    is_from_home: bool = False
+    """See `ManifestFile.is_from_home`."""
 
 
 class PublishRequest(NamedTuple):

@@ -47,6 +47,9 @@ from ariacluster_node.storage.transfer import IncomingFiles
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.listings import file_spec
 
+_FOUND = replace(NO_FILE, is_from_home=True)
+"""The beginning of the row of a file that the group finds at home."""
+
 _Choose = Callable[[Mapping[int, ManifestFile]], dict[int, Offer]]
 """A function that picks the files to fetch from another node.
 
@@ -96,7 +99,7 @@ class GroupPeers:
             return offers
 
         if self._may_inherit():
-            wanted = {n: row_for(self._group, entry, NO_FILE) for n, entry in lacking.items() if entry.checksum}
+            wanted = {n: row_for(self._group, entry, _FOUND) for n, entry in lacking.items() if entry.checksum}
             for number in await self.transfer.inherit(wanted):
                 del lacking[number]
         for member in self._senders():
@@ -194,7 +197,7 @@ class GroupContent:
             return
         in_the_way = (await self._transfer.space.forecast(await _identified(lacking))).overlaps
         for number in in_the_way:
-            wanted = row_for(self._group, lacking[number], replace(NO_FILE, size=lacking[number].size or 0))
+            wanted = row_for(self._group, lacking[number], replace(_FOUND, size=lacking[number].size or 0))
             if await self._transfer.borrow(number, wanted):
                 del lacking[number]
 
@@ -268,7 +271,7 @@ class GroupContent:
 
     def _row(self, entry: Entry, holder: Holder) -> ManifestFile:
         # The copy of a private file stays private, whatever link this group has.
-        return row_for(self._group, entry, replace(NO_FILE, size=holder.size, is_public=holder.holding.is_public))
+        return row_for(self._group, entry, replace(_FOUND, size=holder.size, is_public=holder.holding.is_public))
 
     async def _fetch_batch(self, holder: Holder, offers: Mapping[int, Offer]) -> dict[int, NewFile]:
         """Fetch small files of the holder's manifest in one request, and return those that have their checksums."""

@@ -63,6 +63,7 @@ class _Totals:
 
     files: int = 0
     size: int = 0
+    home_bytes: int = 0
     attempt: int = 0
     """The latest attempt that has downloaded any of the counted files."""
     kept: list[ManifestFile] = field(default_factory=list)
@@ -71,6 +72,7 @@ class _Totals:
     def add(self, row: ManifestFile) -> None:
         self.files += 1
         self.size += row.size
+        self.home_bytes += row.size if row.is_from_home else 0
         self.attempt = max(self.attempt, row.attempt)
 
 
@@ -239,6 +241,7 @@ class GroupRun:
             manifest=self._group.id,
             attempt=found.attempt,
             kept=kept_files(found.kept),
+            home_bytes=found.home_bytes,
         )
 
     def _incomplete_listing(self) -> GatewayError:

@@ -174,5 +174,5 @@ def _throttles(replica: Replica, task: Task, bandwidth: Bandwidth) -> tuple[Thro
 async def _stage(storage: DownloadStorage, task: Task, file: InventoryFile, checksum: str | None) -> None:
     """Make the received file the task's complete download, to be published as `file.path`. A `checksum` is verified."""
     await storage.finish_receiving(task.id, Inventory(files=(replace(file, path=_STAGED_PATH),)), checksum)
-    files = (StagedFile(_STAGED_PATH, file.path),)
+    files = (StagedFile(_STAGED_PATH, file.path, is_from_home=True),)
     await storage.sync(PublishRequest(task.id, task.attempt, "", content_hash(task.spec), files=files))

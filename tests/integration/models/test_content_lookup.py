@@ -101,7 +101,8 @@ async def test_removed_model_is_copied_instead_of_downloaded(cluster: Cluster, i
     async with upstream(cluster, files) as served:
         await remove(cluster, await add_on(cluster.nodes[0], cluster, served))
         sent = served.sent.copy()
-        await add_on(node, cluster, served, dir="again")
+        task = await add_on(node, cluster, served, dir="again")
+        assert (task["internet_bytes"], task["home_bytes"]) == (0, task["total_bytes"])
         assert served.sent == sent
         assert files_in(model_folder(node, served, "again")) == files
         assert not (model_folder(node, served, "again") / WEIGHTS).samefile(
@@ -122,11 +123,13 @@ async def test_single_files_and_models_share_content(cluster: Cluster) -> None:
     async with upstream(cluster, files) as served:
         # Only the delivered copy stays, so that one must know its checksum.
         task = await download(first, link_of(served), deliver_to=second.name, **single(files[WEIGHTS]))
+        assert (task["internet_bytes"], task["home_bytes"]) == (LARGE, 0)
         await stored_on(task, second)
         await remove(cluster, task)
         await add_on(first, cluster, served)
         task = await download(second, link_of(served, "tokenizer.json"), **single(files["tokenizer.json"]))
         assert cluster.path(task).name == "tokenizer.json"
+        assert (task["internet_bytes"], task["home_bytes"]) == (0, task["total_bytes"])
         assert cluster.path(task).read_bytes() == files["tokenizer.json"]
         assert served.sent[WEIGHTS] < 1.01 * LARGE
         assert served.sent["tokenizer.json"] < 1.01 * len(files["tokenizer.json"])
