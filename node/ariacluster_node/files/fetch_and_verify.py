@@ -182,7 +182,8 @@ class CopyFetcher:
         faults = findings.losses if task.is_group else findings.faults
         is_keeper_of_group = task.is_group and (copy is None or copy.is_keeper)
         away = next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None)
-        damage = away or next(iter(faults.values()), None) or (None if findings.files else self._files.unknown())
+        is_known = findings.files or not task.result.file_count
+        damage = away or next(iter(faults.values()), None) or (None if is_known else self._files.unknown())
         doubts = (message("copy.in_doubt", name=file.path) for file in findings.files.values() if file.is_doubted)
         if away:
             state = CopyState.AWAY

@@ -7,7 +7,7 @@ and an eviction that a user's copy or move has overtaken is refused. A node with
 import asyncio
 import time
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import closing, suppress
 from math import inf
 from typing import NamedTuple
@@ -15,7 +15,7 @@ from typing import NamedTuple
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.task import CopyState, Task
 from ariacluster.domain.task_spec import spec_hash
@@ -424,15 +424,27 @@ class MirrorCache:
         ]
         if not numbers:
             return
+        # Checks skip a row without a name. A full disk may refuse the change, and then needs the deletion all the more.
+        with suppress(Unavailable):
+            await self._change_rows(group_id, numbers, dropped, lambda row: replace(row, name=""))
         await self._files.delete(group_id, page=numbers)
         for number in numbers:
             self._reads.forget((group_id, number))
+        await self._change_rows(group_id, numbers, dropped, lambda _: NO_FILE)
+        self._reconciler.enqueue([group_id])
 
-        def without_file(number: int, row: ManifestFile | None) -> ManifestFile:
-            return row if row and row.changed_at > dropped[number].changed_at else NO_FILE
+    async def _change_rows(
+        self,
+        group_id: str,
+        numbers: list[int],
+        dropped: dict[int, ManifestFile],
+        change: Callable[[ManifestFile], ManifestFile],
+    ) -> None:
+        """Change these rows of `dropped` files, unless the group is gone, or has fetched the files again."""
+
+        def changed(number: int, row: ManifestFile | None) -> ManifestFile:
+            return row if row and row.changed_at > dropped[number].changed_at else change(row or NO_FILE)
 
         head = await self._files.from_manifests(lambda manifests: manifests.get(group_id))
         if head and group_id in self._replica.state.tasks:
-            await self._files.change_rows(head, numbers, without_file)
-            # A check between the two steps has reported the files as missing.
-            self._reconciler.enqueue([group_id])
+            await self._files.change_rows(head, numbers, changed)
