@@ -50,7 +50,6 @@ def test_attempt_goes_on_but_cannot_complete_with_an_evicted_file() -> None:
     [
         lambda _: [c.WantCopy("t", "b", CopyJob.USER)],
         lambda _: [c.WantCopy("t", "b", CopyJob.USER, replaces="a")],
-        lambda _: [c.WantCopy("t", "b", CopyJob.USER), c.CancelCopy("t", "b", CopyJob.USER)],
         lambda _: [c.RecordShare("t", 1 << 50)],
         lambda group: [edit(group, copies=1)],
         lambda group: [edit(group, deliver_to="b")],
@@ -62,4 +61,13 @@ def test_eviction_is_refused_once_a_user_wants_the_files(commands: Callable[[Tas
     cluster.download_on("a")
     assert cluster.task.is_cache
     assert not any(cluster.apply(*commands(cluster.task)))
+    assert cluster.apply(eviction(cluster.task)) == ["conflict"]
+
+
+def test_group_stays_the_users_after_a_move_there_and_back() -> None:
+    cluster = GroupCluster(group=MIRRORED, node="a")
+    cluster.download_on("a")
+    for source, target in [("a", "b"), ("b", "a")]:
+        cluster.apply(c.WantCopy("t", target, CopyJob.USER, replaces=source))
+        assert cluster.settle() == target
     assert cluster.apply(eviction(cluster.task)) == ["conflict"]
