@@ -422,7 +422,7 @@ def _placement_reason(task: Task, candidate: Candidate, strategy: Strategy) -> s
             parts.append("placement.rotation")
         case Strategy.RANDOM:
             parts.append("placement.random")
-    if task.data_node == candidate.id:
+    if task.data_node == candidate.id or member.folder in task.following_folders:
         parts.append("placement.data")
     elif task.node == candidate.id and task.attempt:
         parts.append("placement.before")

@@ -19,10 +19,11 @@ from .steps import PATIENCE_S, ask, completed, gone, mounted, task_when, user_fi
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(240)]
 
-SIZE = 32 << 20
+SIZE = 64 << 20
+"""Each connection then fetches several pieces, which finish in waves."""
 CONTENT = random.Random(1).randbytes(SIZE)
-SLOW = 400_000
-"""Bytes per second and connection."""
+SLOW = 600_000
+"""Bytes per second and connection, for all files together."""
 
 
 class Home:
@@ -39,7 +40,7 @@ class Home:
         halves = {"set/a.bin": CONTENT[: SIZE // 2], "set/b.bin": CONTENT[SIZE // 2 :]}
         self.files = halves if kind == "folder" else {"a.bin": CONTENT}
         self.web.put_folder("/set/", {path.removeprefix("set/"): data for path, data in halves.items()})
-        self.serve(SLOW * len(halves) // len(self.files) // 2)
+        self.serve(SLOW)
         first = self.cluster.nodes[0]
         if kind == "folder":
             answer = await ask(first, "POST", "/groups", {"url": self.web.url("/set/"), "defaults": fields})
@@ -51,7 +52,7 @@ class Home:
     def serve(self, rate: int | None) -> None:
         for path, data in self.files.items():
             self.web.put(f"/{path}", data)
-            self.web.throttle(f"/{path}", rate)
+            self.web.throttle(f"/{path}", rate and rate // len(self.files))
 
     async def downloader(self, asked: Node, besides: Node | None = None) -> Node:
         def runs(task: Any) -> bool:
