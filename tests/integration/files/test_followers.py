@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 from ariacluster_node.storage.followed_files import notes_in
@@ -131,7 +132,7 @@ async def test_sleeper_comes_back_and_follows_until_its_successor_dies(tmp_path:
         sleeper = await home.add(copies="all")
         follower = await home.follower(0.1)
         home.serve(SLOW // 4)
-        frozen = [await sleeper.aria2c(), (await sleeper.aria2c()).parent()]
+        frozen = [await sleeper.aria2c(), psutil.Process(sleeper.process.pid)]
         for process in frozen:
             process.send_signal(signal.SIGSTOP)
         try:
