@@ -39,6 +39,7 @@ class FollowerSteps(Steps):
     """The network damages no pieces, because TLS prevents that, and nobody has digests of a running download."""
 
     weights = {"change": 4, "pause": 0.5, "edit": 0.5, "progress": 12, "wait": 1}  # noqa: RUF012
+    weights |= {"cancel": 0.3, "retry": 1, "remove": 0.3, "copy": 0.5, "unmount": 0.5}
     weights |= {"kill": 2, "power_cut": 3, "sleep": 2, "crash": 2, "cut": 1, "drain": 1}
     weights |= {"lag": 1, "slow": 1, "disk_error": 0.5, "lose_downloader": 4}
     _disks: FollowerDisks
