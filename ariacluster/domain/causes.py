@@ -184,7 +184,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
         "unavailable.offline",
         "cluster.offline",
         "cluster.offline_waiting",
-        "cluster.offline_restarted",
+        "cluster.offline_moved",
     ),
     Cause.NODE_GONE: ("cluster.offline_for_good",),
     Cause.MAJORITY_GONE: ("cluster.recover_hint",),

@@ -83,7 +83,7 @@ class Bench:
         assert download.status != "error", download
         assert (await self.downloader.poll())[GID].files == download.files
         return await asyncio.to_thread(
-            lambda: {name: (self.folder / path).read_bytes() for path, name in download.files}
+            lambda: {file.name: (self.folder / file.path).read_bytes() for file in download.files}
         )
 
 

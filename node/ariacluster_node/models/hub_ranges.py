@@ -8,7 +8,6 @@ from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.hub_links import HubFolder
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.messages import message
 from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
@@ -106,7 +105,7 @@ class HubRanges:
             raise Unavailable("failure.no_resume")
         if sent_size not in (None, size):
             response.close()
-            raise Unavailable(message("failure.listed_size", listed=size, sent=sent_size))
+            raise Unavailable("failure.listed_size", listed=size, sent=sent_size)
         return response
 
     def _check_cap(self) -> None:

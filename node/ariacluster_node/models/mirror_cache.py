@@ -169,7 +169,7 @@ class MirrorCache:
         for number, file in wanted.items():
             if file.id[0] in dropped:
                 name, changed_at = f"{group.spec.out}/{entries[number].path}", entries[number].changed_at
-                row = replace(file.row, name=name, changed_at=changed_at, attempt=group.attempt)
+                row = replace(file.row, name=name, changed_at=changed_at, attempt=group.attempt, is_from_home=True)
                 moved[number] = self._files.as_new_file(row)
         if moved:
             await self._files.publish_part(head, moved)

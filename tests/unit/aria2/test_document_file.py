@@ -17,6 +17,7 @@ from ariacluster_node.aria2 import file_lists
 from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.aria2.download_options import Aria2Job, options_of
 from ariacluster_node.aria2.file_lists import adapt_to_disk
+from ariacluster_node.storage.interface import StagedFile
 from tests.support.servers.torrent import Bencodable, bencode
 
 PARTS = [
@@ -92,7 +93,7 @@ def test_only_changed_paths_are_passed_to_aria2() -> None:
 
 
 def test_single_file_of_a_torrent_is_renamed_on_every_disk() -> None:
-    assert torrent("Why?.mkv").files == (("Why_.mkv", "Why?.mkv"),)
+    assert torrent("Why?.mkv").files == (StagedFile("Why_.mkv", "Why?.mkv"),)
 
 
 def test_padding_files_still_share_their_path() -> None:
@@ -103,7 +104,7 @@ def test_padding_files_still_share_their_path() -> None:
 def test_folder_is_renamed_only_if_the_disk_refuses_it(monkeypatch: pytest.MonkeyPatch, accepts: bool) -> None:
     monkeypatch.setattr(file_lists, "accepts_file", lambda *_: accepts)
     document = adapt_to_disk(torrent("Why?", "a"), Path("/staging"))
-    assert document.files == (("Why?/a" if accepts else "Why_/a", "Why?/a"),)
+    assert document.files == (StagedFile("Why?/a" if accepts else "Why_/a", "Why?/a"),)
     chosen = [options(document).get(name) for name in ("index-out", "check-integrity")]
     assert chosen == ([None, None] if accepts else [["1=./Why_/a"], "true"])
 
@@ -117,7 +118,7 @@ def test_folder_on_windows_has_the_name_of_its_control_file_if_possible(
 ) -> None:
     monkeypatch.setattr(host_paths, "sys", SimpleNamespace(platform="win32"))
     document = adapt_to_disk(torrent(name, "aux"), Path("/staging"))
-    assert document.files == ((f"{folder}/_aux", f"{name}/aux"),)
+    assert document.files == (StagedFile(f"{folder}/_aux", f"{name}/aux"),)
     assert (options(document)["index-out"], document.has_control_file) == ([f"1=./{folder}/_aux"], has_control_file)
     assert adapt_to_disk(document, Path("/staging")) == document
 
