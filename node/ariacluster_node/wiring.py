@@ -15,6 +15,7 @@ from typing import Any
 
 from aiohttp import web
 
+from ariacluster.domain.hub_links import HubFolder
 from ariacluster.domain.member import MachineKind, Member
 from ariacluster.domain.task import TaskState
 from ariacluster.node_settings import Settings
@@ -82,6 +83,7 @@ from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.models.hf_cache_reconciler import HfCacheReconciler
+from ariacluster_node.models.hub_access import HubAccess
 from ariacluster_node.models.hub_catalog import HubCatalog
 from ariacluster_node.models.hub_mirror import HubMirror
 from ariacluster_node.models.hub_mirror_downloads import HubMirrorDownloads
@@ -469,8 +471,15 @@ class Wiring:
             replica, adapters.stored_files, self.listings, self.folder_reconciler, clock, self.hub_choice.default_hub
         )
         adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
-        # The catalog and the worker are created later, because they depend on the lookup.
-        blobs = CachedBlobs(settings.hf_cache_folder, lambda kind, name: self.hub_catalog.is_public(kind, name))
+        hub_access = HubAccess(adapters.lister, self.localhost_permits)
+        blobs = CachedBlobs(
+            settings.hf_cache_folder,
+            settings.data_folder / "public-repositories",
+            lambda kind, name: hub_access.is_public(
+                HubFolder(self.hub_choice.trusted_address(), kind, name, "main", "")
+            ),
+        )
+        # The worker is created later, because it depends on the lookup.
         self.content_lookup: ContentLookup = ContentLookup(
             replica,
             adapters.stored_files,

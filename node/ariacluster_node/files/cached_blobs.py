@@ -17,14 +17,11 @@ from ariacluster.host.files import fstat
 from ariacluster.timing import loop_time
 from ariacluster_node.storage.interface import Holding
 from ariacluster_node.storage.open_files import LocalFile
-from ariacluster_node.storage.safe_paths import fingerprint_of, open_regular
+from ariacluster_node.storage.safe_paths import fingerprint_of, open_regular, write_durably
 from ariacluster_node.system.shared_calls import SharedCalls
 
-HUB_WAIT_S = 1.5
-"""Seconds that a search waits for the hub. The answer that comes later counts for the next search."""
-
-REFUSAL_S = 60.0
-"""Seconds until the hub is asked again about a repository that it has not called public. It may just have been unreachable."""
+ANSWER_S = 60.0
+"""Seconds until the hub is asked again about a repository. Its last answer counts until it gives another one."""
 
 _REPOSITORY = re.compile(r"(?:models|datasets|spaces)--\w[\w.-]*", re.ASCII)
 """Matches the name of a repository's folder: its kind, and its id with `--` for `/`."""
@@ -33,25 +30,38 @@ _REPOSITORY = re.compile(r"(?:models|datasets|spaces)--\w[\w.-]*", re.ASCII)
 class CachedBlobs:
     """The blobs in the folder `cache`; none if that is None.
 
-    `is_public` gets the kind and the id of a repository, and asks the hub whether anybody may download it.
+    `is_public` gets the kind and the id of a repository, and asks the hub whether anybody may download it; None is no answer.
+    The file `record` lists the public repositories, for a start without the internet.
     """
 
-    def __init__(self, cache: Path | None, is_public: Callable[[str, str], Awaitable[bool]]) -> None:
+    def __init__(
+        self, cache: Path | None, record: Path, is_public: Callable[[str, str], Awaitable[bool | None]]
+    ) -> None:
         self.questions = SharedCalls[str, None]()
         """The running requests to the hub, by the name of the repository's folder."""
         self._cache = cache
+        self._record = record
+        self._record_lock = asyncio.Lock()
         self._is_public = is_public
         self._public: set[str] = set()
-        self._refused_until: dict[str, float] = {}
+        self._answered_at: dict[str, float] = {}
+        if cache:
+            with suppress(OSError, UnicodeError):
+                self._public.update(record.read_text(encoding="ascii").split())
 
-    async def find(self, checksums: Collection[str]) -> list[Holding]:
-        """Return the blobs of public repositories that are named after one of these checksums."""
+    async def find(self, checksums: Collection[str], deadline: float) -> list[Holding]:
+        """Return the blobs of public repositories that are named after one of these checksums.
+
+        It waits for the hub until the loop time `deadline`. An answer that comes later counts for the next search.
+        """
         if self._cache is None:
             return []
         blobs = await asyncio.to_thread(_scan, self._cache, checksums)
-        unknown = {blob.repository for blob in blobs} - self._public
-        if due := [name for name in unknown if self._refused_until.get(name, -inf) < loop_time()]:
-            await asyncio.wait([self.questions.start(name, self._ask_hub) for name in due], timeout=HUB_WAIT_S)
+        repositories = {blob.repository for blob in blobs}
+        due = (name for name in repositories if self._answered_at.get(name, -inf) + ANSWER_S < loop_time())
+        questions = {name: self.questions.start(name, self._ask_hub) for name in due}
+        if awaited := [questions[name] for name in questions.keys() - self._public]:
+            await asyncio.wait(awaited, timeout=deadline - loop_time())
         return [blob for blob in blobs if blob.repository in self._public]
 
     def open(self, blob: Holding) -> LocalFile:
@@ -66,10 +76,15 @@ class CachedBlobs:
 
     async def _ask_hub(self, repository: str) -> None:
         kind, _, name = repository.partition("--")
-        if await self._is_public(kind, name.replace("--", "/")):
-            self._public.add(repository)
-        else:
-            self._refused_until[repository] = loop_time() + REFUSAL_S
+        is_public = await self._is_public(kind, name.replace("--", "/"))
+        if is_public is None:
+            return
+        self._answered_at[repository] = loop_time()
+        if is_public != (repository in self._public):
+            self._public ^= {repository}
+            async with self._record_lock:
+                with suppress(OSError):
+                    await asyncio.to_thread(write_durably, self._record, "\n".join(sorted(self._public)).encode())
 
 
 def _scan(cache: Path, checksums: Collection[str]) -> list[Holding]:

@@ -41,11 +41,14 @@ from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.system.shared_calls import SharedCalls
 
-MIN_WAIT_S, MAX_WAIT_S = 2.0, 12.0
+MIN_WAIT_S, MAX_WAIT_S = 2.5, 12.0
 """Seconds that a search waits for a node. A disk that has spun down needs about ten, which only pays for a large download."""
 
 BYTES_PER_WAIT_S = 100_000_000
 """A search waits one more second for each so many bytes that it may save."""
+
+REPLY_S = 0.5
+"""A node stops waiting for its hub this many seconds before the search gives up, so that the rest of its answer counts."""
 
 POLL_S = 0.5
 """Seconds between two searches of a task that waits for another download."""
@@ -127,8 +130,8 @@ class ContentLookup:
         found = Found({}, {})
         wanted = tuple(dict.fromkeys(filter(identifies_content, checksums)))
         for start in range(0, len(wanted), MAX_CHECKSUMS):
-            request = ContentRequest(wanted[start : start + MAX_CHECKSUMS])
-            async for member, answer in self._answers(request, size):
+            request = ContentRequest(wanted[start : start + MAX_CHECKSUMS], size)
+            async for member, answer in self._answers(request):
                 async for holding in in_turns(answer.holdings):
                     found.holders.setdefault(holding.checksum, []).append(Holder(member, holding))
                 for arriving in answer.arriving:
@@ -137,18 +140,18 @@ class ContentLookup:
 
     async def holders_of(self, checksum: str, size: int) -> AsyncGenerator[Holder, None]:
         """Yield the files that have this checksum and size, those of the fastest node first, for a client that waits."""
-        async with aclosing(self._answers(ContentRequest((checksum,)), size)) as answers:
+        async with aclosing(self._answers(ContentRequest((checksum,), size))) as answers:
             async for member, answer in answers:
                 for holding in answer.holdings:
                     if (holding.checksum, holding.size) == (checksum, size):
                         yield Holder(member, holding)
 
-    async def _answers(self, request: ContentRequest, size: int) -> AsyncGenerator[tuple[Member, ContentAnswer], None]:
+    async def _answers(self, request: ContentRequest) -> AsyncGenerator[tuple[Member, ContentAnswer], None]:
         """Ask all nodes at once. Yield the answer of this node first, and the others as they come."""
         self._overdue = {node: call for node, call in self._overdue.items() if not call.done()}
         members = [member for member in self._replica.state.members.values() if self._may_ask(member.id)]
         calls = {self._requests.start((member.id, request), self._ask): member for member in members}
-        deadline = loop_time() + min(MIN_WAIT_S + size / BYTES_PER_WAIT_S, MAX_WAIT_S)
+        deadline = _deadline_of(request)
         while calls:
             own = [call for call, member in calls.items() if member.id == self._replica.node_id]
             awaited = own or list(calls)
@@ -227,7 +230,7 @@ class ContentLookup:
         checksums = set(filter(identifies_content, request.checksums))
         # The downloads come first, so that one that ends meanwhile is among the files.
         arriving = tuple(self._arriving(checksums))
-        holdings = await self._blobs.find(checksums)
+        holdings = await self._blobs.find(checksums, _deadline_of(request) - REPLY_S)
         # The cache counts even if the download folder is away.
         with suppress(AriaClusterError):
             holdings = await self._stored(checksums) + holdings
@@ -336,6 +339,11 @@ class Turn:
         if loop_time() >= self._deadline:
             self.waits_for = ""
         return bool(self.waits_for)
+
+
+def _deadline_of(request: ContentRequest) -> float:
+    """Return the loop time at which a search that begins now gives up."""
+    return loop_time() + min(MIN_WAIT_S + request.size / BYTES_PER_WAIT_S, MAX_WAIT_S)
 
 
 def _ref_of(holder: Holder, kind: FilesKind) -> FilesRef:

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.causes import Cause, causes_in
-from ariacluster.domain.errors import AriaClusterError, ListingFailed, Overloaded
+from ariacluster.domain.errors import ListingFailed, Overloaded
 from ariacluster.domain.hub_links import SOURCE, HubFolder
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
@@ -125,17 +125,6 @@ class HubCatalog:
             except ListingFailed as error:
                 if Cause.REPOSITORY_GATED in causes_in(error.message):
                     raise
-
-    async def is_public(self, kind: str, name: str) -> bool:
-        """Return whether the hub says that anybody may download this repository. It is asked without a token."""
-        repository = HubFolder(self._hub_choice.trusted_address(), kind, name, "main", "")
-        spec = TaskSpec(urls=(repository.api_link("revision"),), options=_OPTIONS)
-        try:
-            body = await self._lister.read_page(spec, "GET", local_servers=await self._local_servers(spec))
-            info = msgspec.json.decode(body, type=dict[str, Any])
-        except (AriaClusterError, msgspec.MsgspecError):
-            return False
-        return "sha" in info and not (info.get("private") or info.get("gated") or info.get("disabled"))
 
     async def _local_servers(self, spec: TaskSpec) -> tuple[str, ...]:
         """Return the hub's server if it runs on this machine. Requests to it are allowed, because an owner has chosen it."""

@@ -313,6 +313,8 @@ class ContentRequest(msgspec.Struct, frozen=True):
     """The question which of these checksums a node has, or is downloading."""
 
     checksums: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_CHECKSUMS)]
+    size: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """The bytes of the wanted content, if known. They decide how long the answer may take."""
 
 
 class Holding(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -27,6 +27,7 @@ from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
 from tests.support.servers.hub import Hub, hub
+from tests.support.servers.scripted import Request, Response
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -241,3 +242,16 @@ async def test_mirror_serves_a_cached_blob_only_if_it_is_intact(cluster: Cluster
         served.is_gated = True
         later = served.commit(files)
         assert (await request(second, resolve(served, "intact", later), headers=headers)).error[1] == "GatedRepo"
+
+
+async def test_search_waits_for_a_slow_hub(cluster: Cluster) -> None:
+    async def slowly(request: Request) -> Response:
+        await asyncio.sleep(1.7 if "/revision/" in request.path else 0)
+        return served.answer(request)
+
+    files, (first, second) = new_model(), cluster.nodes
+    async with upstream(cluster, files) as served:
+        served.site.script = slowly
+        put_blob(second, served, files[WEIGHTS], files[WEIGHTS])
+        await add_on(first, cluster, served)
+        assert not served.sent[WEIGHTS]

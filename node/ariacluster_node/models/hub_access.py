@@ -1,0 +1,49 @@
+"""Ask a hub who may have a repository's files, before the node hands out content that it has from elsewhere."""
+
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ariacluster.domain.causes import Cause, causes_in
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.hub_links import HubFolder
+from ariacluster.domain.task_spec import TaskSpec
+from ariacluster_node.sources.interface import Lister
+from ariacluster_node.tasks.localhost_permits import LocalhostPermits
+
+_OPTIONS = {"connect-timeout": "8", "timeout": "8"}
+
+_REFUSALS = {Cause.LOGIN_NEEDED, Cause.NOT_FOUND, Cause.NO_REPOSITORY, Cause.REPOSITORY_GATED}
+
+
+@dataclass(frozen=True)
+class HubAccess:
+    """Sends questions to hubs that an owner has chosen."""
+
+    lister: Lister
+    localhost_permits: LocalhostPermits
+
+    async def is_public(self, repository: HubFolder) -> bool | None:
+        """Ask without a token whether anybody may download the repository. Return None if the hub gives no answer."""
+        link = repository._replace(path="").api_link("revision")
+        try:
+            info = msgspec.json.decode(await self._request(TaskSpec(urls=(link,)), "GET"), type=dict[str, Any])
+        except AriaClusterError as error:
+            return False if causes_in(error.message) & _REFUSALS else None
+        except msgspec.MsgspecError:
+            return None
+        return "sha" in info and not (info.get("private") or info.get("gated") or info.get("disabled"))
+
+    async def would_send(self, file: TaskSpec) -> bool:
+        """Return whether the hub would answer this request with a file."""
+        try:
+            await self._request(file, "HEAD")
+        except AriaClusterError:
+            return False
+        return True
+
+    async def _request(self, spec: TaskSpec, method: str) -> bytes:
+        spec = replace(spec, options=_OPTIONS | dict(spec.options))
+        return await self.lister.read_page(spec, method, local_servers=await self.localhost_permits.own_servers(spec))
