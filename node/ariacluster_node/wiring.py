@@ -495,6 +495,7 @@ class Wiring:
             self.folder_reconciler.fetcher.context,
             self.listings,
             self.content_lookup,
+            hub_access,
             self.hub_choice.default_hub,
         )
         self.speed_shares = SpeedShares(replica, self.node_status, clock)

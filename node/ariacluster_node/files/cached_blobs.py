@@ -15,6 +15,7 @@ from pathlib import Path
 from ariacluster.domain.errors import AriaClusterError, NotFound
 from ariacluster.host.files import fstat
 from ariacluster.timing import loop_time
+from ariacluster_node.files.content_copies import if_unchanged
 from ariacluster_node.storage.interface import Holding
 from ariacluster_node.storage.open_files import LocalFile
 from ariacluster_node.storage.safe_paths import fingerprint_of, open_regular, write_durably
@@ -68,11 +69,7 @@ class CachedBlobs:
         """Open a blob that `find` has returned. Raises `NotFound` if it has changed since, and `OSError`. Blocking."""
         if self._cache is None or blob.repository not in self._public:
             raise NotFound("peer.no_file")
-        file = _open(self._cache, blob.repository, blob.checksum)
-        if fingerprint_of(fstat(file.descriptor)) != blob.fingerprint:
-            file.close()
-            raise NotFound("peer.no_file")
-        return file
+        return if_unchanged(_open(self._cache, blob.repository, blob.checksum), blob)
 
     async def _ask_hub(self, repository: str) -> None:
         kind, _, name = repository.partition("--")

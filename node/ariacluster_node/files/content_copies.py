@@ -7,10 +7,12 @@ from typing import TypeVar
 
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound
+from ariacluster.host.files import fstat
 from ariacluster_node.files.peer_transfers import PeerSource
 from ariacluster_node.storage.checked_files import read_in_thread
-from ariacluster_node.storage.interface import BLOCK_BYTES, Incoming, Inventory, InventoryFile, Source
+from ariacluster_node.storage.interface import BLOCK_BYTES, Holding, Incoming, Inventory, InventoryFile, Source
 from ariacluster_node.storage.open_files import LocalFile
+from ariacluster_node.storage.safe_paths import fingerprint_of
 from ariacluster_node.storage.transfer import PIECE_BYTES, Mismatch, block_digests, whole_file
 from ariacluster_node.system.check_meter import checking, count_checked
 
@@ -57,6 +59,15 @@ class HeldFile(Source):
         except AriaClusterError as error:
             self.error = error
             raise
+
+
+def if_unchanged(file: LocalFile, holding: Holding) -> LocalFile:
+    """Return the file if it is still as it was offered. Otherwise, close it and raise `NotFound`."""
+    status = fstat(file.descriptor)
+    if (status.st_size, fingerprint_of(status)) != (holding.size, holding.fingerprint):
+        file.close()
+        raise NotFound("peer.no_file")
+    return file
 
 
 async def copy_content(

@@ -1,11 +1,12 @@
 """Find content by its checksum on the disks at home, and read it, whichever download or program has put it there.
 
 A checksum is no permission. A node offers the files of listed downloads, which everybody who may add a download or use the hub
-mirror may read anyway. Of other files, it offers only those that anybody could download.
+mirror may read anyway. Of other files, it offers only those that anybody could download. The exception is the user's
+own file at a path that the request names: the asking node decides whether its download may take that.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from contextlib import aclosing, closing, suppress
 from typing import NamedTuple
 
@@ -20,7 +21,7 @@ from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.cached_blobs import CachedBlobs
-from ariacluster_node.files.content_copies import HeldFile, has_checksum, read_pieces
+from ariacluster_node.files.content_copies import HeldFile, has_checksum, if_unchanged, read_pieces
 from ariacluster_node.files.peer_transfers import PeerSource
 from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import drop_oldest
@@ -37,6 +38,7 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.manifests import Fate, Manifests
 from ariacluster_node.storage.open_files import LocalFile
+from ariacluster_node.storage.safe_paths import fingerprint_of
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.system.shared_calls import SharedCalls
@@ -122,15 +124,17 @@ class ContentLookup:
 
     # -- ask ------------------------------------------------------------------------------------------------------
 
-    async def find(self, checksums: Iterable[str], size: int = 0) -> Found:
+    async def find(self, checksums: Iterable[str], size: int = 0, paths: Mapping[str, str] | None = None) -> Found:
         """Return where these checksums are at home. Nodes that fail or hang count as having nothing.
 
-        `size` is the bytes of the wanted content, if known. It decides how long the search waits for a node.
+        `size` is the bytes of the wanted content, if known. It decides how long the search waits for a node. `paths` has
+        the destination of each checksum, where the user's own file may lie on any node.
         """
         found = Found({}, {})
         wanted = tuple(dict.fromkeys(filter(identifies_content, checksums)))
         for start in range(0, len(wanted), MAX_CHECKSUMS):
-            request = ContentRequest(wanted[start : start + MAX_CHECKSUMS], size)
+            some = wanted[start : start + MAX_CHECKSUMS]
+            request = ContentRequest(some, size, tuple(paths[checksum] for checksum in some) if paths else ())
             async for member, answer in self._answers(request):
                 async for holding in in_turns(answer.holdings):
                     found.holders.setdefault(holding.checksum, []).append(Holder(member, holding))
@@ -188,23 +192,13 @@ class ContentLookup:
             return await self._files.small_files(request)
         return await self._peers.fetch_batch(member, request)
 
-    async def unlisted_file(self, path: str, checksum: str) -> HeldFile | None:
-        """Return the user's own file at this path below the download folder, if it has the checksum and may be taken.
-
-        In a locked cluster, it may not: a token gives access to the downloads, but not to the other files in their folder.
-        """
-        if self._replica.state.lock is not None:
-            return None
-        with suppress(AriaClusterError):
-            size = await read_in_thread(self._size_of_unlisted, path)
-            file = HeldFile(size, lambda: self._files.open_unlisted(path))
-            if await has_checksum(file, size, checksum):
-                return file
-        return None
-
-    def _size_of_unlisted(self, path: str) -> int:
-        with closing(self._files.open_unlisted(path)) as file:
-            return fstat(file.descriptor).st_size
+    async def is_proved(self, holder: Holder) -> bool:
+        """Let the holder hash its file, once, and return whether that has its checksum."""
+        try:
+            await self._ask_for_proof(holder)
+        except AriaClusterError:
+            return False
+        return True
 
     async def read(self, holder: Holder, span: range) -> AsyncGenerator[bytes, None]:
         """Yield these bytes of a holder's file. Raises `AriaClusterError`, after which the caller may try another holder.
@@ -234,8 +228,19 @@ class ContentLookup:
         # The cache counts even if the download folder is away.
         with suppress(AriaClusterError):
             holdings = await self._stored(checksums) + holdings
+            if request.paths:
+                holdings += await read_in_thread(self._users_files, request)
         undamaged = [holding async for holding in in_turns(holdings) if self._verdicts.get(holding, True)]
         return ContentAnswer(tuple(undamaged), arriving)
+
+    def _users_files(self, request: ContentRequest) -> list[Holding]:
+        """Return the user's own files at the paths of the request, without reading them. Blocking."""
+        holdings = []
+        for checksum, path in zip(request.checksums, request.paths, strict=False):
+            with suppress(OSError, AriaClusterError), closing(self._files.open_unlisted(path)) as file:
+                status = fstat(file.descriptor)
+                holdings.append(Holding(checksum, status.st_size, fingerprint_of(status), is_public=False, path=path))
+        return holdings
 
     async def _stored(self, checksums: Collection[str]) -> list[Holding]:
         """Return the files with these checksums in the download folder that may be offered, and don't look changed."""
@@ -283,7 +288,8 @@ class ContentLookup:
             raise NotFound("peer.no_file") from None
         if not identifies_content(holding.checksum):
             raise NotFound("peer.no_file")
-        if ref.kind is FilesKind.PROVEN_CONTENT:
+        # Nobody gets a user's own file without knowing its checksum.
+        if ref.kind is FilesKind.PROVEN_CONTENT or holding.path:
             await self._prove(holding)
         return self._held(holding)
 
@@ -294,6 +300,8 @@ class ContentLookup:
         """Open an offered file of this node. Raises `NotFound` if its place has other content by now. Blocking."""
         if holding.repository:
             return self._blobs.open(holding)
+        if holding.path:
+            return if_unchanged(self._files.open_unlisted(holding.path), holding)
         file = self._files.open_now(holding.manifest, holding.number)
         if (file.entry.checksum, file.entry.size) != (holding.checksum, holding.size):
             file.close()

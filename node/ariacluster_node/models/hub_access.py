@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from ariacluster.credential_detection import without_login
 from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.hub_links import HubFolder
@@ -27,7 +28,7 @@ class HubAccess:
 
     async def is_public(self, repository: HubFolder) -> bool | None:
         """Ask without a token whether anybody may download the repository. Return None if the hub gives no answer."""
-        link = repository._replace(path="").api_link("revision")
+        link = without_login(repository._replace(path="").api_link("revision"))
         try:
             info = msgspec.json.decode(await self._request(TaskSpec(urls=(link,)), "GET"), type=dict[str, Any])
         except AriaClusterError as error:

@@ -315,10 +315,12 @@ class ContentRequest(msgspec.Struct, frozen=True):
     checksums: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_CHECKSUMS)]
     size: Annotated[int, msgspec.Meta(ge=0)] = 0
     """The bytes of the wanted content, if known. They decide how long the answer may take."""
+    paths: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_CHECKSUMS)] = ()
+    """For each checksum: a path below the download folder at which the user's own file may have it; empty for none."""
 
 
 class Holding(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A file that a node offers for a checksum: a row of a manifest, or a blob in its cache of Hugging Face."""
+    """A file that a node offers for a checksum: a row of a manifest, a blob in its cache of Hugging Face, or the user's own."""
 
     checksum: str
     size: Annotated[int, msgspec.Meta(ge=0, le=1 << 50)]
@@ -333,6 +335,8 @@ class Holding(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """See `ManifestFile.is_public`."""
     changed_at: int = 0
     """See `ManifestFile.changed_at`."""
+    path: str = ""
+    """For the user's own file, which no manifest knows: its path below the download folder."""
 
 
 class Arriving(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -33,6 +33,7 @@ from ariacluster_node.aria2.interface import Detail, Download, Downloader, Job
 from ariacluster_node.files.running_files import MAX_OPEN_FILES, next_gap, pieces_of, segments_of
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFileClient, SmallFileClients
+from ariacluster_node.models.hub_access import HubAccess
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import drop_oldest
 from ariacluster_node.state.origin_servers import origin_of
@@ -107,6 +108,7 @@ class OriginContext:
     settings: Callable[[], ClusterSettings]
     on_change: Callable[[], None]
     """Called when a group has changed, so that the worker polls the downloads soon."""
+    hub_access: HubAccess
     default_hub: str
     """The value of `HF_ENDPOINT` in this node's environment."""
 

@@ -11,13 +11,15 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ariacluster.credential_detection import is_public_request
+from ariacluster.credential_detection import has_same_route, is_public_request
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.checksums import identifies_content, start_hash
 from ariacluster.domain.errors import AriaClusterError, Unavailable
+from ariacluster.domain.hub_links import HubFolder
 from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.files.content_copies import copy_content
 from ariacluster_node.files.content_lookup import ContentLookup, Found, Holder, Turn
 from ariacluster_node.files.group_transfer import (
@@ -46,6 +48,7 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.transfer import IncomingFiles
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.listings import file_spec
+from ariacluster_node.worker.group_origin import OriginContext
 
 _FOUND = replace(NO_FILE, is_from_home=True)
 """The beginning of the row of a file that the group finds at home."""
@@ -149,17 +152,26 @@ class GroupPeers:
 class GroupContent:
     """Finds the files of one attempt of a group by their checksums. The methods raise `Unavailable` if this disk fails.
 
-    The secrets of `group` must be decrypted. `default_hub` is the node's `HF_ENDPOINT`.
+    The secrets of `group` must be decrypted.
     """
 
     def __init__(
-        self, context: TransferContext, lookup: ContentLookup, transfer: GroupTransfer, group: Task, default_hub: str
+        self,
+        context: TransferContext,
+        lookup: ContentLookup,
+        transfer: GroupTransfer,
+        group: Task,
+        origins: OriginContext,
     ) -> None:
         self._context = context
         self._lookup = lookup
         self._transfer = transfer
         self._group = group
-        self._default_hub = default_hub
+        self._default_hub = origins.default_hub
+        self._hub_access = origins.hub_access
+        self._is_public_model: bool | None = None
+        """The hub's answer, once it has been asked."""
+        self._question_lock = asyncio.Lock()
         self._wanted: dict[str, bool] = {}
         """The checksums of the files in progress, each with whether it is left to the server."""
         self._turns: dict[int, Turn] = {}
@@ -182,23 +194,40 @@ class GroupContent:
         """Note that a file has been published or given up, so that no other download waits for it any more."""
         self._wanted.pop(checksum or "", None)
 
-    def is_public(self, entry: Entry) -> bool:
+    def _repository(self) -> HubFolder | None:
+        """Return the group's repository, if a trusted hub has listed its files."""
+        return genuine_repository(self._group, self._context.replica.state, self._default_hub)
+
+    async def is_public(self, entry: Entry) -> bool:
         """Return `ManifestFile.is_public` for a file that has come from its server. Without a checksum, it doesn't matter."""
         spec = self._group.spec
-        return bool(entry.checksum) and is_public_request(spec) and is_public_request(file_spec(spec, entry))
+        if not entry.checksum:
+            return False
+        if is_public_request(spec) and is_public_request(file_spec(spec, entry)):
+            return True
+        # A user who is logged in sends a token for public models, too. The question must not bypass a proxy.
+        if not (repository := self._repository()) or not has_same_route(spec, TaskSpec(urls=())):
+            return False
+        async with self._question_lock:
+            if self._is_public_model is None:
+                self._is_public_model = bool(await self._hub_access.is_public(repository))
+        return self._is_public_model
+
+    async def _may_take_users_file(self, entry: Entry) -> bool:
+        """Return whether the group may take a file of the user that has this entry's path and checksum.
+
+        A token gives no access to the user's files. So in a locked cluster, a trusted hub must be ready to send the same file.
+        """
+        if self._context.replica.state.lock is None:
+            return True
+        return bool(self._repository()) and await self._hub_access.would_send(file_spec(self._group.spec, entry))
 
     async def borrow(self, lacking: dict[int, Entry]) -> None:
-        """Take the user's own files that have the paths and checksums of `lacking` files, and remove those from `lacking`.
-
-        A token gives no access to the user's files. So in a locked cluster, a trusted hub must have listed the checksums.
-        """
-        state = self._context.replica.state
-        if state.lock is not None and not genuine_repository(self._group, state, self._default_hub):
-            return
+        """Take the user's own files that have the paths and checksums of `lacking` files, and remove those from `lacking`."""
         in_the_way = (await self._transfer.space.forecast(await _identified(lacking))).overlaps
         for number in in_the_way:
             wanted = row_for(self._group, lacking[number], replace(_FOUND, size=lacking[number].size or 0))
-            if await self._transfer.borrow(number, wanted):
+            if await self._may_take_users_file(lacking[number]) and await self._transfer.borrow(number, wanted):
                 del lacking[number]
 
     async def take(self, lacking: dict[int, Entry]) -> dict[int, Entry]:
@@ -210,7 +239,8 @@ class GroupContent:
         checksums = {number: entry.checksum or "" for number, entry in entries.items()}
         for checksum in checksums.values():
             self._wanted.setdefault(checksum, False)
-        found = await self._lookup.find(checksums.values(), sum(entry.size or 0 for entry in entries.values()))
+        paths = {checksums[number]: f"{self._group.spec.path}/{entry.path}" for number, entry in entries.items()}
+        found = await self._lookup.find(checksums.values(), sum(entry.size or 0 for entry in entries.values()), paths)
         holders = {}
         async for number, checksum in in_turns(checksums.items()):
             size = entries[number].size
@@ -293,6 +323,11 @@ class GroupContent:
         """Copy and publish one file. Return its number if that has worked."""
         files, row, source = self._context.files, self._row(entry, holder), self._lookup.source(holder)
         published: set[int] = set()
+        if holder.holding.path:
+            # `borrow` has already tried the user's file in this folder.
+            is_elsewhere = holder.member.folder != files.folder
+            if not (is_elsewhere and await self._may_take_users_file(entry) and await self._lookup.is_proved(holder)):
+                return published
         try:
             parent = posixpath.dirname(f"{self._group.spec.path}/{entry.path}")
             folder = await files.incoming_folder(self._group.id, parent) / f"found-{number}"

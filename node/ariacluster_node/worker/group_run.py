@@ -104,7 +104,7 @@ class GroupRun:
         self._listings = listings
         self._peers = GroupPeers(context, group)
         self._transfer = self._peers.transfer
-        self.content = GroupContent(context, lookup, self._transfer, group, origins.default_hub)
+        self.content = GroupContent(context, lookup, self._transfer, group, origins)
         self._space = self._transfer.space
         self._shares: dict[int, _Share] = {}
         self._refusal: NoRoom | None = None
@@ -419,7 +419,7 @@ class GroupRun:
         try:
             file = await self.origin.download(number, entry, self._part_has_room, has_failed=has_failed)
             row = row_for(self._group, entry, replace(NO_FILE, modified=file.modified, validator=file.validator))
-            row = replace(row, is_public=self.content.is_public(entry))
+            row = replace(row, is_public=await self.content.is_public(entry))
             if isinstance(file.content, bytes):
                 new = NewFile(replace(row, size=len(file.content)), file.content)
             else:

@@ -109,20 +109,22 @@ class ContentSearch:
         with suppress(AriaClusterError):
             if task.data_node and await self._storage.completed_bytes(task.id):
                 return None
-        path = posixpath.join(task.spec.dir, _name_without_server(task))
-        own = await self._lookup.unlisted_file(path, checksum)
-        if own and (size := await self._copy(task, own, run)) is not None:
-            return size
+        # A token gives access to the downloads, but not to the other files in their folder.
+        is_open = self._replica.state.lock is None
+        paths = {checksum: posixpath.join(task.spec.dir, _name_without_server(task))} if is_open else None
         turn = self.turns[task.id] = Turn(task)
         tried: set[Holding] = set()
         try:
             while True:
-                found = await self._lookup.find([checksum], task.size or USUAL_BYTES)
+                found = await self._lookup.find([checksum], task.size or USUAL_BYTES, paths)
                 for holder in found.holders.get(checksum, ()):
-                    if holder.holding not in tried:
-                        tried.add(holder.holding)
-                        if (size := await self._copy(task, self._lookup.source(holder), run)) is not None:
-                            return size
+                    if holder.holding in tried:
+                        continue
+                    tried.add(holder.holding)
+                    if holder.holding.path and not await self._lookup.is_proved(holder):
+                        continue
+                    if (size := await self._copy(task, self._lookup.source(holder), run)) is not None:
+                        return size
                 if not turn.must_wait(found.arriving.get(checksum, ())):
                     return None
                 await asyncio.sleep(POLL_S)

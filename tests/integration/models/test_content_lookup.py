@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -23,10 +23,11 @@ from tests.integration.models.hub_mirror_steps import (
     resolve,
     upstream,
 )
+from tests.support import locked
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
-from tests.support.servers.hub import Hub, hub
+from tests.support.servers.hub import TOKEN, Hub, hub
 from tests.support.servers.scripted import Request, Response
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -164,11 +165,46 @@ async def test_users_file_at_the_destination_is_taken(cluster: Cluster) -> None:
         assert model.read_bytes() == files[WEIGHTS]
 
 
+async def test_users_files_on_the_target_are_not_downloaded(cluster: Cluster) -> None:
+    files, (first, second) = new_model(), cluster.nodes
+    async with upstream(cluster, files) as served:
+        (folder := model_folder(second, served)).mkdir()
+        (folder / WEIGHTS).write_bytes(files[WEIGHTS])
+        await add_on(first, cluster, served, deliver_to=second.name)
+        assert not served.sent[WEIGHTS]
+        assert files_in(folder) == files
+
+
+@pytest.fixture
+def logged_in() -> Iterator[None]:
+    with locked.logged_in():
+        yield
+
+
+@pytest.mark.usefixtures("logged_in")
+async def test_locked_cluster_takes_only_users_files_that_the_hub_would_send(tmp_path: Path) -> None:
+    files = {name: new_bytes(20_000) for name in ("here", "there", "private here", "private there")}
+    async with running(tmp_path, 2, locked.SETTINGS) as cluster, upstream(cluster, files) as served:
+        first, second = cluster.nodes
+        served.replies = {name: Response(404) for name in files if "private" in name}
+        for name, content in files.items():
+            (folder := model_folder(second if "there" in name else first, served)).mkdir(exist_ok=True)
+            (folder / name).write_bytes(content)
+        added = await ask(
+            first, "POST", "/groups", {"url": f"hf://{served.repository}", "defaults": {"node": first.name}}
+        )
+        task = await task_when(first, added["task"], lambda found: found["status"] == "failed", "it has failed")
+        assert task["completed_bytes"] == 40_000
+        assert not served.sent.total()
+
+
 async def test_private_content_is_offered_only_while_it_is_listed(cluster: Cluster) -> None:
     files, (first, second) = new_model(), cluster.nodes
     async with upstream(cluster, files) as served:
-        defaults = {"node": first.name, "headers": ["Authorization: Bearer secret"]}
+        defaults = {"node": first.name, "headers": [f"Authorization: {TOKEN}"]}
+        served.is_gated = True
         private = await add_model(cluster, served, hub=served.site.url, defaults=defaults)
+        served.is_gated = False
         assert await is_at_home(second, files[WEIGHTS])
         # These two have no secret, but their files come from the private download.
         copies = [await add_on(second, cluster, served, dir="copy")]
@@ -176,6 +212,14 @@ async def test_private_content_is_offered_only_while_it_is_listed(cluster: Clust
         for task in (private, *copies):
             await remove(cluster, task)
         assert not await is_at_home(second, files[WEIGHTS])
+
+
+async def test_public_model_is_public_although_a_token_was_sent(cluster: Cluster) -> None:
+    files, (first, second) = new_model(), cluster.nodes
+    async with upstream(cluster, files) as served:
+        defaults = {"node": first.name, "headers": [f"Authorization: {TOKEN}"]}
+        await remove(cluster, await add_model(cluster, served, hub=served.site.url, defaults=defaults))
+        assert await is_at_home(second, files[WEIGHTS])
 
 
 async def test_blobs_of_gated_and_unknown_repositories_stay_private(cluster: Cluster) -> None:

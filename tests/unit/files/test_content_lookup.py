@@ -2,7 +2,7 @@
 
 import asyncio
 import hashlib
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 
 import pytest
 
@@ -95,6 +95,17 @@ async def test_hanging_node_delays_only_the_first_search(monkeypatch: pytest.Mon
     released.set()
     await asyncio.sleep(0)
     assert len(asked) == 1
+
+
+@pytest.mark.parametrize("content", [CONTENT, b"private"], ids=["right", "wrong"])
+async def test_users_file_is_sent_only_for_its_checksum(content: bytes) -> None:
+    site = FakeSite()
+    holder, asker = await site.up("mn")
+    holder.download_folder.mkdir()
+    (holder.download_folder / "own").write_bytes(content)
+    [found] = (await asker.content_lookup.find([CHECKSUM], paths={CHECKSUM: "own"})).holders[CHECKSUM]
+    with nullcontext() if content == CONTENT else pytest.raises(Conflict):
+        assert await asker.content_lookup.source(found).read(1, 0, len(content)) == content
 
 
 def other(seq: int = 1, progress: int = 0, *, uses_origin: bool = False) -> list[Arriving]:
