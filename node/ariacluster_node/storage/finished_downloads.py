@@ -301,6 +301,8 @@ class FinishedDownloads:
         folder = self._folder.work_folder(request.task_id)
         staged = {number: folder / DATA / file.path for number, file in enumerate(files, 1)}
         copied = self._copied.pop(request.task_id, None)
+        if files[0].original and (borrowing := self._publisher.plan_borrowing(manifest, files[0].original, folder)):
+            return borrowing
         if copied and copied.folder.is_relative_to(self._folder.staging_for(request.dir)):
             folder = copied.folder
             staged = {number: folder / str(number) for number in staged}

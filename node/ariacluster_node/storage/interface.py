@@ -421,6 +421,8 @@ class StagedFile(NamedTuple):
     """The relative path that the file is meant to have once it is published."""
     is_from_home: bool = False
     """See `ManifestFile.is_from_home`."""
+    original: str = ""
+    """For a copy of the user's own file: that file's fingerprint. If it is at the destination, it is borrowed instead."""
 
 
 class PublishRequest(NamedTuple):

@@ -127,6 +127,22 @@ class Publisher:
             ignores_case=self.ignores_case(scratch),
         )
 
+    def plan_borrowing(self, manifest: Manifest, fingerprint: str, scratch: Path) -> Manifest | None:
+        """Return the manifest with the user's file in place of its only one, if that has the same path and this fingerprint."""
+        [file] = manifest.files
+        path = "/".join((*parts_of(manifest.dir), file.name))
+        try:
+            status = lstat(self._root / checked(path))
+        except (OSError, Unavailable):
+            return None
+        if fingerprint_of(status) != fingerprint or self._manifests.owner_of(path):
+            return None
+        claim = self._manifests.next_stamp()
+        file = replace(
+            file, path=path, modified=status.st_mtime_ns, claim=claim, fingerprint=fingerprint, is_borrowed=True
+        )
+        return replace(manifest, files=(file,), ignores_case=self.ignores_case(scratch))
+
     def _merge_into_existing_folders(
         self, units: dict[str, dict[int, str]], manifest: Manifest, reserved: set[str]
     ) -> None:

@@ -15,8 +15,8 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.content_copies import HeldFile, copy_content
-from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Turn
+from ariacluster_node.files.content_copies import copy_content
+from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Holder, Turn
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.file_locations import folders_of, senders_of
@@ -121,9 +121,7 @@ class ContentSearch:
                     if holder.holding in tried:
                         continue
                     tried.add(holder.holding)
-                    if holder.holding.path and not await self._lookup.is_proved(holder):
-                        continue
-                    if (size := await self._copy(task, self._lookup.source(holder), run)) is not None:
+                    if (size := await self._copy(task, holder, run)) is not None:
                         return size
                 if not turn.must_wait(found.arriving.get(checksum, ())):
                     return None
@@ -131,15 +129,20 @@ class ContentSearch:
         finally:
             del self.turns[task.id]
 
-    async def _copy(self, task: Task, source: HeldFile | PeerSource, run: _RunTransfer) -> int | None:
-        """Stage the source's file and return its size, or return None if it fails or has other content."""
+    async def _copy(self, task: Task, holder: Holder, run: _RunTransfer) -> int | None:
+        """Stage the holder's file and return its size, or return None if it fails or has other content."""
+        source, holding = self._lookup.source(holder), holder.holding
+        if holding.path and not await self._lookup.is_proved(holder):
+            return None
         incoming = await self._storage.begin_receiving(task.id, task.spec.destination)
         throttles = _throttles(self._replica, task, self._bandwidth) if isinstance(source, PeerSource) else ()
         file = await copy_content(source, task.spec.checksum or "", incoming, lambda: run(source, incoming, throttles))
         if file is None:
             await self._storage.open(task.id, discard_existing=True, dir=task.spec.destination)
             return None
-        await _stage(self._storage, task, transfer.whole_file(await self._name_of(task), file.size), checksum=None)
+        original = holding.fingerprint if holding.path and not isinstance(source, PeerSource) else ""
+        named = transfer.whole_file(await self._name_of(task), file.size)
+        await _stage(self._storage, task, named, checksum=None, original=original)
         return file.size
 
     async def _name_of(self, task: Task) -> str:
@@ -173,8 +176,13 @@ def _throttles(replica: Replica, task: Task, bandwidth: Bandwidth) -> tuple[Thro
     return Throttle(limit), bandwidth.throttle
 
 
-async def _stage(storage: DownloadStorage, task: Task, file: InventoryFile, checksum: str | None) -> None:
-    """Make the received file the task's complete download, to be published as `file.path`. A `checksum` is verified."""
+async def _stage(
+    storage: DownloadStorage, task: Task, file: InventoryFile, checksum: str | None, original: str = ""
+) -> None:
+    """Make the received file the task's complete download, to be published as `file.path`. A `checksum` is verified.
+
+    For `original`, see `StagedFile`.
+    """
     await storage.finish_receiving(task.id, Inventory(files=(replace(file, path=_STAGED_PATH),)), checksum)
-    files = (StagedFile(_STAGED_PATH, file.path, is_from_home=True),)
+    files = (StagedFile(_STAGED_PATH, file.path, is_from_home=True, original=original),)
     await storage.sync(PublishRequest(task.id, task.attempt, "", content_hash(task.spec), files=files))

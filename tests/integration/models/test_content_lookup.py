@@ -159,7 +159,10 @@ async def test_users_file_at_the_destination_is_taken(cluster: Cluster) -> None:
             path.write_bytes(files[path.name])
         task = await download(node, link_of(served, alone.name), **single(files[alone.name]) | {"dir": "own"})
         await remove(cluster, await add_on(node, cluster, served), "?data=true")
-        assert cluster.path(task).read_bytes() == files[alone.name]
+        assert cluster.path(task) == alone
+        await remove(cluster, task, "?data=true")
+        await asyncio.sleep(1)
+        assert files_in(alone.parent) == {alone.name: files[alone.name]}
         assert not served.sent[WEIGHTS]
         assert served.sent[alone.name] < 100
         assert model.read_bytes() == files[WEIGHTS]
