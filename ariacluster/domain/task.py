@@ -575,10 +575,10 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def following_folders(self) -> list[str]:
-        """The folders that may have copied the partial data during the download, those without an error first."""
+        """The folders that may have copied the partial data during the download, in the order in which they began."""
         if self.data_node is None or self.document is not None:
             return []
-        return [copy.folder for copy in sorted(self.copies, key=lambda copy: bool(copy.error)) if copy.job]
+        return [copy.folder for copy in self.copies if copy.job]
 
     @property
     def progress_node(self) -> str | None:

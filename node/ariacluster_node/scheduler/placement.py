@@ -399,11 +399,17 @@ def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object,
     return (
         *first,
         (task.data_node or task.node) != candidate.id,
-        candidate.view.member.folder not in task.following_folders,
+        _place_among_followers(task, candidate),
         _weight(task, candidate),
         -max(0, candidate.free_for(task.spec.destination)).bit_length(),
         candidate.id,
     )
+
+
+def _place_among_followers(task: Task, candidate: Candidate) -> int:
+    """Return how many folders have followed the task for longer than the node's. All have, if that is no follower."""
+    folders, own = task.following_folders, candidate.view.member.folder
+    return folders.index(own) if own in folders else len(folders)
 
 
 def _weight(task: Task, candidate: Candidate) -> float:

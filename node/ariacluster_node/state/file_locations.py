@@ -149,7 +149,7 @@ def is_followed(task: Task) -> bool:
 
 
 def followers_of(task: Task, folders: Folders) -> list[str]:
-    """Return the ids of the available nodes that have followed the task's partial download, those without an error first."""
+    """Return the ids of the available nodes that have followed the task's partial download."""
     names = task.following_folders if is_followed(task) else []
     available = (folders[name] for name in names if name in folders and folders[name].takes_files)
     others = (folder for folder in available if all(member.id != task.data_node for member in folder.members))

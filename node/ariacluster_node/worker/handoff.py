@@ -3,6 +3,7 @@
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import structlog
 
@@ -11,6 +12,7 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.peer_transfers import PeerSource
+from ariacluster_node.state.file_locations import folders_of, followers_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import DownloadStorage, Inventory, Source
 from ariacluster_node.system.concurrency import race
@@ -26,6 +28,9 @@ RELEASE_TIMEOUT_S = 60.0
 STALL_TIMEOUT_S = 30.0
 """Seconds without an answer after which a hand-off is abandoned. The download then starts from the beginning."""
 
+COMPARE_TIMEOUT_S = 5.0
+"""Seconds to wait for a follower to say how many bytes it has."""
+
 CACHE_SIZE = 16
 """Number of offered downloads whose file lists are kept between requests."""
 
@@ -39,19 +44,23 @@ class HandoffTarget:
         self._peers = peers
 
     async def fetch(self, task: Task, receive: Callable[[Source], Awaitable[Inventory]]) -> int:
-        """Fetch the partial download from `task.holder`, and return its length in bytes.
+        """Fetch the partial download from `task.holder` or from a follower that has more, and return its length in bytes.
 
         `receive` copies the files of a source into the task's staging folder.
         """
+        ref = FilesRef(task.id, FilesKind.PARTIAL, str(task.attempt))
+        sender = await self._best_sender(task, ref)
+        if sender == self._replica.node_id:
+            return 0  # The worker adopts the bytes that this node has followed.
 
         def locate() -> tuple[FilesRef, list[Member]]:
-            member = self._replica.state.members.get(task.holder or "")
+            member = self._replica.state.members.get(sender)
             if member is None or member.lost_since:
                 raise NotFound("handoff.node_left")
             if member.id in self._replica.no_path_to:
                 me = self._replica.state.name_of(self._replica.node_id)
                 raise NotFound("file_error.no_path", node=member.name, other=me)
-            return FilesRef(task.id, FilesKind.PARTIAL, str(task.attempt)), [member]
+            return ref, [member]
 
         async def watch_holder() -> None:
             """Raise `NotFound` as soon as the sending node is lost, because a request for its files has a long timeout."""
@@ -66,6 +75,29 @@ class HandoffTarget:
         await race(fetch(), watch_holder())
         await self._storage.finish_receiving(task.id, inventories[0])
         return inventories[0].length
+
+    async def _best_sender(self, task: Task, ref: FilesRef) -> str:
+        """Return the id of the node with the most bytes of the partial download. It may be this one."""
+        members, holder = self._replica.state.members, task.holder or ""
+        # A holder that is no follower has run the download, and so has at least as much as they.
+        if holder not in members or members[holder].folder not in task.following_folders:
+            return holder
+        nodes = list(dict.fromkeys([self._replica.node_id, holder, *followers_of(task, folders_of(members))]))
+        lengths = dict(zip(nodes, await asyncio.gather(*(self._length_at(node, ref) for node in nodes)), strict=True))
+        # If nobody has answered, the holder gets more time, because it may still be stopping its own download.
+        return max(nodes, key=lengths.__getitem__) if any(lengths.values()) else holder
+
+    async def _length_at(self, node: str, ref: FilesRef) -> int:
+        """Return the bytes of the partial download that a node offers; 0 if it fails."""
+        members = self._replica.state.members
+        with suppress(AriaClusterError, TimeoutError):
+            async with asyncio.timeout(COMPARE_TIMEOUT_S):
+                if node == self._replica.node_id:
+                    source = await self._storage.partial_source(ref.task_id)
+                else:
+                    source = PeerSource(self._peers, lambda: (ref, [members[node]]))
+                return (await source.inventory()).length if source else 0
+        return 0
 
 
 class HandoffSource:
@@ -108,7 +140,8 @@ class HandoffSource:
             raise NotFound("handoff.removed", id=task_id)
         if task is None or task.attempt < attempt:
             raise NotReady("handoff.unknown_attempt")
-        if task.attempt != attempt or task.holder != self._replica.node_id:
+        is_follower = task.holder is not None and self._replica.folder in task.following_folders
+        if task.attempt != attempt or not (task.holder == self._replica.node_id or is_follower):
             raise NotFound("handoff.no_data", attempt=str(attempt), id=task_id)
         if self._writes(task_id):
             raise NotReady("handoff.in_use")

@@ -448,7 +448,8 @@ class Worker:
         for add in (action for action in plan if isinstance(action, AddDownload)):
             with self._errors.guard(add.task.id):
                 # A group never counts as resumed, because it reports the bytes that it had before as relayed bytes.
-                resumes = not (add.discard_existing or add.task.is_group) and add.task.id in self._staging.entries
+                has_data = add.task.id in self._staging.entries or self._replica.folder in add.task.following_folders
+                resumes = has_data and not (add.discard_existing or add.task.is_group)
                 self._usage.start(add.task, resumes=resumes)
         # Checkpoints are saved before the stopped downloads leave the status report, so that clients never see them without
         # progress.

@@ -116,6 +116,32 @@ async def test_follower_hands_its_bytes_to_the_node_that_continues(tmp_path: Pat
         assert await home.finish(nas) < 0.65
 
 
+@pytest.mark.parametrize("kind", ["file", "folder"])
+async def test_follower_that_lags_takes_the_bytes_of_the_one_ahead(tmp_path: Path, kind: str) -> None:
+    async with home_of(tmp_path) as home:
+        first, _, slow = home.cluster.nodes
+        await ask(slow, "PATCH", f"/nodes/{slow.name}", {"download_limit": SLOW // 4})
+        await home.add(kind, node=first.name, copies="all")
+        await home.follower(0.5)
+        await first.kill()
+        await home.pin(slow)
+        await ask(slow, "PATCH", f"/nodes/{slow.name}", {"download_limit": 0})
+        assert await home.finish(slow) < 0.65
+
+
+async def test_adopted_bytes_do_not_count_as_traffic_again(tmp_path: Path) -> None:
+    async with home_of(tmp_path) as home:
+        first = await home.add(copies=2)
+        follower = await home.follower(0.5)
+        await first.kill()
+
+        async def counted_bytes() -> int:
+            days = (await ask(follower, "GET", "/statistics"))["days"]
+            return sum(day["nodes"].get(follower.name, 0) for day in days)
+
+        assert await until(counted_bytes, "the follower has recorded its traffic", timeout=PATIENCE_S) < 0.5 * SIZE
+
+
 async def test_follower_continues_on_a_second_disk(tmp_path: Path) -> None:
     async with home_of(tmp_path) as home:
         first, _, nas = home.cluster.nodes

@@ -211,9 +211,10 @@ def _assignment_fields(state: ClusterState, task: Task, command: Assign | Move, 
         task = keepers.with_downloader(task, state.members[command.node].folder, at)
     nodes_with_data = (*task.spare_nodes, task.data_node) if task.data_node else task.spare_nodes
     data_node = task.data_node if command.transfer or command.node == task.data_node else None
-    # If the node with the partial data can't send it, a follower has nearly as much.
+    # If the node with the partial data can't send it, a follower has nearly as much. The state doesn't know which one has the
+    # most, so even a follower asks the others, in a hand-off.
     if data_node is None and followers:
-        data_node = command.node if command.node in followers else followers[0]
+        data_node = next((node for node in followers if node != command.node), command.node)
     if data_node is None and command.node in nodes_with_data:
         data_node = command.node
     return {
