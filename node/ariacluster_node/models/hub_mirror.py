@@ -20,7 +20,7 @@ from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster.messages import message
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.files.content_lookup import ContentLookup, Holder
+from ariacluster_node.files.content_lookup import POLL_S, STUCK_S, ContentLookup, Holder
 from ariacluster_node.files.running_files import MAX_OPEN_FILES
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.models.hub_mirror_downloads import HubMirrorDownloads, UntrustedHub
@@ -29,7 +29,7 @@ from ariacluster_node.models.known_models import Commit, KnownModels, Place
 from ariacluster_node.models.provenance import is_file_of_commit
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import NO_FILE, FileRow
+from ariacluster_node.storage.interface import NO_FILE, Arriving, FileRow
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import race
 
@@ -233,11 +233,42 @@ class _Reading:
                 await self._pass_on(request.span.stop)
                 return
         self._is_waiting.set()
+        if await self._wait_for_single_download():
+            await self._read_finished()
+            if self._is_done:
+                return
         try:
             await self._follow_download()
         except NotEnoughSpace:
             self.obstacle = ""
             await self._pass_on(request.span.stop)
+
+    async def _wait_for_single_download(self) -> bool:
+        """Wait while a download of just this content, such as a link to the file, makes progress. Return whether there was one.
+
+        Its bytes are not read before it ends, because only its checksum says that they are those of the file.
+        """
+        request, hub_mirror = self._request, self._hub_mirror
+        state, checksum = hub_mirror.replica.state, request.file.checksum
+        # Only `_bridge_wait` keeps the client from giving up meanwhile.
+        if not (checksum and request.may_download and request.size > END_BYTES):
+            return False
+        running = (task for node in state.members for task in state.assigned_to(node))
+        singles = {task.id for task in running if task.spec.checksum == checksum}
+        if not singles:
+            return False
+        seen: set[Arriving] = set()
+        deadline = loop_time() + STUCK_S
+        while loop_time() < deadline:
+            found = await hub_mirror.content_lookup.find([checksum])
+            ahead = set(found.arriving.get(checksum, ()))
+            # The file of a group can be read while it arrives.
+            if not ahead or any(other.task not in singles for other in ahead):
+                break
+            if ahead != seen:
+                seen, deadline = ahead, loop_time() + STUCK_S
+            await asyncio.sleep(POLL_S)
+        return True
 
     async def _bridge_wait(self) -> None:
         """Fetch some bytes from the hub for a client that is ahead of the download. Return only if it then has all."""

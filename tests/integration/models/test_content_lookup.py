@@ -267,6 +267,21 @@ async def test_single_file_waits_only_while_the_other_download_runs(cluster: Clu
         assert is_paused or served.sent[WEIGHTS] < 1.1 * LARGE
 
 
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_mirror_waits_only_while_a_link_to_the_file_downloads(cluster: Cluster, is_paused: bool) -> None:
+    files, (first, second) = new_model(), cluster.nodes
+    async with upstream(cluster, files) as served:
+        with served.holding(LARGE // 2):
+            task = await add(first, link_of(served), options={"split": "1"}, **single(files[WEIGHTS]))
+            await task_when(second, task, lambda found: found["status"] == "downloading", "the link downloads")
+            reading = asyncio.create_task(fetch(second, served, WEIGHTS))
+            await asyncio.sleep(1)
+            if is_paused:
+                await ask(first, "POST", f"/tasks/{task['id']}/pause")
+        assert await reading == files[WEIGHTS]
+        assert is_paused or served.sent[WEIGHTS] < 1.1 * LARGE
+
+
 async def test_mirror_serves_a_removed_model(cluster: Cluster) -> None:
     async with upstream(cluster, files := new_model()) as served:
         await remove(cluster, await add_on(cluster.nodes[0], cluster, served))
