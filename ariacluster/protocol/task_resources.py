@@ -61,7 +61,7 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
     If you retry the downloads that need attention, this also lists the retried ones that still need it.
     """
     skipped_count: int = 0
-    """The number of matching downloads that `edit` has left out, because they can't take such a change."""
+    """The number of skipped downloads: `edit` skips those that can't take the change, and `remove` those of the mirror."""
     freed_bytes: int = 0
     """The size of the deleted files."""
     freed_on: list[str] = []

@@ -609,11 +609,11 @@ async def _bulk_action(
     async with invocation.client() as client:
         parts = [matching] if yes else await client.freeze_filter(matching)
         preview = BulkResult.total([])
-        if action in (DELETE, EDIT) and not yes:
+        if action in (REMOVE, DELETE, EDIT) and not yes:
             parts, preview = await client.preview_action(action.name, parts, changes)
         if parts and preview.refused_count:
             output.note(f"Skipping {plural(preview.refused_count, 'download')} with files outside this filter.")
-        _note_skipped(output, preview, changes)
+        _note_skipped(output, action, preview, changes)
         if parts and not yes:
             selection = describe_selected(sum(len(part.ids) for part in parts), description)
             names = await _lines_for_question(client, parts) if action in (CANCEL, REMOVE, DELETE) else []
@@ -623,16 +623,19 @@ async def _bulk_action(
         refused_ids = [item.id for item in result.refused[:MAX_SHOWN] if item.id]
         refused = await client.tasks_by_id(refused_ids) if refused_ids and output.for_people else {}
     if yes:
-        _note_skipped(output, result, changes)
+        _note_skipped(output, action, result, changes)
     if not (result.done_count or result.refused_count or result.skipped_count):
         output.note(f"No matching downloads ({description})." if description else f"No downloads to {action.name}.")
     return _print_bulk_result(invocation, action, result, {task.id: task.name for task in refused.values()})
 
 
-def _note_skipped(output: Output, result: BulkResult, changes: TaskPatch | None) -> None:
-    if result.skipped_count:
+def _note_skipped(output: Output, action: Action, result: BulkResult, changes: TaskPatch | None) -> None:
+    skipped = plural(result.skipped_count, "download")
+    if result.skipped_count and action is REMOVE:
+        output.note(f"Skipping {skipped} of the mirror, whose files make room by themselves.")
+    elif result.skipped_count:
         advice = " For finished files, use `move` or `copy`." if changes and changes.deliver_to else ""
-        output.note(f"Skipping {plural(result.skipped_count, 'download')} that can't take this change.{advice}")
+        output.note(f"Skipping {skipped} that can't take this change.{advice}")
 
 
 async def _send_parts(

@@ -127,6 +127,8 @@ class LocationResources:
         kept = copy.kept
         if kept and not reason:
             code = "copy.kept_older" if kept.has_older else "copy.kept"
+            if task.is_for_hub_mirror:
+                code = "copy.kept_by_hub_mirror"
             reason = message(code, node=member.name, paths=list(kept.paths), id=task.id)
         progress = self._progress(task, self._folders[copy.folder].node_for(task))
         return LocationResource(

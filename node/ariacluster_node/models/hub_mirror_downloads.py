@@ -42,6 +42,7 @@ from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import targets
 from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, in_turns
 from ariacluster_node.tasks.listings import Listings
@@ -69,6 +70,9 @@ MAX_OBSOLETE_BYTES = 1_000_000
 
 RECORD_TRIES = 5
 """How often a node tries to record a commit while other nodes change the same download."""
+
+RECENT_COMMITS = 32
+"""A node keeps this many served commits in memory, to record them if a user's download of them leaves the list."""
 
 IDLE_INTERVAL_S = 3_600.0
 """Seconds after which the loop that records commits runs even if nothing has woken it."""
@@ -115,6 +119,8 @@ class HubMirrorDownloads:
     """Lets only one request at a time change the downloads."""
     _served: dict[HubFolder, tuple[Commit, Entry]] = field(default_factory=dict)
     """The commits that `run` has yet to record, each with a requested file."""
+    _recent: dict[str, tuple[Commit, Entry]] = field(default_factory=dict)
+    """The latest values of `_served` by the commit's id, the oldest first."""
     _wake: WakeEvent = field(default_factory=WakeEvent)
 
     async def add(self, commit: Commit, file: Entry) -> None:
@@ -143,14 +149,34 @@ class HubMirrorDownloads:
 
     async def run(self) -> None:
         """Record the commits from `remember`, until cancelled. After an error, the next request tries again."""
+        self.replica.watch(self._on_applied)
         while True:
             await self._wake.wait(IDLE_INTERVAL_S)
             while self._served:
                 commit, file = self._served.pop(next(iter(self._served)))
+                self._keep_recent(commit, file)
                 try:
                     await self._record(commit, file)
                 except AriaClusterError as error:
                     log.info("commit not recorded", commit=commit.repository.revision, reason=error.detail)
+
+    def _keep_recent(self, commit: Commit, file: Entry) -> None:
+        self._recent.pop(commit.repository.revision, None)
+        if _fits_page(commit):
+            self._recent[commit.repository.revision] = commit, file
+        if len(self._recent) > RECENT_COMMITS:
+            del self._recent[next(iter(self._recent))]
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        """Record a served commit again if a user's download of it was removed, which may have been its only record."""
+        if applied is None:
+            return
+        for before, after in applied.changes:
+            if after or before is None or before.spec.group is None:
+                continue
+            has_lost_files = self.replica.state.removed_ids.get(before.id)
+            if not has_lost_files and (served := self._recent.get(before.spec.group.revision)):
+                self.remember(*served)
 
     async def _record(self, commit: Commit, file: Entry) -> None:
         """Store a commit's tree and refs in the model's download. If there is none, start one without files."""

@@ -18,7 +18,7 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
     by_code,
 )
-from ariacluster.domain.task import DOWNLOADED, FINAL, Task
+from ariacluster.domain.task import DOWNLOADED, FINAL, Task, TaskState
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.routes import DESTRUCTIVE_ACTIONS, TASK_BULK_ACTIONS
@@ -120,7 +120,7 @@ class BulkActions:
             run = self._retry_troubled
         done: list[str] = []
         matching = await self._task_query.matching(selector)
-        found = await self._editable(request, matching) if request.action == "edit" else matching
+        found = await self._suitable(request, matching) if request.action in ("edit", "remove") else matching
         skipped_count = len(matching) - len(found)
         deletes = request.action == "delete"
         spared = await self._spared(request, selector, found) if request.action in DESTRUCTIVE_ACTIONS else {}
@@ -172,13 +172,12 @@ class BulkActions:
             ended_schedules=len(scheduled.intersection(done)),
         )
 
-    async def _editable(self, request: BulkRequest, found: list[str]) -> list[str]:
+    async def _suitable(self, request: BulkRequest, found: list[str]) -> list[str]:
         """Return those of the tasks that can take the request's kind of change."""
         fields = {name for name, value in asdict(request.changes or TaskPatch()).items() if value is not msgspec.UNSET}
+        suits = _can_leave_list if request.action == "remove" else partial(_can_take, fields=fields)
         tasks = self._replica.state.tasks
-        return [
-            task_id async for task_id in in_turns(found) if (task := tasks.get(task_id)) and _can_take(task, fields)
-        ]
+        return [task_id async for task_id in in_turns(found) if task_id not in tasks or suits(tasks[task_id])]
 
     async def _spared(self, request: BulkRequest, selector: TaskSelector, found: list[str]) -> dict[str, str]:
         """Return the matching tasks that a destructive action must skip, by id, each with a message that says why.
@@ -249,6 +248,11 @@ class BulkActions:
                 raise InvalidInput("request.no_changes", field="changes")
             change = partial(self._task_actions.edit, patch=request.changes)
         return partial(_change_each, change)
+
+
+def _can_leave_list(task: Task) -> bool:
+    """Return whether tidying the list removes the task. The hub mirror needs its own for evictions and offline use."""
+    return not (task.is_cache and task.state is TaskState.COMPLETED)
 
 
 def _can_take(task: Task, fields: set[str]) -> bool:

@@ -270,6 +270,9 @@ class GroupRun:
             error=first.message,
             id=self._group.id,
         )
+        # The hub mirror's groups can't be synced, which the summary advises.
+        if self._group.is_for_hub_mirror:
+            reason = first.message
         code = retry.UNKNOWN_ERROR if first.code in _TASK_CODES else first.code
         # A failure of the kind `LINK` is not retried, and keeps the partial data.
         return GatewayError(code, reason, kind=FailureKind.LINK)

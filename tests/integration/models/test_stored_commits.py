@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from ariacluster.domain.task_spec import MAX_COMMITS
-from tests.integration.files.steps import PATIENCE_S, SHARED_NODES, ask, completed, user_files
+from tests.integration.files.steps import PATIENCE_S, SHARED_NODES, ask, completed, edit, user_files, verify
 from tests.integration.models.hub_mirror_steps import (
     WEIGHTS,
     add_model,
@@ -96,6 +96,54 @@ async def test_commit_of_a_removed_download_is_recorded_without_files(cluster: C
         await fetch(second, served, "tokenizer.json")
         assert [(now["id"], now["group"]["file_count"]) for now in await settled(cluster)] == [(task["id"], 1)]
     assert_sent_once(served, model)
+
+
+async def test_tidying_the_list_leaves_the_download_of_the_mirror(cluster: Cluster) -> None:
+    first, second = cluster.nodes
+    async with upstream(cluster, new_model(20_000)) as served:
+        await fetch(first, served, WEIGHTS)
+        task = await recorded(cluster, served.sha())
+        ran = await ariacluster("rm", "--status", "completed", "--yes", url=first.address)
+        assert ran.code == 0 and "1 download of the mirror" in ran.err, ran.err
+        assert [listed["id"] for listed in await tasks(first)] == [task["id"]]
+        await ask(first, "POST", f"/tasks/{task['id']}/copy", {"node": second.name})
+        await settled(cluster)
+        await ariacluster("rm", "--status", "completed", "--yes", url=first.address)
+        assert not await tasks(first)
+
+
+@pytest.mark.parametrize("is_read_first", [True, False])
+async def test_model_is_served_offline_after_the_list_was_tidied(cluster: Cluster, is_read_first: bool) -> None:
+    first, second = cluster.nodes
+    async with upstream(cluster, model := new_model(20_000)) as served:
+        if is_read_first:
+            await fetch(first, served, WEIGHTS)
+            await recorded(cluster, served.sha())
+        await add_model(cluster, served, defaults={"node": first.name})
+        if not is_read_first:
+            await fetch(first, served, WEIGHTS)
+
+        async def has_one_row() -> bool:
+            return len(await tasks(first)) == 1
+
+        await until(has_one_row, "only the user's download is listed", timeout=PATIENCE_S)
+        served.is_offline = True
+        await ariacluster("rm", "--status", "completed", "--yes", url=first.address)
+        await until(has_one_row, "the mirror has recorded the commit", timeout=PATIENCE_S)
+        await recorded(cluster, served.sha())
+        for path in ("config.json", WEIGHTS):
+            assert await fetch(second, served, path) == model[path]
+
+
+async def test_edited_file_of_the_mirror_gets_no_advice_to_sync(cluster: Cluster) -> None:
+    first, _ = cluster.nodes
+    async with upstream(cluster, model := new_model(20_000)) as served:
+        await fetch(first, served, WEIGHTS)
+        task = await recorded(cluster, served.sha())
+        [path] = first.downloads.glob(f"hf-mirror/**/{task['name']}/*/{WEIGHTS}")
+        edit(path)
+        assert (await verify(first, task))["reason_code"] == "copy.kept_by_hub_mirror"
+        assert await fetch(first, served, WEIGHTS) == model[WEIGHTS]
 
 
 async def test_commit_without_a_tree_calls_no_file_missing(cluster: Cluster) -> None:

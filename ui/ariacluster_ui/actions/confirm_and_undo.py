@@ -172,6 +172,9 @@ class ManyTasks(NamedTuple):
             refused, first_reason = refusals(result)
             unchanged += refused
             reason = reason or first_reason
+            if request == "remove" and result.skipped_count:
+                unchanged += result.skipped_count
+                reason = reason or t("tasks.mirror_stays")
         needs_more = request == "retry" and any(ATTENTION in part.status for part in self.filters)
         return Result(ManyTasks.with_ids(changed) if changed else None, unchanged, reason, needs_more)
 
