@@ -86,6 +86,7 @@ async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
         assert len(saved) == 3, "the error was not saved as a file"
 
 
+@pytest.mark.slow
 async def test_space_of_a_node_is_shown_and_freed(tmp_path: Path) -> None:
     async with visited_cluster(tmp_path, 2) as (web, cluster, watched):
         nas, laptop = cluster.nodes

@@ -9,12 +9,13 @@ from .table import FILE, FOLDER, Case, read_cases
 
 
 def _runs() -> Iterator[object]:
-    for case in read_cases():
-        for kind in (FILE, FOLDER):
+    for number, case in enumerate(read_cases()):
+        # CI runs one kind on the target and the other on a third node. They swap from case to case.
+        in_ci = (case.downloaders[0], case.downloaders[-1])
+        for kind, quick in zip((FILE, FOLDER), in_ci[::-1] if number % 2 else in_ci, strict=True):
             for downloader in case.downloaders:
                 run = f"{kind}-{downloader}"
-                # The target and a third node are enough for CI.
-                marks = [pytest.mark.slow] if downloader in case.downloaders[1:-1] else []
+                marks = [] if downloader == quick else [pytest.mark.slow]
                 yield pytest.param(case, kind, downloader, id=f"{case.name.replace(' ', '_')}-{run}", marks=marks)
 
 

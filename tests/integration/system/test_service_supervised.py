@@ -20,7 +20,7 @@ def install(node: Node, *options: str) -> int:
     return main(["service", "install", f"--port={node.port}", f"--data={node.data}", *quiet, *options])
 
 
-@pytest.mark.parametrize("system", ["windows", "macos"])
+@pytest.mark.parametrize("system", ["windows", pytest.param("macos", marks=pytest.mark.slow)])
 def test_service_runs_when_installed_and_ends_with_its_children_when_removed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], system: str
 ) -> None:
