@@ -419,9 +419,8 @@ class MirrorCache:
 
     async def _delete(self, group_id: str, dropped: dict[int, ManifestFile]) -> None:
         """Delete files that have left their group, and their rows. One that somebody has begun to read is left for later."""
-        numbers = [
-            number for number, row in dropped.items() if not self._reads.is_in_use((group_id, number), row.claim / 1e9)
-        ]
+        # No reader waits for a file that has left its group, however recently it was published.
+        numbers = [number for number in dropped if not self._reads.is_in_use((group_id, number), published_at=0)]
         if not numbers:
             return
         # Checks skip a row without a name. A full disk may refuse the change, and then needs the deletion all the more.
