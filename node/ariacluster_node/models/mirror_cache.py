@@ -136,7 +136,17 @@ class MirrorCache:
         return False
 
     async def before_fetch(self, group_id: str) -> None:
-        """Give a user's group that starts here the files that have its content, if the disk has no room for a copy.
+        """Prepare the cache for a group that starts here."""
+        with suppress(AriaClusterError):
+            if group_id in self._groups:
+                # The dropped files must be gone before the group's next listing gives their numbers to new ones.
+                async with self._changing:
+                    await self._scan(group_id)
+            else:
+                await self._offer_to(group_id)
+
+    async def _offer_to(self, group_id: str) -> None:
+        """Give a user's group the files that have its content, if the disk has no room for a copy.
 
         Otherwise they would be evicted for the group, which would then download them again.
         """
@@ -148,12 +158,11 @@ class MirrorCache:
             return
         if await asyncio.to_thread(self._files.account.available_on, place) >= group.size:
             return
-        with suppress(AriaClusterError):
-            async with self._changing:
-                await self._scan_all()
-                files = [file for file in self._unused_files() if self._place_of(file) == place]
-                for index in range(len(group.listing.pages)):
-                    await self._hand_over(files, group, head, await self._listings.page(group.listing, index))
+        async with self._changing:
+            await self._scan_all()
+            files = [file for file in self._unused_files() if self._place_of(file) == place]
+            for index in range(len(group.listing.pages)):
+                await self._hand_over(files, group, head, await self._listings.page(group.listing, index))
 
     async def _hand_over(self, files: list[_File], group: Task, head: Manifest, entries: dict[int, Entry]) -> None:
         """Move those of the `files` into a user's group that it lacks for these `entries`."""

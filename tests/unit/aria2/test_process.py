@@ -454,7 +454,7 @@ async def test_hybrid_torrent_leaves_no_padding(
         total = sum(map(len, made.values()))
         assert (done.status, done.total, done.completed) == ("complete", total, total)
     assert sorted(listed) == sorted(f"payload/{name}" for name in made)
-    assert {name.removeprefix("payload/"): (folder / path).read_bytes() for path, name in done.files} == made
+    assert {file.name.removeprefix("payload/"): (folder / file.path).read_bytes() for file in done.files} == made
 
 
 async def test_uploaded_metalink_is_one_download(path: str, tmp_path: Path, origin: Origin, folder: Path) -> None:
