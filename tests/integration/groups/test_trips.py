@@ -77,9 +77,11 @@ def stored(node: Node, model: Hub) -> dict[str, bytes]:
 async def test_laptop_on_a_trip_gets_finishes_pauses_and_deletes_its_models(tmp_path: Path) -> None:
     async with home(tmp_path, 1) as cluster, AsyncExitStack() as stack:
         nas, laptop = cluster.nodes
-        names = ("at-home", "halfway", "paused", "only-here", "both")
+        models = dict.fromkeys(("at-home", "halfway", "paused", "only-here", "both"), MODEL)
+        # These two must wait for their hub, so no other model may have their last shard.
+        models |= {name: MODEL | {"shard-2": name.encode()} for name in ("halfway", "paused")}
         at_home, halfway, paused, only_here, both = [
-            await stack.enter_async_context(hub(f"org/{name}", MODEL)) for name in names
+            await stack.enter_async_context(hub(f"org/{name}", models[name])) for name in models
         ]
         await get(nas, at_home)
         await get(laptop, only_here)
@@ -92,7 +94,7 @@ async def test_laptop_on_a_trip_gets_finishes_pauses_and_deletes_its_models(tmp_
             await run(laptop, "pause", "paused")
             halfway.replies.clear()
             await shown(laptop, halfway_id, "completed")
-            assert stored(laptop, halfway) == MODEL
+            assert stored(laptop, halfway) == models["halfway"]
             await run(laptop, "rm", "only-here", "--data", "--yes")
             assert "Those on nas stay" in (await run(laptop, "rm", "both", "--data", "--yes")).out
             await processes.until(

@@ -160,7 +160,9 @@ async def test_request_starts_a_queued_file_of_a_users_download(cluster: Cluster
     last = max(shards)
     async with upstream(cluster, shards) as served:
         with served.holding(3 * size // 4):
-            await ask(cluster.nodes[0], "POST", "/groups", {"url": f"hf://{served.repository}"})
+            # A second connection would ask for bytes that the hub has already put into the socket of the first.
+            model = {"url": f"hf://{served.repository}", "defaults": {"options": {"split": "1"}}}
+            await ask(cluster.nodes[0], "POST", "/groups", model)
             fetching = asyncio.create_task(fetch(cluster.nodes[1], served, last))
             await until(lambda: served.sent[last] > MB, "the file has started", timeout=PATIENCE_S)
         assert await fetching == shards[last]

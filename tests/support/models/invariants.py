@@ -70,6 +70,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
     Withdraw,
 )
+from ariacluster_node.state.file_locations import MIN_FOLLOWED_BYTES
 from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import Hold, hash_links
 from ariacluster_node.state.retry import connection_failure
@@ -323,6 +324,8 @@ class Witness:
         else:
             is_reopened = before.result is not None and after.result is None
             files = copy_rules.judge_reopening(before, after, self._members) if is_reopened else {}
+            if isinstance(command, Assign | Move):
+                files |= _data_of_follower(command, before, after, self._members)
             assert after == msgspec.structs.replace(before, **_expected(command, before, at) | files), command
         if isinstance(command, Fail) and command.kind is FailureKind.THROTTLED:
             self._hold(command, before, at)
@@ -467,6 +470,17 @@ def _noted(command: MemberCommand, member: Member) -> Member:
         case SetNodeLimits():
             return msgspec.structs.replace(member, limits=command.limits)
     raise AssertionError(command)
+
+
+def _data_of_follower(command: Assign | Move, row: Task, after: Task, members: dict[str, Member]) -> dict[str, Any]:
+    """Return the fields that differ from `_expected` if the assignment continues from a follower, and is allowed to."""
+    is_data_out_of_reach = row.data_node not in (None, command.node) and not command.transfer
+    follower = members.get(after.data_node or "")
+    copy = row.copy_in(follower.folder) if follower else None
+    if not (is_data_out_of_reach and copy and copy.job and row.size >= MIN_FOLLOWED_BYTES):
+        return {}
+    left = [node for node in (*row.spare_nodes, row.data_node) if node not in (command.node, after.data_node)]
+    return {"data_node": after.data_node, "spare_nodes": tuple(left)}
 
 
 def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
