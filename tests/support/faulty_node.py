@@ -27,7 +27,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.system import lifecycle
-from ariacluster_node.worker import completion, handoff, reconcile
+from ariacluster_node.worker import completion, reconcile, reuse
 from ariacluster_node.worker.plan_execution import ActionRunner
 
 ACTIONS: dict[str, Any] = {kind.__name__: kind for kind in get_args(reconcile.Action)}
@@ -41,7 +41,7 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "verify": (linked_documents, "_check", lambda job, *_: job.gid),
     "flush": (FinishedDownloads, "sync", lambda _self, request: request.task_id),
     "rename": (Publisher, "_run", lambda _self, manifest, _: manifest.task),
-    "transfer": (handoff.HandoffTarget, "fetch", lambda _self, task, _: task.id),
+    "transfer": (reuse.ContentSearch, "fetch", lambda _self, task, _: task.id),
     "copy": (CopyFetcher, "fetch", lambda _self, task, _: task.id),
     "place": (copy_placement, "plan", lambda task, *_: task.id),
     "delete": (ProvenDeletion, "delete", lambda _self, task_id, *_: task_id),
