@@ -110,14 +110,16 @@ MUTATIONS = {
         "to the mount point|overwritten",
         "add rest unmount add copy rest",
     ),
+    # The repair poses as a user's request. The state would cancel or refuse a job for `copies`, which is a second safeguard.
     "jobs-done-once": Mutation(
         plan,
         "stored = stored_folders(task, folders)",
         "stored = stored_folders(task, folders)\n    if task.state is TaskState.COMPLETED and (damaged := ["
         "one for one in task.copies if one.state is CopyState.DAMAGED and not one.job]):\n"
-        "        return [WantCopy(task.id, damaged[0].folder, CopyJob.RULE)]",
+        "        return [WantCopy(task.id, damaged[0].folder, CopyJob.USER)]",
         "a file has returned",
-        "add rest delete_file read rest",
+        "add rest copy rest delete_file read rest",
+        seed=4,
     ),
     "current-reports": Mutation(
         file_handlers._report_copy,

@@ -97,8 +97,8 @@ MUTATIONS = {
         "if theirs.fault:",
         "if False:",
         "the last copy was deleted",
-        "add rest move arrival kill rest delete_kept_file wait",
-        seed=1,
+        "add rest copy rest remove_copy_and_delete_kept_file wait",
+        seed=2,
     ),
     "all-pages-dropped": Mutation(
         ProvenDeletion.drop,

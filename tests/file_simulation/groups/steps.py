@@ -168,8 +168,26 @@ class GroupSteps(Steps):
         self._note(f"the user edits {folder.name}/{path} of {file.task}, keeps_time={keeps_time}")
         self._write(folder, path, b"#" + file.content[1:], modified if keeps_time else time.time_ns())
 
-    def delete_kept_file(self) -> None:
-        """Delete a file in a folder that the table counts on. This step is only for scripts."""
+    async def remove_copy_and_delete_kept_file(self) -> None:
+        """Remove the copy of a machine that is off, and delete a file of a keeper before that machine is back.
+
+        The keepers have verified their copies by then, so only the proof notices the loss. This step is only for scripts.
+        """
+        group, members = self._task(), self._cluster.truth.members.values()
+        holder = self._rng.choice([one for one in members if group.copy_in(one.folder)])
+        self._note(f"{holder.name} is turned off")
+        self._cluster.machines[holder.name].kill()
+        try:
+            self._note_removal(group, holder.name)
+            what = f"removes the copy of {group.id} on {holder.name}"
+            self._ask(what, lambda node: node.task_actions.remove_copy(group.id, holder))
+            await self.wait()
+            self._delete_kept_file()
+        finally:
+            self._cluster.machines[holder.name].start()
+
+    def _delete_kept_file(self) -> None:
+        """Delete a file in a folder that the table counts on."""
         stored = {copy.folder for copy in self._task().copies if copy.state is CopyState.STORED and copy.is_keeper}
         member = self._rng.choice([one for one in self._cluster.truth.members.values() if one.folder in stored])
         folder = self._cluster.machines[member.name].folder
