@@ -20,7 +20,7 @@ PAGES = [*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in folder.rgl
 PACKAGES = [file for name in ("ariacluster", "node", "ui") for file in (ROOT / name).rglob("__init__.py")]
 HANDWRITTEN = sorted({page.name for page in DOCS.glob("*.md")} - {*GENERATED, "benchmarks.md"})
 GUIDES = [name for name in HANDWRITTEN if name not in ("README.md", "known-problems.md")]
-MAX_WORDS = 14_000
+MAX_GUIDE_WORDS, MAX_HANDWRITTEN_WORDS, MAX_README_WORDS = 12_500, 14_000, 722
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
 END_AFTER_PARSING = """
@@ -53,7 +53,12 @@ def test_installation_on_other_systems_ends_with_the_tested_commands(heading: st
 
 
 def test_guides_are_short() -> None:
-    assert sum(len((DOCS / name).read_text("utf-8").split()) for name in HANDWRITTEN) <= MAX_WORDS
+    assert sum(_count_words(DOCS / name) for name in GUIDES) < MAX_GUIDE_WORDS
+    assert sum(_count_words(DOCS / name) for name in HANDWRITTEN) <= MAX_HANDWRITTEN_WORDS
+
+
+def test_readme_is_short() -> None:
+    assert _count_words(ROOT / "README.md") <= MAX_README_WORDS
 
 
 @pytest.mark.parametrize("name", HANDWRITTEN)
@@ -99,6 +104,10 @@ def test_package_is_described_and_small(package: Path) -> None:
 def test_file_names_exist(page: Path) -> None:
     names = set(re.findall(r"`([\w./-]+\.(?:py|js|css|cfg))`", _prose(page)))
     assert [name for name in names if not any(file.endswith(f"/{name}") for file in FILES)] == []
+
+
+def _count_words(page: Path) -> int:
+    return len(page.read_text("utf-8").split())
 
 
 def _prose(page: Path) -> str:
