@@ -54,6 +54,7 @@ from ariacluster.protocol.requests import (
     RecoverRequest,
     RelinkRequest,
     SeedingRequest,
+    ServerKeysRequest,
     SettingsPatch,
     ShareRequest,
     TaskCreate,
@@ -66,6 +67,7 @@ from ariacluster.protocol.task_resources import (
     BatchResult,
     BulkResult,
     LiveResource,
+    ServerKeysResult,
     ShareResource,
     TaskFilesResource,
     TaskResource,
@@ -340,6 +342,11 @@ class NodeClient:
     async def set_client_seeding(self, seeding: SeedingRequest) -> ClientSetupResource:
         """Set how long the torrents that aria2 clients add are seeded."""
         return await self._transport.send("PUT", routes.CLIENTS_SEEDING, seeding, ClientSetupResource)
+
+    async def accept_server_keys(self, server: str, fingerprints: list[str]) -> ServerKeysResult:
+        """Make these the only keys of an SFTP server, and retry the downloads that they have stopped."""
+        body = ServerKeysRequest(server=server, fingerprints=fingerprints)
+        return await self._transport.send("PUT", routes.SERVER_KEYS, body, ServerKeysResult, idempotent=True)
 
     async def test_notifications(self) -> None:
         """Send a message to all targets of the setting `notify`. Raises `Conflict` if one doesn't get it."""

@@ -49,6 +49,8 @@ class Cause(Enum):
     """The login for a server is missing or wrong."""
     LOGIN_AT_OTHER_HOST = auto()
     """A host that is not the one in the link has asked for the login."""
+    SERVER_KEY_REFUSED = auto()
+    """An SFTP server has a key that an owner or `admin` must accept first."""
     NOT_FOUND = auto()
     """A server doesn't have the file."""
     FOLDER_LINK = auto()
@@ -153,6 +155,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.ENTRIES_SKIPPED: ("group.skipped",),
     Cause.LOGIN_NEEDED: ("failure.login", "failure.ftp_login", "failure.login_page"),
     Cause.LOGIN_AT_OTHER_HOST: ("failure.login_host",),
+    Cause.SERVER_KEY_REFUSED: ("failure.server_key_changed", "failure.server_key_unknown"),
     Cause.NOT_FOUND: ("failure.not_found",),
     Cause.FOLDER_LINK: ("failure.folder_link",),
     Cause.UNKNOWN_HOST: ("failure.lookup", "failure.server_name"),
@@ -244,6 +247,14 @@ def http_status_in(message: str) -> int | None:
     """Return the HTTP status that a message or an error that it quotes reports; None if there is none."""
     status = str(details_of(message).get("status", ""))
     return int(status) if re.fullmatch("[0-9]{3}", status) else None
+
+
+def refused_key_in(message: str) -> tuple[str, str] | None:
+    """Return the SFTP server and the fingerprint of its key, if a message or an error that it quotes refuses that key."""
+    for code, values in _quoted_errors(message):
+        if _CAUSE_BY_CODE.get(code) is Cause.SERVER_KEY_REFUSED:
+            return str(values.get("server", "")), str(values.get("fingerprint", ""))
+    return None
 
 
 def details_of(message: str) -> Values:

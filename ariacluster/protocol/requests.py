@@ -209,6 +209,15 @@ class TrustRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     headers: list[str] = []
 
 
+class ServerKeysRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The keys to accept from an SFTP server in place of the known ones: the body of `PUT /server-keys`."""
+
+    server: str
+    """The server as `sftp://HOST[:PORT]`."""
+    fingerprints: list[str]
+    """The fingerprint of each key as OpenSSH shows it: `SHA256:…`."""
+
+
 class TransferRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A request to change the leader: the body of `POST /cluster/transfer`."""
 

@@ -19,7 +19,7 @@ from ariacluster.domain.aria2_options import LAST_ERROR_CODE, TRUSTED_HOSTS
 from ariacluster.domain.listing import Skipped
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.task_spec import Copies
-from ariacluster.messages import Values, text_fields
+from ariacluster.messages import Values, message, text_fields
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.error_documents import Problem
 
@@ -273,6 +273,30 @@ class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
     cache_problem_values: Values = {}
 
 
+class ServerKey(msgspec.Struct, frozen=True):
+    """A key that an SFTP server has shown."""
+
+    server: str
+    """The server as `sftp://HOST:PORT`."""
+    fingerprint: str
+    """The key's fingerprint as OpenSSH shows it: `SHA256:…`."""
+
+
+class ServerKeysResult(msgspec.Struct, frozen=True):
+    """The response of `PUT /server-keys`."""
+
+    server: str
+    """The server as `sftp://HOST:PORT`."""
+    restarted: int
+    """The number of failed downloads and scheduled syncs that go on now."""
+
+    @property
+    def confirmation(self) -> str:
+        """The message that tells the user what has happened."""
+        code = "server_key.accepted_for" if self.restarted else "server_key.accepted"
+        return message(code, server=self.server, n=self.restarted)
+
+
 class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """A download with its live progress."""
 
@@ -363,6 +387,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the download has failed because its file looks like an error page, which `keep` accepts."""
     is_folder_link: bool = False
     """Whether the download has failed because its link leads to a folder, which `POST /groups` can add."""
+    refused_key: ServerKey | None = None
+    """The SFTP server's key, if it has stopped the download or its scheduled sync. `PUT /server-keys` accepts it."""
     login_host: str | None = None
     """The other host that asks for the download's login, if it has failed for that reason. `trust` allows that."""
     seeding: str | None = None

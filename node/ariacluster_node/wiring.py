@@ -102,6 +102,7 @@ from ariacluster_node.scheduler.attention import setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.sources.interface import Lister
+from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.standalone.mode_switch import Standalone
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
@@ -261,6 +262,7 @@ class Wiring:
             self.usage.run,
             self.notifications.run,
             self.sync_timer.run,
+            self.known_keys.run,
         ]
         if self.settings.password:
             services.append(self._keep_locked)
@@ -442,6 +444,8 @@ class Wiring:
             lookup=adapters.lookup,
             known_hosts=KnownHosts(settings.allow_host),
         )
+        self.known_keys = KnownKeys(replica, adapters.data_folder.server_keys, adapters.data_folder.save_server_keys)
+        adapters.network.known_keys = self.known_keys
         self.document_folder = DocumentFolder(settings.data_folder / "documents")
         self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)
         self.usage = UsageMeter(replica, clock)
@@ -598,6 +602,7 @@ class Wiring:
         self.sync_timer = SyncTimer(self.groups, self.status_reporter.refresh)
         self._create_hub_mirror(known_models, localhost_permits)
         self.services = Services(
+            known_keys=self.known_keys,
             groups=self.groups,
             peer_addresses=adapters.peer_addresses,
             owner_token=owner_token,

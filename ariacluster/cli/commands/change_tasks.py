@@ -18,6 +18,7 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
+from ariacluster.cli.safe_text import plain
 from ariacluster.cli.task_options import (
     ARGUMENTS,
     FOLDERS,
@@ -51,6 +52,7 @@ from ariacluster.domain.task import ATTENTION, TRANSITIONS, TaskState
 from ariacluster.domain.task_spec import HERE, PRIORITIES
 from ariacluster.domain.url_parser import split
 from ariacluster.host.terminal import is_terminal
+from ariacluster.messages import to_text
 from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.requests import TaskFilter, TaskPatch, TrustRequest
 from ariacluster.protocol.task_resources import BulkResult, TaskResource
@@ -124,6 +126,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster login debian.iso --user ann",
         "ariacluster login debian.iso --host login.example.org --user ann",
         "ariacluster login debian.iso --header 'Authorization: Bearer …'",
+        "ariacluster login sftp://nas --accept-key SHA256:…  # after its key has changed",
     ]
     command(app, "login", examples=login_examples)(login)
 
@@ -490,6 +493,14 @@ async def login(
             "--host", metavar="HOST[:PORT]", help="Another host that may get the login, such as a login server."
         ),
     ] = None,
+    accept_key: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--accept-key",
+            metavar="SHA256:…",
+            help="Accept this key of the server sftp://HOST instead of the known ones. Repeat it for several.",
+        ),
+    ] = None,
     yes: YesOption = False,
 ) -> int:
     """Give failed downloads a password, token or cookie.
@@ -497,6 +508,10 @@ async def login(
     They continue where they stopped. The login is for these downloads only, and replaces their passwords and secret headers,
     which may be somebody else's. A filter selects only downloads that need a login, and they must all be on the same server.
     """
+    if accept_key:
+        if user or header or hosts or not selection.is_single:
+            raise typer.BadParameter("Name one server as sftp://HOST, without a login.", param_hint="--accept-key")
+        return await _accept_keys(invocation, selection.names[0], accept_key)
     output = invocation.output
     async with invocation.client() as client:
         targets = await select(
@@ -513,6 +528,18 @@ async def login(
         request = TrustRequest(hosts=hosts or [], user=user, password=password, headers=header or [])
         arguments = ARGUMENTS | {"user": "--user", "options": "--host"}
         return await _change_each(output, targets, lambda ref: client.trust(ref, request), arguments)
+
+
+async def _accept_keys(invocation: Invocation, server: str, fingerprints: list[str]) -> int:
+    output = invocation.output
+    output.arguments |= {"server": "NAME", "fingerprints": "--accept-key"}
+    async with invocation.client() as client:
+        result = await client.accept_server_keys(server, fingerprints)
+    if output.for_people:
+        output.sentence(Text(plain(to_text(result.confirmation))))
+    else:
+        output.document(result)
+    return 0
 
 
 def _ask_password(user: str) -> str:

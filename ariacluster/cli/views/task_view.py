@@ -321,6 +321,8 @@ def kept_notes(task: TaskResource) -> list[str]:
 
 def next_steps(task: TaskResource) -> list[str]:
     """Return the commands that may repair a failed task, each with its purpose."""
+    if task.refused_key:
+        return []  # The error names the command.
     if task.group and task.status == "failed" and task.group.files_by_status.get("failed"):
         return [
             f"see why: ariacluster show {task.id} --files failed",

@@ -26,6 +26,7 @@ from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
@@ -59,6 +60,7 @@ class Services:
     status_reporter: StatusReporter
     settings: SettingsService
     history: HistoryService
+    known_keys: KnownKeys
     task_query: TaskQuery
     attention: AttentionIndex
     submissions: Submissions

@@ -1,4 +1,4 @@
-"""Handlers that show and change the cluster's settings, and test its notifications."""
+"""Handlers that show and change the cluster's settings, accept the keys of SFTP servers, and test notifications."""
 
 from aiohttp import web
 
@@ -6,7 +6,9 @@ from ariacluster.domain.errors import Conflict
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import to_text
 from ariacluster.protocol import routes as paths
-from ariacluster.protocol.requests import SettingsPatch
+from ariacluster.protocol.requests import ServerKeysRequest, SettingsPatch
+from ariacluster.protocol.task_resources import ServerKeysResult
+from ariacluster_node.api.authorization import principal_of
 from ariacluster_node.api.request_parsing import parse_body
 from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import Routes
@@ -36,6 +38,23 @@ async def change(request: web.Request) -> web.Response:
     patch = await parse_body(request, SettingsPatch)
     services = await write_services(request)
     return json_response(await services.settings.change(patch))
+
+
+@routes.operation(
+    "put",
+    paths.SERVER_KEYS,
+    "Accept the new key of an SFTP server, and retry the tasks that it has stopped",
+    ServerKeysResult,
+    body=ServerKeysRequest,
+    example={"server": "sftp://example.com", "fingerprints": ["SHA256:uNiVztksCsDhcc0u9e8BujQXVUpKZIDTMczCvj3tD2s"]},
+    errors=(Conflict,),
+)
+async def accept_server_keys(request: web.Request) -> web.Response:
+    """Replace the keys of an SFTP server. In an open cluster, this needs an owner, because the server then gets passwords."""
+    principal_of(request).require_trust()
+    body = await parse_body(request, ServerKeysRequest)
+    services = await write_services(request)
+    return json_response(await services.known_keys.accept(body.server, body.fingerprints))
 
 
 @routes.operation("post", paths.NOTIFICATIONS_TEST, "Send a test notification", dict[str, str], errors=(Conflict,))

@@ -41,6 +41,7 @@ from ariacluster_node.gateway.aria2_responses import GatewayDownload
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.error_pages import Obstacle, find_obstacle
 from ariacluster_node.gateway.errors import GatewayError, Redirected
+from ariacluster_node.gateway.ftp_tunnel import explain_refused_login
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.remote_file import RemoteFile
 from ariacluster_node.gateway.server import Gateway
@@ -50,8 +51,10 @@ from ariacluster_node.state.retry import (
     FILE_CHANGED,
     FILE_SYSTEM_LIMIT,
     IO_ERROR,
+    SSH_REFUSED,
     UNKNOWN_ERROR,
     WRONG_CHECKSUM,
+    is_refused_ssh_login,
 )
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.safe_paths import accepts_file
@@ -114,6 +117,8 @@ class _Running:
     """Whether the job is complete without any file, as in a dry run."""
     obstacle: Obstacle | None = None
     last_detail: Detail | None = None
+    login_check: asyncio.Task[str] | None = None
+    """The question why an SFTP server has refused the login; see `explain_refused_login`."""
 
     @property
     def is_checking(self) -> bool:
@@ -263,6 +268,7 @@ class Aria2Downloader(Downloader):
             job.folder,
             self._notify,
             throttles,
+            task_id=job.group_id or job.gid,
             counts_tries=job.counts_tries,
             uplinks=uplinks,
             reserve=job.reserve,
@@ -326,6 +332,8 @@ class Aria2Downloader(Downloader):
         self._broken.pop(gid, None)
         if running := self._running.pop(gid, None):
             self._gateway.close(running.gateway)
+            if running.login_check:
+                running.login_check.cancel()
             if running.checksum:
                 running.checksum.close()
 
@@ -446,6 +454,14 @@ class Aria2Downloader(Downloader):
         """
         if (running := self._running.get(failed.gid)) is None:
             return failed
+        if is_refused_ssh_login(failed.error_code, failed.error_message):
+            if running.login_check is None:
+                running.login_check = asyncio.create_task(explain_refused_login(running.gateway))
+                running.login_check.add_done_callback(lambda _: self._notify())
+            if not running.login_check.done():
+                return replace(failed, status="active", error_code=0, error_kind=None, error_message="")
+            if reason := running.login_check.result():
+                return replace(failed, error_code=SSH_REFUSED, error_message=reason)
         job = running.job
         mirrors = (mirror for file in running.gateway.files for mirror in file.mirrors)
         redirects = {mirror.link: mirror.error.url for mirror in mirrors if isinstance(mirror.error, Redirected)}

@@ -18,6 +18,7 @@ from ariacluster.domain.errors import ConfigError, StartFailed
 from ariacluster.host import files
 from ariacluster_node.peers.mutual_tls import Identity, create_identity
 from ariacluster_node.peers.node_info import Membership
+from ariacluster_node.state.commands.cluster_commands import ServerKeys
 from ariacluster_node.storage.safe_paths import write_durably
 from ariacluster_node.system.disk_reserve import is_disk_full, with_reserve
 
@@ -81,6 +82,11 @@ class _SavedImport(msgspec.Struct, frozen=True, kw_only=True):
 class _SavedPermissions(msgspec.Struct, frozen=True, kw_only=True):
     v: int = _FORMAT
     tasks: dict[str, Permission]
+
+
+class _SavedServerKeys(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    servers: dict[str, ServerKeys]
 
 
 class _SavedHomes(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,6 +164,18 @@ class DataFolder:
     async def save_owner_token(self, token: str) -> None:
         """Write the owner's token to a file, so that everybody who can read this folder is the owner. Raises `OSError`."""
         await asyncio.to_thread(self._write, self.path / TOKEN_FILE, token.encode())
+
+    async def server_keys(self) -> dict[str, ServerKeys]:
+        """Return the keys of SFTP servers that this node has learned without a leader. A missing or damaged file has none."""
+        try:
+            saved = await asyncio.to_thread(self._load, "server-keys.json", _SavedServerKeys)
+        except StartFailed:
+            return {}
+        return saved.servers if saved else {}
+
+    async def save_server_keys(self, servers: dict[str, ServerKeys]) -> None:
+        """Replace the saved keys of SFTP servers. They are on the disk when this returns."""
+        await asyncio.to_thread(self._save, "server-keys.json", _SavedServerKeys(servers=servers))
 
     async def home_networks(self) -> list[str]:
         """Return the names of a laptop's home networks. A missing or damaged file names none."""

@@ -108,6 +108,7 @@ class GatewayDownload:
         folder: The staging folder, where the versions of partial files are recorded.
         on_change: Is called when the download needs new options, or must end because a file has changed or the disk is full.
         throttles: The speed limits of the download and of the node.
+        task_id: The id of the task, or of the group for one of its files.
         counts_tries: The cluster counts and repeats failed requests itself. So until the first bytes have arrived, aria2's own
             retries get the last error again and reach no server.
         uplinks: Spreads the connections over relays. Without it, no relay is used.
@@ -123,6 +124,7 @@ class GatewayDownload:
         on_change: Callable[[], None],
         throttles: Sequence[Throttle] = (),
         *,
+        task_id: str = "",
         counts_tries: bool = False,
         uplinks: DownloadUplinks | None = None,
         reserve: Reserve | None = None,
@@ -130,6 +132,7 @@ class GatewayDownload:
     ) -> None:
         self.token = secrets.token_hex(16)
         self.session = session
+        self.task_id = task_id
         self.record = VersionRecord(folder)
         self.reader_priority = ReaderPriority(throttles)
         self.uplinks = uplinks or DownloadUplinks(UplinkBalancer(), "", on_change)
@@ -140,8 +143,12 @@ class GatewayDownload:
         """Whether aria2 has got the task's FTP login, which it would send to every FTP or SFTP server."""
         self.ftp_servers: dict[Address, bool] = {}
         """The download's FTP servers, and whether each has begun a transfer."""
+        self.sftp_servers: set[Address] = set()
+        """The servers of the download's SFTP links."""
         self.ftp_transfers: dict[Address, FtpTransfer] = {}
         """The data connections that FTP servers have offered, by host and data port."""
+        self.last_sftp_server: Address | None = None
+        """The last SFTP server whose key has passed, and to which aria2 has then sent a login."""
         self.ftp_errors: dict[Address, GatewayError] = {}
         self._last_error: GatewayError | None = None
         """The last error of any address. Web seeds and trackers have no `Mirror`, and a success clears a mirror's error."""
@@ -212,6 +219,8 @@ class GatewayDownload:
             self.ftp_links.append(link)
         if url.scheme == "ftp":
             self.ftp_servers[url.host, url.port] = False
+        if url.scheme == "sftp":
+            self.sftp_servers.add((url.host, url.port))
         return link
 
     def reveal(self, text: str) -> str:

@@ -1,21 +1,29 @@
 """Connect aria2 to an FTP or SFTP server through a tunnel, which checks the address and uses the proxy.
 
 aria2 speaks these protocols itself. On an FTP control connection, the tunnel also checks the file's version before each
-transfer, and notes why the server refuses.
+transfer, and notes why the server refuses. On an SFTP connection, it checks the server's key before the login passes.
 """
 
 import asyncio
+import importlib
+import socket
+from contextlib import ExitStack, suppress
 
-from ariacluster.domain.url_parser import Url, split
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.url_parser import Url, decoded, split
 from ariacluster.host import sockets
 from ariacluster.messages import message
 from ariacluster_node.gateway.aria2_responses import FtpTransfer, GatewayDownload
 from ariacluster_node.gateway.connections import Route
-from ariacluster_node.gateway.errors import GatewayError, translate
+from ariacluster_node.gateway.errors import LIBRARY_ERRORS, GatewayError, translate
 from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
-from ariacluster_node.gateway.origin_session import name_of_server
+from ariacluster_node.gateway.origin_session import OriginSession, name_of_server
 from ariacluster_node.gateway.versions import Version
+from ariacluster_node.ssh import handshake
+from ariacluster_node.ssh.handshake import Streams
+from ariacluster_node.ssh.known_keys import server_of
 from ariacluster_node.state import retry
+from ariacluster_node.system.concurrency import race
 
 CONNECTED = b"HTTP/1.1 200 Connection Established\r\n\r\n"
 
@@ -27,6 +35,9 @@ proxy's response. FTP and SSH servers speak first, so their greeting would be lo
 header."""
 
 _BLOCK_BYTES = 256 * 1024
+
+QUESTION_TIMEOUT_S = 10.0
+"""The time for an SFTP server to name its other keys or its ways to log in. A download waits meanwhile."""
 
 
 async def run_tunnel(
@@ -56,7 +67,10 @@ async def run_tunnel(
         raise
     try:
         writer.write(_PADDED_CONNECTED)
-        if address in download.ftp_servers:
+        # A connection counts as SFTP if in doubt, so that an FTP link to the same port doesn't get around the check.
+        if address in download.sftp_servers or not (transfer or address in download.ftp_servers):
+            await _relay_ssh(download, target, route, Streams(reader, writer), Streams(server_reader, server_writer))
+        elif address in download.ftp_servers:
             await _ControlConnection(download, target, route, server_reader, server_writer).relay(reader, writer)
         else:
             download.ftp_errors.pop(address, None)
@@ -69,6 +83,105 @@ async def run_tunnel(
                 _reset_on_close(writer)
     finally:
         server_writer.transport.abort()
+
+
+async def _relay_ssh(download: GatewayDownload, target: Url, route: Route, aria2: Streams, server: Streams) -> None:
+    address = target.host, target.port
+    try:
+        await check_server_key(download.session, target, route, aria2, server, download.task_id)
+    except GatewayError as error:
+        download.ftp_errors[address] = error
+        return
+    download.ftp_errors.pop(address, None)
+    download.last_sftp_server = address
+    await race(_copy(aria2.reader, server.writer), _copy(server.reader, aria2.writer))
+
+
+async def check_server_key(
+    session: OriginSession, target: Url, route: Route, client: Streams, server: Streams, task_id: str = ""
+) -> None:
+    """Pass on the handshake of an SSH client, and raise `GatewayError` unless the server may get the client's login.
+
+    The download's own `ssh-host-key-md` is a further condition. It doesn't replace the cluster's key, because anybody who may
+    add a download can set it.
+    """
+    host = name_of_server(server_of(target))
+    try:
+        async with asyncio.timeout(session.timeout):
+            shown = await handshake.relay_handshake(client, server)
+    except LIBRARY_ERRORS as error:
+        raise translate(error, host, route.proxy) from None
+    if (expected := session.options.get("ssh-host-key-md")) and not handshake.has_digest(shown.key, expected):
+        raise GatewayError(retry.SSH_REFUSED, message("failure.server_key_option", host=host))
+    if (known_keys := session.network.known_keys) is None:
+        return
+
+    async def fetch_others() -> list[str]:
+        fingerprints = []
+        for algorithms in shown.other_types:
+            with suppress(GatewayError, *LIBRARY_ERRORS), ExitStack() as cleanup:
+                async with asyncio.timeout(QUESTION_TIMEOUT_S):
+                    streams = await _connect(session, target, route, cleanup)
+                    fingerprints.append(handshake.fingerprint_of(await handshake.fetch_key(streams, algorithms)))
+        return fingerprints
+
+    proxy = f"{route.proxy.host}:{route.proxy.port}" if route.proxy and not route.proxy.of_node else ""
+    fingerprint = handshake.fingerprint_of(shown.key)
+    try:
+        objection = await known_keys.objection(
+            server_of(target), fingerprint, proxy=proxy, task_id=task_id, fetch_others=fetch_others
+        )
+    except AriaClusterError as error:
+        reason = message("failure.server_key_unsaved", host=host, error=error.message)
+        raise GatewayError(retry.UNKNOWN_ERROR, reason) from None
+    if objection:
+        raise GatewayError(retry.SSH_REFUSED, objection)
+
+
+async def explain_refused_login(download: GatewayDownload) -> str:
+    """Return a message if the SFTP server that has refused aria2's login takes no passwords at all; else an empty string.
+
+    aria2 reports that like a wrong password, so the server is asked on a new connection.
+    """
+    session, answers = download.session, []
+    links = (url for url in map(split, download.ftp_links) if (url.host, url.port) == download.last_sftp_server)
+    if (target := next(links, None)) is None:
+        return ""
+    user = decoded((target.login or "").partition(":")[0]) or session.options.get("ftp-user", "anonymous")
+    module = await asyncio.to_thread(importlib.import_module, "ariacluster_node.ssh.login_methods")
+
+    async def ask(connected: socket.socket) -> None:
+        answers.append(await module.refuses_passwords(connected, target.host, user))
+
+    async def relay(client: Streams, server: Streams) -> None:
+        await race(_copy(client.reader, server.writer), _copy(server.reader, client.writer))
+        await asyncio.Future()  # Only the answer or the timeout ends the question.
+
+    with suppress(GatewayError, *LIBRARY_ERRORS), ExitStack() as cleanup:
+        async with asyncio.timeout(QUESTION_TIMEOUT_S):
+            route = await session.network.route(target, session.options, session.local_servers)
+            server = await _connect(session, target, route, cleanup)
+            connected, client = await client_socket(cleanup)
+            await race(ask(connected), relay(client, server))
+    return message("failure.keys_only", host=name_of_server(server_of(target))) if any(answers) else ""
+
+
+async def client_socket(cleanup: ExitStack) -> tuple[socket.socket, Streams]:
+    """Return a socket for asyncssh, and the other end of it. `cleanup` closes both.
+
+    asyncssh needs a socket, but the connection to the server may be inside a proxy's TLS.
+    """
+    near, far = socket.socketpair()
+    cleanup.enter_context(far)
+    streams = Streams(*await asyncio.open_connection(sock=near))
+    cleanup.callback(streams.writer.transport.abort)
+    return far, streams
+
+
+async def _connect(session: OriginSession, target: Url, route: Route, cleanup: ExitStack) -> Streams:
+    streams = Streams(*await session.network.open_stream(route, target, session.connect_timeout, session.timeout))
+    cleanup.callback(streams.writer.transport.abort)
+    return streams
 
 
 class _ControlConnection:

@@ -1,7 +1,6 @@
 """List SFTP folders. Import this module only when it is needed: asyncssh takes 0.2 s and several MB."""
 
 import asyncio
-import hashlib
 import logging
 import os
 import socket
@@ -18,6 +17,7 @@ from asyncssh.constants import FILEXFER_TYPE_UNKNOWN as UNKNOWN
 from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import LIBRARY_ERRORS, translate
+from ariacluster_node.gateway.ftp_tunnel import check_server_key, client_socket
 from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.sources.file_servers import child_of, folder_link, login_of
 from ariacluster_node.sources.folder_tree import Folder, add_tree
@@ -25,6 +25,7 @@ from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.page_requests import LimitReached
 from ariacluster_node.sources.paths import shown
 from ariacluster_node.sources.walk import Walk
+from ariacluster_node.ssh.handshake import Streams
 from ariacluster_node.system.concurrency import race
 
 _HOST_KEYS = "ecdsa-sha2-nistp256,ecdsa-sha2-nistp384,ecdsa-sha2-nistp521,ssh-ed25519,rsa-sha2-512,rsa-sha2-256,ssh-rsa"
@@ -38,19 +39,6 @@ MAX_PENDING_BYTES = 4 * 1024 * 1024
 replies have up to 256 KiB."""
 
 asyncssh.set_log_level(logging.WARNING)  # asyncssh would log every connection with its user name.
-
-
-class _HostKeyCheck(asyncssh.SSHClient):
-    """Accepts only the host key whose digest is `expected` (`TYPE=HEX`).
-
-    If that is empty, it accepts any key, as aria2 does.
-    """
-
-    def __init__(self, expected: str) -> None:
-        self._algorithm, _, self._digest = expected.lower().replace("-", "").partition("=")
-
-    def validate_host_public_key(self, host: str, addr: str, port: int, key: asyncssh.SSHKey) -> bool:
-        return not self._digest or hashlib.new(self._algorithm, key.public_data).hexdigest() == self._digest
 
 
 class _Traffic:
@@ -75,16 +63,14 @@ async def list_sftp(walk: Walk) -> Listing:
     try:
         with ExitStack() as cleanup:
             cleanup.callback(writer.transport.abort)
-            # asyncssh needs a socket, but the stream may be inside a proxy's TLS, so a socket pair stands in between.
-            # Copying the bytes to it also limits the server's bytes and its silence.
-            near, far = map(cleanup.enter_context, socket.socketpair())
-            near.setblocking(False)
+            connected, client = await client_socket(cleanup)
             traffic = _Traffic(walk)
-            await race(_list(walk, far, traffic), _receive(reader, near, session.timeout, traffic), _send(near, writer))
-    except asyncssh.PermissionDenied:
-        raise ListingFailed("listing.sftp_login", host=host) from None
-    except asyncssh.HostKeyNotVerifiable:
-        raise ListingFailed("listing.sftp_host_key", host=host) from None
+
+            async def relay() -> None:
+                await check_server_key(session, target, route, client, Streams(reader, writer))
+                await race(_receive(reader, client.writer, session.timeout, traffic), _send(client.reader, writer))
+
+            await race(_list(walk, connected, traffic), relay())
     except asyncssh.Error as error:
         raise _refusal(error) from None
     except LIBRARY_ERRORS as error:
@@ -92,51 +78,65 @@ async def list_sftp(walk: Walk) -> Listing:
     return await walk.listing("sftp")
 
 
-async def _receive(reader: asyncio.StreamReader, near: socket.socket, timeout: float, traffic: _Traffic) -> None:
-    """Copy the server's bytes to the socket that leads to asyncssh.
+async def _receive(
+    reader: asyncio.StreamReader, client: asyncio.StreamWriter, timeout: float, traffic: _Traffic
+) -> None:
+    """Copy the server's bytes to asyncssh, and limit their number and the server's silence.
 
     This never returns, because asyncssh must decide whether the end of the connection is an error.
     """
-    loop = asyncio.get_running_loop()
     with suppress(ConnectionError):
         while not reader.at_eof():
             async with asyncio.timeout(timeout):
                 block = await reader.read(_BLOCK_BYTES)
             traffic.count(len(block))
-            await loop.sock_sendall(near, block)
-    near.shutdown(socket.SHUT_WR)
-    await loop.create_future()
+            client.write(block)
+            await client.drain()
+    client.close()
+    await asyncio.Future()
 
 
-async def _send(near: socket.socket, writer: asyncio.StreamWriter) -> None:
+async def _send(client: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Copy asyncssh's bytes to the server. Like `_receive`, this never returns."""
-    loop = asyncio.get_running_loop()
     with suppress(ConnectionError):
-        while block := await loop.sock_recv(near, _BLOCK_BYTES):
+        while block := await client.read(_BLOCK_BYTES):
             writer.write(block)
             await writer.drain()
-    await loop.create_future()
+    await asyncio.Future()
+
+
+async def _log_in(walk: Walk, connected: socket.socket) -> asyncssh.SSHClientConnection:
+    user, password = login_of(walk)
+    refusal = "failure.keys_only"
+
+    def give_password() -> str:
+        nonlocal refusal
+        refusal = "listing.sftp_login"  # asyncssh asks for the password only if the server takes one.
+        return password.decode()
+
+    try:
+        return await asyncssh.connect(
+            split(walk.link).host,
+            sock=connected,
+            username=user.decode(),
+            password=give_password,
+            preferred_auth="password",
+            server_host_key_algs=_HOST_KEYS,
+            compression_algs=["none"],
+            known_hosts=None,  # `check_server_key` checks the key.
+            # Anybody on the network can add a link, so the SSH keys and settings of the node's owner must not be used.
+            config=None,
+            client_keys=None,
+            agent_path=None,
+            gss_host=None,
+            x509_trusted_certs=None,
+        )
+    except asyncssh.PermissionDenied:
+        raise ListingFailed(refusal, host=name_of_server(walk.link)) from None
 
 
 async def _list(walk: Walk, connected: socket.socket, traffic: _Traffic) -> None:
-    user, password = login_of(walk)
-    connection = await asyncssh.connect(
-        split(walk.link).host,
-        sock=connected,
-        username=user.decode(),
-        password=password.decode(),
-        preferred_auth="password",
-        client_factory=partial(_HostKeyCheck, walk.spec.options.get("ssh-host-key-md", "")),
-        server_host_key_algs=_HOST_KEYS,
-        compression_algs=["none"],
-        # Anybody on the network can add a link, so the SSH keys and settings of the node's owner must not be used.
-        known_hosts=([], [], []),
-        config=None,
-        client_keys=None,
-        agent_path=None,
-        gss_host=None,
-        x509_trusted_certs=None,
-    )
+    connection = await _log_in(walk, connected)
     try:
         client = await connection.start_sftp_client(path_encoding=None)
         if (await client.stat(_path_of(walk.link))).type == FILE:

@@ -169,6 +169,7 @@ class LocalTable:
         self._me = replace(me.registered(known), lost_since=0) if known else me
         if known:  # A node that is still joining keeps the members and settings that it has brought.
             state.members, state.settings, state.usage = committed.members, committed.settings, committed.usage
+            state.server_keys = committed.server_keys
         members = state.members | committed.members | {me.id: self._me}
         lost_since = self.reach.lost_since if self.reach else {}
         for node in lost_since.keys() & members.keys():

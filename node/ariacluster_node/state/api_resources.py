@@ -13,7 +13,7 @@ from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskS
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message, text_fields, to_text
 from ariacluster.protocol.cluster_resources import DiskResource, NodeResource
-from ariacluster.protocol.task_resources import AttemptResource, FileResource, ResultResource, TaskResource
+from ariacluster.protocol.task_resources import AttemptResource, FileResource, ResultResource, ServerKey, TaskResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.state.retry import (
@@ -24,6 +24,7 @@ from ariacluster_node.state.retry import (
     login_host,
     max_attempts,
     needs_login,
+    refused_key,
 )
 
 DEFAULT_SETTINGS = ClusterSettings()
@@ -108,11 +109,12 @@ def task_resource(
         file_type=file_type(task),
         source=task.source or None,
         file_choice=file_choice(task),
-        needs_link=_needs_link(task) and not (task.is_group or is_folder_link(task)),
+        needs_link=_needs_link(task) and not (task.is_group or is_folder_link(task) or refused_key(task)),
         needs_login=needs_login(task),
         is_folder_link=is_folder_link(task),
         can_keep=can_keep(task),
         login_host=login_host(task),
+        refused_key=ServerKey(*key) if (key := refused_key(task)) else None,
         info_hash=task.info_hash or None,
         document=task.spec.document.kind if task.spec.document else None,
         secrets=credential_detection.secret_fields(task.spec),

@@ -25,6 +25,7 @@ from ariacluster_node.peers.access import Invitation, Lock
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state import trust
 from ariacluster_node.state.commands import Outcome, Refusal
+from ariacluster_node.state.commands.cluster_commands import ServerKeys
 from ariacluster_node.state.duplicates import active_torrent, identities
 from ariacluster_node.state.finished_tasks import FinishedTasks
 from ariacluster_node.state.history import History, Note
@@ -60,7 +61,7 @@ VALUES = (
     "members", "settings", "holds", "outages", "next_seq", "latest_submit_at", "merged_clusters", "successor",
     "term", "history", "usage", "notified", "latest_at", "members_changed", "lock", "access_version", "invitations",
     "setting_owners",
-    "removed_members",
+    "removed_members", "server_keys",
 )  # fmt: skip
 """The names of the fields of `ClusterState` that `undo` restores by assignment.
 
@@ -114,6 +115,8 @@ class ClusterState:
         """The busy origin servers that all nodes leave alone for a while, by `host:port`."""
         self.outages: dict[str, dict[str, Outage]] = {}
         """The origin servers that could not be reached, by `host:port` and then by node id. The oldest failure comes first."""
+        self.server_keys: dict[str, ServerKeys] = {}
+        """The keys of SFTP servers, by `LearnServerKeys.server`."""
         self.next_seq = 1
         """The sequence number (`Task.seq`) for the next new task."""
         self.latest_submit_at = 0

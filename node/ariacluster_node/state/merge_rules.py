@@ -22,6 +22,7 @@ from ariacluster_node.state.commands import (
     ImportRemovedMember,
     ImportTask,
     ImportUsage,
+    LearnServerKeys,
     RecordMerge,
 )
 from ariacluster_node.state.file_locations import folders_with_files, short_hash
@@ -231,6 +232,7 @@ def export_commands(
         while entries := tuple(islice(events, EVENTS_PER_COMMAND)):
             yield ImportHistory(entries)
     yield from map(ImportUsage, state.usage.values())
+    yield from (LearnServerKeys(server, keys, is_imported=True) for server, keys in state.server_keys.items())
     removed = tuple(state.removed_ids.items())
     for start in range(0, len(removed), REMOVALS_PER_COMMAND):
         part = removed[start : start + REMOVALS_PER_COMMAND]

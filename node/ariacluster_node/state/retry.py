@@ -5,7 +5,7 @@ Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides 
 
 from typing import NamedTuple
 
-from ariacluster.domain.causes import Cause, cause_of, causes_in, details_of, quoted_error
+from ariacluster.domain.causes import Cause, cause_of, causes_in, details_of, quoted_error, refused_key_in
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message
@@ -101,6 +101,8 @@ WHOLE_PAGE = 111
 """The error code for a complete file that looks like an error page. The node keeps the file, in case the user wants it."""
 WRONG_SIZE = 112
 """The error code for a response whose size differs from the listing of its folder. The partial file may still be good."""
+SSH_REFUSED = 113
+"""The error code for an SFTP server that has the wrong key, or takes no passwords."""
 
 
 class ErrorMeaning(NamedTuple):
@@ -161,6 +163,7 @@ MEANINGS: dict[int, ErrorMeaning] = {
     UNTRUSTED_CERTIFICATE: ErrorMeaning(FailureKind.ORIGIN, False, "failure.certificate"),
     TLS_MISMATCH: ErrorMeaning(FailureKind.ORIGIN, True, "failure.tls"),
     NEEDS_FTPS: ErrorMeaning(FailureKind.LINK, False, "failure.ftps"),
+    SSH_REFUSED: ErrorMeaning(FailureKind.LINK, False, "failure.unknown"),
     WEB_PAGE: ErrorMeaning(FailureKind.LINK, False, "failure.refused_link"),
     WHOLE_PAGE: ErrorMeaning(FailureKind.LINK, False, "failure.refused_link"),
     WRONG_SIZE: ErrorMeaning(FailureKind.CONTENT, False, "failure.unknown"),
@@ -175,11 +178,16 @@ def meaning_of(code: int, text: str) -> ErrorMeaning:
 
     `text` is aria2's message. It is needed because aria2 has no code for a refused SFTP login or for the dry run of a torrent.
     """
-    if code == UNKNOWN_ERROR and text.startswith("SSH authentication failure"):
+    if is_refused_ssh_login(code, text):
         return MEANINGS[LOGIN_FAILED]
     if code == UNKNOWN_ERROR and "BitTorrent download in dry-run" in text:
         return MEANINGS[BAD_OPTION]
     return MEANINGS.get(code, UNKNOWN)
+
+
+def is_refused_ssh_login(code: int, text: str) -> bool:
+    """Return whether aria2's error code and message say that an SFTP server has refused the login."""
+    return code == UNKNOWN_ERROR and text.startswith("SSH authentication failure")
 
 
 def final_failure(task: Task) -> Failure | None:
@@ -203,6 +211,12 @@ def login_host(task: Task) -> str | None:
     if cause_of(error) is Cause.REDIRECT_FAILED:
         error = quoted_error(error)
     return str(details_of(error).get("host", "")) if cause_of(error) is Cause.LOGIN_AT_OTHER_HOST else None
+
+
+def refused_key(task: Task) -> tuple[str, str] | None:
+    """Return the SFTP server and the fingerprint of its key, if that key has stopped the task or its scheduled sync."""
+    last = final_failure(task)
+    return refused_key_in(last.message if last else task.sync_problem)
 
 
 def counts_tries(task: Task, fetched: int = 0) -> bool:

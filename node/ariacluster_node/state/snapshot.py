@@ -21,6 +21,7 @@ from ariacluster_node.peers.access import Invitation, Lock
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.cluster_state import ClusterState, check_indexable
 from ariacluster_node.state.commands import Outcome
+from ariacluster_node.state.commands.cluster_commands import ServerKeys
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.origin_servers import Hold, Outage
 
@@ -67,6 +68,7 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
     invitations: dict[bytes, Invitation]
     setting_owners: dict[str, str]
     removed_members: tuple[RemovedMember, ...]
+    server_keys: dict[str, ServerKeys] = {}
 
 
 class TasksPart(msgspec.Struct, frozen=True, tag="tasks"):
@@ -120,6 +122,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     events: tuple[Entry, ...]
     last_event: int
     successor: Membership | None
+    server_keys: dict[str, ServerKeys]
     outages: dict[str, dict[str, Outage]]
     notified: dict[str, int]
     usage: dict[str, DayUsage]
@@ -166,6 +169,7 @@ def take(state: ClusterState) -> Snapshot:
         last_event=state.history.seq,
         successor=state.successor,
         outages=state.outages.copy(),
+        server_keys=state.server_keys,
         notified=state.notified,
         usage=state.usage,
         latest_at=state.latest_at,
@@ -196,6 +200,7 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         last_event=snapshot.last_event,
         successor=snapshot.successor,
         outages=snapshot.outages,
+        server_keys=snapshot.server_keys,
         notified=snapshot.notified,
         days=len(snapshot.usage),
         latest_at=snapshot.latest_at,
@@ -247,6 +252,7 @@ def restore(written: Iterable[Part]) -> ClusterState:
     state.history.seq = head.last_event
     state.successor = head.successor
     state.outages = dict(head.outages)
+    state.server_keys = head.server_keys
     state.notified = head.notified
     state.next_seq = head.next_seq
     for part in remaining:

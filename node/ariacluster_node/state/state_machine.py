@@ -23,6 +23,7 @@ from ariacluster_node.state.handlers import (
     lock_handlers,
     member_handlers,
     merge_handlers,
+    server_key_handlers,
     settings_handlers,
     task_handlers,
 )
@@ -48,6 +49,7 @@ HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     **settings_handlers.HANDLERS,
     **merge_handlers.HANDLERS,
     **cluster_handlers.HANDLERS,
+    **server_key_handlers.HANDLERS,
 }
 """Handlers of the commands that need no existing task."""
 

@@ -79,6 +79,11 @@ def is_unowned(task: Task, members: Container[str]) -> bool:
     return provenance.is_anonymous or any(node not in members for node in provenance.owner_nodes)
 
 
+def owner_nodes(task: Task) -> tuple[str, ...]:
+    """Return the ids of the nodes that must stay members for the task to count as an owner's; see `is_unowned`."""
+    return _provenance_of(task).owner_nodes
+
+
 def needs_review(task: Task, members: Container[str]) -> bool:
     """Return whether the task may be a stranger's, and the locked cluster has not checked it yet."""
     return not _provenance_of(task).is_reviewed and is_unowned(task, members)

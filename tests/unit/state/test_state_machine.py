@@ -25,6 +25,7 @@ from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.cluster_state import DROP_BATCH, MAX_REMOVED_IDS, ClusterState
 from ariacluster_node.state.commands import (
+    AcceptServerKeys,
     Admit,
     Assign,
     Cancel,
@@ -48,6 +49,7 @@ from ariacluster_node.state.commands import (
     ImportTask,
     ImportUsage,
     Invite,
+    LearnServerKeys,
     MarkLost,
     MarkNotified,
     MergeInto,
@@ -95,6 +97,7 @@ from ariacluster_node.state.commands import (
     WantCopy,
     Withdraw,
 )
+from ariacluster_node.state.commands.cluster_commands import ServerKeys
 from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import HANDLERS, MAX_REMEMBERED_PROPOSALS, TASK_HANDLERS, ApplyResult, apply
@@ -402,6 +405,7 @@ EVERY = [
     ImportTask(Played().state.tasks["t"]), ImportRemovals(("t",)),
     ImportCluster("c", ClusterSettings()), ImportHistory(()), ImportUsage(DayUsage(day="2026-01-01")),
     RecordIncident(Kind.NODE_HEALTHY, "a"), UseSpare("t", 1, "a"), RecordSeeding("t", 1, 5, 5), StopSeeding("t"),
+    LearnServerKeys("s", ServerKeys(("k",))), AcceptServerKeys("s", ServerKeys(("k",))),
     RecordMerge("c"), MergeInto(INTO), RecordUsage(DayUsage(day="2026-01-01")), MarkNotified("a", 1, 2),
     RewindDeadlines(0), SetLock(None, 0), Invite(b"k", 5), Admit(BOB), SetRemoving("a", True), Expire("t"),
     Redirect("t"), ImportRemovedMember(RemovedMember(id="x", name="x")),

@@ -9,6 +9,7 @@ from nicegui import ui
 
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
+from ariacluster.domain.causes import refused_key_in
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
 from ariacluster.domain.hub_links import may_be_hub_file, quantization_of
@@ -17,7 +18,8 @@ from ariacluster.protocol import input_file
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.groups import GroupCreate, SingleFile
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
-from ariacluster.protocol.task_resources import BatchItem
+from ariacluster.protocol.task_resources import BatchItem, ServerKey
+from ariacluster_ui.actions.server_key_dialog import ask_to_accept_key
 from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags
 from ariacluster_ui.components import AddDownloads
 from ariacluster_ui.i18n import t, translate
@@ -88,6 +90,9 @@ class AddDialog:
                     reply["patterns"] = {"include": "\n".join(known.include), "exclude": "\n".join(known.exclude)}
         except AriaClusterError as error:
             self._layout.send(reply | _error_fields(error))
+            if key := refused_key_in(error.message):
+                self._listing = None
+                ask_to_accept_key(self._layout, ServerKey(*key), lambda: self._preview(event))
         else:
             self._choices = choices_of(preview)
             self._layout.send(reply | {"preview": preview_row(preview), "files": self._choices})

@@ -8,6 +8,7 @@ import msgspec
 import segno
 
 from ariacluster.domain import path_patterns
+from ariacluster.domain.causes import refused_key_in
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotEnoughSpace
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.task_spec import PRIORITIES
@@ -16,11 +17,12 @@ from ariacluster.domain.url_parser import split
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains
 from ariacluster.protocol.groups import SyncRequest
 from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch, TrustRequest
-from ariacluster.protocol.task_resources import LiveResource, TaskResource
+from ariacluster.protocol.task_resources import LiveResource, ServerKey, TaskResource
 from ariacluster.units import DAY, HOUR, format_size
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
 from ariacluster_ui.actions.remove_copy import ask_to_remove_copy
 from ariacluster_ui.actions.save_to import ask_for_one, keep_here
+from ariacluster_ui.actions.server_key_dialog import ask_to_accept_key
 from ariacluster_ui.form_dialog import (
     Field,
     button_field,
@@ -79,6 +81,9 @@ class TaskDialogs(TaskActions):
             dialog(task)
         elif action in ("sync", "replace_changed"):
             await self.sync(task, replace=action == "replace_changed")
+        elif action == "accept_key":
+            if task.refused_key:
+                ask_to_accept_key(self._layout, task.refused_key, self.on_change)
         elif action == "remove_copy":
             ask_to_remove_copy(self._layout, task, node, self.on_change)
         elif action == "keep_here":
@@ -110,6 +115,9 @@ class TaskDialogs(TaskActions):
         try:
             result = await client.sync_group(task.id, SyncRequest(replace=replace, force=force))
         except AriaClusterError as error:
+            if key := refused_key_in(error.message):
+                ask_to_accept_key(self._layout, ServerKey(*key), partial(self.sync, task, replace=replace, force=force))
+                return
             with self._layout.client.content:
                 open_dialog(
                     heading,

@@ -54,6 +54,7 @@ ACTIONS: dict[str, Action] = {
     "keep": Action("check", bulk=False),
     "log_in": Action("log-in", form=True, bulk=False),
     "trust": Action("log-in", form=True, bulk=False),
+    "accept_key": Action("shield", form=True, bulk=False),
     "cancel": Action("ban", final=True),
     "cancel_copies": Action("ban", bulk=False, request="cancel"),
     "resume_seeding": Action("play", bulk=False, request="resume"),
@@ -84,6 +85,7 @@ LIST_ACTIONS = ALLOWED_ACTIONS | {ATTENTION: ("retry", "remove"), INTACT: ALLOWE
 """The actions that the list offers when all downloads of a status are selected. This includes the two filter-only statuses."""
 
 GROUP_ACTIONS = (
+    "accept_key",
     "pause",
     "resume",
     "redownload",
@@ -130,6 +132,8 @@ def _task_actions(task: TaskResource) -> list[str]:
         actions.insert(0, "add_folder")
     if task.needs_login:
         actions.insert(0, "log_in")
+    if task.refused_key:
+        actions.insert(0, "accept_key")
     if task.status == "completed" and task.can_cancel_copies:
         actions.insert(0, "cancel_copies")
     if waits_for_delivery(task) and task.locations:

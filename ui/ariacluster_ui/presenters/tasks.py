@@ -410,6 +410,8 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
         return {"text": "task.advice.folder", "actions": ["add_folder", "keep"]}
     if task.has_lost_files:
         return {"text": "task.advice.lost", "actions": ["redownload", "remove"]}
+    if task.refused_key:
+        return {"text": "task.advice.accept_key", "actions": ["accept_key"]}
     if task.login_host:
         return {"text": "task.advice.trust", "actions": ["trust"]}
     if task.group:

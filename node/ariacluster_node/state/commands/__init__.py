@@ -14,7 +14,9 @@ from collections.abc import Iterable
 import msgspec
 
 from ariacluster_node.state.commands.cluster_commands import (
+    AcceptServerKeys,
     Invite,
+    LearnServerKeys,
     MarkNotified,
     RecordIncident,
     RecordLeader,
@@ -109,6 +111,9 @@ MemberCommand = (
 AccessCommand = SetLock | Invite | Admit | SetRemoving
 """Commands about who may use the cluster."""
 
+ServerKeyCommand = LearnServerKeys | AcceptServerKeys
+"""Commands about the keys of SFTP servers."""
+
 MergeCommand = (
     ImportCluster
     | ImportHistory
@@ -127,6 +132,7 @@ CopyCommand = Verify | WantCopy | CancelCopy | ReleaseCopy | ReportCopy | DropCo
 Command = (
     TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | Expire | RecordShare | RevokeLinks
     | UpdateSettings | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand | Redirect
+    | ServerKeyCommand
 )  # fmt: skip
 """Any command that the log accepts."""
 

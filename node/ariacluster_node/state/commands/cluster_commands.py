@@ -34,6 +34,36 @@ class Invite(msgspec.Struct, frozen=True, tag="invite"):
     """When the invitation expires, in ms since the epoch."""
 
 
+class ServerKeys(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The keys that an SFTP server may use, and whose download or request has brought them into an open cluster."""
+
+    fingerprints: tuple[str, ...]
+    """Each key as `SHA256:…`. The first is the one that the connection has used."""
+    is_anonymous: bool = False
+    """Whether the download or request may have been a stranger's."""
+    owner_nodes: tuple[str, ...] = ()
+    """The ids of the nodes that have vouched for the keys, as in `Provenance.owner_nodes`."""
+
+
+class LearnServerKeys(msgspec.Struct, frozen=True, tag="learn_server_keys"):
+    """Remember the keys of an SFTP server, unless it has others already or too many servers are known."""
+
+    server: str
+    """`sftp://host:port`, followed by ` via host:port` if the download has chosen its own proxy."""
+    keys: ServerKeys
+    is_imported: bool = False
+    """Whether the keys come from a merge or a recovery."""
+
+
+class AcceptServerKeys(msgspec.Struct, frozen=True, tag="accept_server_keys"):
+    """Replace the keys of an SFTP server by those that an owner or `admin` has named."""
+
+    server: str
+    keys: ServerKeys
+    syncs: tuple[str, ...] = ()
+    """The ids of the groups whose scheduled sync has failed because of these keys. They become due at once."""
+
+
 class UpdateSettings(msgspec.Struct, frozen=True, tag="update_settings"):
     """Replace the cluster settings."""
 

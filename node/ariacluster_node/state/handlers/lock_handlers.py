@@ -23,6 +23,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.file_locations import short_hash
+from ariacluster_node.state.handlers import server_key_handlers
 from ariacluster_node.state.handlers.settings_handlers import update_settings
 
 MAX_INVITATIONS = 100
@@ -103,6 +104,7 @@ def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
         if command.expected_review != review_hash(state):
             return Refusal("conflict", "auth.plan_changed")
         update_settings(state, UpdateSettings(with_defaults_for(state.settings, unowned_settings(state))), at)
+        server_key_handlers.forget_unowned(state)
         for task in risky_downloads(state):
             state.put(_made_harmless(state, task, at))
     # Unlocking deletes the Hugging Face token, because anybody can join an open cluster and decrypt it.

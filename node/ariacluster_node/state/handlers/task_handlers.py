@@ -403,7 +403,7 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     if command.only_drops and task.is_for_hub_mirror:
         return _drop_evicted(state, task, new)
     if not command.is_scheduled:
-        task = _without_sync_problem(task)
+        task = without_sync_problem(task)
     elif not _takes_scheduled_sync(state, task, command):
         return Refusal("conflict", "group.changed")
     if command.only_adds and new.group and task.assigned_to and not _must_restart(state, task, new):
@@ -471,8 +471,8 @@ def _record_sync_check(state: ClusterState, task: Task, command: RecordSyncCheck
     return None
 
 
-def _without_sync_problem(task: Task) -> Task:
-    """Return the group without its recorded sync problem, because a user has just synced or edited it.
+def without_sync_problem(task: Task) -> Task:
+    """Return the group without its recorded sync problem, because a user has just synced, edited or repaired it.
 
     The next scheduled check is due at once, and shows whether the problem is gone.
     """
@@ -517,7 +517,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
     if task.is_dry_run:
         return Refusal("conflict", "file_error.dry_run")
-    task = _without_sync_problem(task)
+    task = without_sync_problem(task)
     if new.deliver_to != old.deliver_to:
         task = file_handlers.with_target(state, task, new.deliver_to, at)
     fields: dict[str, Any] = {

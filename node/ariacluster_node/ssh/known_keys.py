@@ -1,0 +1,180 @@
+"""Remember the keys of SFTP servers at their first use, refuse other keys, and let an owner or `admin` accept them."""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from weakref import WeakValueDictionary
+
+from ariacluster.domain.errors import AriaClusterError, InvalidInput
+from ariacluster.domain.task import TaskState
+from ariacluster.domain.url_parser import Url, split
+from ariacluster.messages import message
+from ariacluster.protocol.task_resources import ServerKeysResult
+from ariacluster_node.state import proposals, trust
+from ariacluster_node.state.commands import AcceptServerKeys, LearnServerKeys, Retry
+from ariacluster_node.state.commands.cluster_commands import ServerKeys
+from ariacluster_node.state.handlers.server_key_handlers import MAX_FINGERPRINTS, has_room, is_unowned
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.retry import refused_key
+from ariacluster_node.system.concurrency import in_turns
+
+HAND_OVER_S = 2.0
+"""How often a node looks for a leader while it has keys that it has learned alone."""
+
+MAX_HOST_CHARS = 253
+
+_FINGERPRINT = re.compile(r"SHA256:[A-Za-z0-9+/]{43}")
+
+
+def server_of(url: Url) -> str:
+    """Return the name by which a server's keys are remembered and accepted: `sftp://host:port`."""
+    return f"sftp://{url.host.removesuffix('.')}:{url.port}"
+
+
+class KnownKeys:
+    """The keys of SFTP servers: those in the state, and those that this node has learned without a leader.
+
+    `load` and `save` read and write the latter, so that they outlast a restart.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        load: Callable[[], Awaitable[dict[str, ServerKeys]]],
+        save: Callable[[dict[str, ServerKeys]], Awaitable[None]],
+    ) -> None:
+        self._replica = replica
+        self._load, self._save = load, save
+        self._unsent: dict[str, ServerKeys] | None = None
+        """The keys that the cluster doesn't have yet, by server; None until they are loaded."""
+        self._saving = asyncio.Lock()
+        self._has_unsent = asyncio.Event()
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """A lock for each server, so that many first connections at once fetch its other keys only once."""
+
+    async def objection(
+        self,
+        server: str,
+        fingerprint: str,
+        *,
+        proxy: str,
+        task_id: str,
+        fetch_others: Callable[[], Awaitable[list[str]]],
+    ) -> str:
+        """Return the message that says why a server with this key must get no login; empty if it may.
+
+        Raises `AriaClusterError` if the key is new and can't be stored.
+
+        Args:
+            server: The result of `server_of`.
+            fingerprint: That of the key which the server has used.
+            proxy: The proxy that the download has chosen itself, if any. It may lead to any machine, so a key that is learned
+                through it counts only for that proxy, and only while the server itself is unknown.
+            task_id: The id of the download; empty for a listing.
+            fetch_others: Returns the fingerprints of the server's other keys. They are remembered, too, because SSH clients
+                prefer different types: aria2 for Windows knows only RSA.
+        """
+        async with self._turns.setdefault(server, asyncio.Lock()):
+            await self._load_unsent()
+            name = f"{server} via {proxy}" if proxy and not self._keys_of(server) else server
+            known, new = self._keys_of(name), self._with_sender((fingerprint,), task_id)
+            if known is None:
+                must_learn = has_room(self._replica.state, new, len(self._unsent or ()))
+            else:
+                must_learn = not (proxy and name == server) and self._confirms(new, known)
+            if must_learn:
+                await self._learn(name, self._with_sender((fingerprint, *await fetch_others()), task_id))
+            # Another node may have been first, so the result in the state counts.
+            if (known := self._keys_of(name)) is None:
+                return message("failure.server_key_unknown", server=server, fingerprint=fingerprint)
+            if fingerprint not in known.fingerprints:
+                return message("failure.server_key_changed", server=server, fingerprint=fingerprint)
+            return ""
+
+    async def accept(self, link: str, fingerprints: Sequence[str]) -> ServerKeysResult:
+        """Make these the only keys of a link's server, and restart the tasks that they have stopped."""
+        url = split(link)
+        if url.scheme != "sftp" or not 0 < len(url.host) <= MAX_HOST_CHARS:
+            raise InvalidInput("server_key.address", field="server")
+        if not 0 < len(fingerprints) <= MAX_FINGERPRINTS or not all(map(_FINGERPRINT.fullmatch, fingerprints)):
+            raise InvalidInput("server_key.fingerprint", most=MAX_FINGERPRINTS, field="fingerprints")
+        server = server_of(url)
+        state, accepted = self._replica.state, {(server, fingerprint) for fingerprint in fingerprints}
+
+        async def stopped(task_ids: Iterable[str]) -> list[str]:
+            tasks = (state.tasks.get(task_id) async for task_id in in_turns(list(task_ids)))
+            return [task.id async for task in tasks if task and refused_key(task) in accepted]
+
+        failed = await stopped(state.by_state[TaskState.FAILED].values())
+        syncs = sorted(set(await stopped(state.scheduled)) - set(failed))[: proposals.MAX_COMMANDS]
+        keys = self._with_sender(tuple(fingerprints), "")
+        await self._replica.change(AcceptServerKeys(server, keys, tuple(syncs)))
+        outcomes = await self._replica.propose([Retry(task_id) for task_id in failed]) if failed else []
+        return ServerKeysResult(server, len(syncs) + outcomes.count(None))
+
+    async def run(self) -> None:
+        """Hand over the keys that this node has learned alone whenever it has a leader, until cancelled."""
+        await self._load_unsent()
+        while True:
+            await self._has_unsent.wait()
+            if self._replica.ready and not self._replica.standalone:
+                with suppress(AriaClusterError):
+                    await self._hand_over()
+            await asyncio.sleep(HAND_OVER_S)
+
+    async def _hand_over(self) -> None:
+        sent = dict(self._unsent or {})
+        await self._replica.propose([LearnServerKeys(name, keys) for name, keys in sent.items()])
+        async with self._saving:
+            await self._store({name: keys for name, keys in (self._unsent or {}).items() if name not in sent})
+
+    def _keys_of(self, name: str) -> ServerKeys | None:
+        state = self._replica.state
+        keys = state.server_keys.get(name) or (self._unsent or {}).get(name)
+        return None if keys and state.lock and is_unowned(state, keys) else keys
+
+    def _confirms(self, new: ServerKeys, known: ServerKeys) -> bool:
+        """Return whether an owner's download has met a key that only a stranger's had met, so that locking may keep it."""
+        state = self._replica.state
+        is_same = new.fingerprints[0] in known.fingerprints
+        return is_same and is_unowned(state, known) and not is_unowned(state, new) and not self._replica.standalone
+
+    def _with_sender(self, fingerprints: tuple[str, ...], task_id: str) -> ServerKeys:
+        """Return the keys with a note of who has caused the connection: the task's sender, or else the current request's."""
+        state, me = self._replica.state, self._replica.node_id
+        if state.lock:
+            return ServerKeys(fingerprints)
+        if task := state.tasks.get(task_id):
+            nodes = tuple(sorted({me, *trust.owner_nodes(task)}))
+            return ServerKeys(fingerprints, trust.is_unowned(task, state.members), nodes)
+        # A scheduled sync has no request, so it counts as a stranger's.
+        is_owners_request = bool(proposals.CLIENT.get()) and proposals.IS_TRUSTED.get()
+        return ServerKeys(fingerprints, not is_owners_request, (me,))
+
+    async def _learn(self, name: str, keys: ServerKeys) -> None:
+        try:
+            if not self._replica.standalone:
+                await self._replica.propose([LearnServerKeys(name, keys)])
+                return
+        except AriaClusterError:
+            if not self._replica.standalone:
+                raise
+        async with self._saving:
+            await self._store((self._unsent or {}) | {name: keys})
+
+    async def _load_unsent(self) -> None:
+        async with self._saving:
+            if self._unsent is None:
+                self._set_unsent(await self._load())
+
+    async def _store(self, unsent: dict[str, ServerKeys]) -> None:
+        await self._save(unsent)
+        self._set_unsent(unsent)
+
+    def _set_unsent(self, unsent: dict[str, ServerKeys]) -> None:
+        self._unsent = unsent
+        if unsent:
+            self._has_unsent.set()
+        else:
+            self._has_unsent.clear()

@@ -1,0 +1,66 @@
+"""Apply the commands that remember or replace the keys of SFTP servers."""
+
+from collections.abc import Callable
+from typing import Any
+
+from ariacluster.messages import message
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import AcceptServerKeys, LearnServerKeys, Outcome, Refusal
+from ariacluster_node.state.commands.cluster_commands import ServerKeys
+from ariacluster_node.state.handlers.task_handlers import without_sync_problem
+
+MAX_FOR_STRANGERS, MAX_LEARNED, MAX_SERVERS = 250, 500, 1000
+"""The numbers of known servers at which strangers' downloads, all downloads, and even owners can add no more.
+
+No server is dropped to make room, because anybody could then make the cluster forget a key.
+"""
+
+MAX_FINGERPRINTS = 8
+"""The most keys of one server. OpenSSH has three."""
+
+
+def is_unowned(state: ClusterState, keys: ServerKeys) -> bool:
+    """Return whether the cluster may have learned these keys through a stranger, by the rule of `trust.is_unowned`."""
+    return keys.is_anonymous or any(node not in state.members for node in keys.owner_nodes)
+
+
+def has_room(state: ClusterState, keys: ServerKeys, unsent: int = 0) -> bool:
+    """Return whether the cluster learns the keys of one more server, after `unsent` others that it doesn't have yet."""
+    return len(state.server_keys) + unsent < (MAX_FOR_STRANGERS if is_unowned(state, keys) else MAX_LEARNED)
+
+
+def forget_unowned(state: ClusterState) -> None:
+    """Forget the keys that may be a stranger's. The others count as an owner's for good, even if their nodes leave."""
+    known = state.server_keys.items()
+    state.server_keys = {name: ServerKeys(keys.fingerprints) for name, keys in known if not is_unowned(state, keys)}
+
+
+def _learn(state: ClusterState, command: LearnServerKeys, _at: int) -> Outcome:
+    new, known = command.keys, state.server_keys.get(command.server)
+    if state.lock and is_unowned(state, new):
+        return None  # They were learned before the cluster was locked.
+    if known is None:
+        # Imported keys may have been accepted by an owner, so they may use all the room.
+        is_wanted = len(state.server_keys) < MAX_SERVERS if command.is_imported else has_room(state, new)
+    else:
+        is_same = not set(new.fingerprints[:1]).isdisjoint(known.fingerprints)
+        is_wanted = is_same and is_unowned(state, known) and not is_unowned(state, new)
+    if is_wanted:
+        state.server_keys = state.server_keys | {command.server: new}
+    return None
+
+
+def _accept(state: ClusterState, command: AcceptServerKeys, _at: int) -> Outcome:
+    if command.server not in state.server_keys and len(state.server_keys) >= MAX_SERVERS:
+        return Refusal("conflict", message("server_key.too_many", most=MAX_SERVERS))
+    keys = ServerKeys(command.keys.fingerprints) if state.lock else command.keys
+    state.server_keys = state.server_keys | {command.server: keys}
+    for group in filter(None, map(state.tasks.get, command.syncs)):
+        state.put(without_sync_problem(group))
+    return None
+
+
+HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
+    LearnServerKeys: _learn,
+    AcceptServerKeys: _accept,
+}
