@@ -11,7 +11,10 @@ from tests.support import wine
 pytestmark = [pytest.mark.integration, pytest.mark.needs_sources, pytest.mark.own_access, pytest.mark.timeout(900)]
 
 
-@pytest.mark.parametrize("folder", ["tests/contract/host", pytest.param("tests/platforms", marks=pytest.mark.slow)])
+# Each system call of a node waits for its turn at Wine's server. Next to other tests, three nodes need minutes to start.
+@pytest.mark.parametrize(
+    "folder", ["tests/contract/host", pytest.param("tests/platforms", marks=[pytest.mark.slow, pytest.mark.serial])]
+)
 def test_portable_tests_pass_under_wine(folder: str, tmp_path: Path) -> None:
     environment = os.environ | wine.create_prefix(tmp_path)
     command = [wine.PYTHON, "-m", "pytest", "-p", "no:cacheprovider", "--confcutdir", folder, folder]
