@@ -60,6 +60,14 @@ PUBLIC_HEADERS = frozenset(
 )
 """Headers that any server may see. All others count as secrets: many sites have a token header of their own."""
 
+BROWSER_HEADERS = frozenset(
+    {
+        "connection", "origin", "priority", "sec-ch-ua", "sec-ch-ua-mobile", "sec-ch-ua-platform", "sec-fetch-dest",
+        "sec-fetch-mode", "sec-fetch-site", "sec-fetch-user", "sec-gpc", "te", "upgrade-insecure-requests",
+    }
+)  # fmt: skip
+"""Further headers that extensions copy from a browser's request. None is a login, or changes what a server does."""
+
 LOGIN_OPTIONS = frozenset({"http-user", "http-passwd", "ftp-user", "ftp-passwd"})
 """The aria2 options that hold the user name and password for a download server."""
 
@@ -298,6 +306,17 @@ def with_links(spec: TaskSpec, urls: Sequence[str], *, drops_secrets: bool = Fal
 def has_server_secrets(spec: TaskSpec) -> bool:
     """Return whether the headers or options hold a secret for the download server. A proxy's password doesn't count."""
     return with_links(spec, spec.urls, drops_secrets=True) != spec
+
+
+def has_own_login(headers: Sequence[str], options: Mapping[str, str], *, counts_cookies: bool = False) -> bool:
+    """Return whether a request has a login option, or a header that is not public and so may be a login or change the request.
+
+    A `Cookie` header with a value counts only with `counts_cookies`.
+    """
+    lines = (*headers, *options.get("header", "").splitlines())
+    names = {_name_of(line) for line in lines if line.partition(":")[2].strip() or _name_of(line) != "cookie"}
+    harmless = PUBLIC_HEADERS | BROWSER_HEADERS | (set() if counts_cookies else {"cookie"})
+    return not names <= harmless or any(options.get(name) for name in LOGIN_OPTIONS)
 
 
 def is_public_request(spec: TaskSpec) -> bool:

@@ -51,6 +51,8 @@ class Cause(Enum):
     """A host that is not the one in the link has asked for the login."""
     SERVER_KEY_REFUSED = auto()
     """An SFTP server has a key that an owner or `admin` must accept first."""
+    LOGIN_WITHHELD = auto()
+    """A server's remembered login may not be sent now, for example because that server has refused it."""
     NOT_FOUND = auto()
     """A server doesn't have the file."""
     FOLDER_LINK = auto()
@@ -153,7 +155,14 @@ CODES: dict[Cause, tuple[str, ...]] = {
         "path.more",
     ),
     Cause.ENTRIES_SKIPPED: ("group.skipped",),
-    Cause.LOGIN_NEEDED: ("failure.login", "failure.ftp_login", "failure.login_page"),
+    Cause.LOGIN_NEEDED: (
+        "failure.login",
+        "failure.ftp_login",
+        "failure.login_page",
+        "failure.login_not_sent",
+        "listing.sftp_login",
+    ),
+    Cause.LOGIN_WITHHELD: ("login.refused", "login.away", "login.changed"),
     Cause.LOGIN_AT_OTHER_HOST: ("failure.login_host",),
     Cause.SERVER_KEY_REFUSED: ("failure.server_key_changed", "failure.server_key_unknown"),
     Cause.NOT_FOUND: ("failure.not_found",),
@@ -241,6 +250,11 @@ def quoted_error(message: str) -> str:
 def names_server(message: str) -> bool:
     """Return whether the message itself names the host or the proxy that has failed."""
     return not _values_of(message).keys().isdisjoint({"host", "proxy"})
+
+
+def withheld_server(message: str) -> str:
+    """Return the server whose remembered login is withheld, if the message says so; else an empty string."""
+    return str(_values_of(message).get("server", "")) if cause_of(message) is Cause.LOGIN_WITHHELD else ""
 
 
 def http_status_in(message: str) -> int | None:

@@ -54,6 +54,7 @@ class Kind(StrEnum):
     PASSWORD_CHANGED = "password_changed"
     TOKEN_CREATED = "token_created"
     TOKEN_REVOKED = "token_revoked"
+    LOGIN_REFUSED = "login_refused"
 
 
 def shown_kind(kind: str) -> str:

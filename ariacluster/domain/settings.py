@@ -75,6 +75,19 @@ class Setting(NamedTuple):
     """Whether only an owner or `admin` may change the setting, even in an open cluster."""
 
 
+class RememberedLogin(msgspec.Struct, frozen=True, kw_only=True):
+    """A login that the cluster sends to one server, for all downloads that have none of their own."""
+
+    secret: str
+    """The user name, password and headers. They are stored encrypted, and shown as `***`."""
+    header: str = ""
+    """The name of the header that has the token or cookie; empty for a user name and password."""
+    saved_at: int
+    """When the login was entered or retried, in ms since the epoch."""
+    refused_link: str = ""
+    """The link for which the server has refused the login, which is then not sent any more; empty while it works."""
+
+
 class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The settings that apply to all nodes.
 
@@ -118,7 +131,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     notify_on: Annotated[
         str,
         Setting(
-            "kinds of events that cause a notification; setting notify adds node_problem", "text", is_sensitive=True
+            "kinds of events that cause a notification; setting notify adds node_problem and login_refused",
+            "text",
+            is_sensitive=True,
         ),
     ] = "task_completed,task_failed,node_lost"
     origin_connections: Annotated[
@@ -224,6 +239,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """aria2 options that RPC clients have set for all downloads that they add. Their secrets are encrypted."""
     slow_mode_until: int = 0
     """When `slow_mode` returns to `auto`, in ms since the epoch; 0: never. The node sets it from `slow_hours`."""
+    logins: dict[str, RememberedLogin] = {}
+    """The remembered logins, by server: `scheme://host`, with the port if it is unusual. Only a locked cluster has any."""
 
     @property
     def notify_targets(self) -> list[str]:
@@ -318,4 +335,4 @@ def with_defaults_for(settings: ClusterSettings, names: Collection[str]) -> Clus
 
 def needs_owner(name: str) -> bool:
     """Return whether only an owner or `admin` may change this setting."""
-    return name in SETTINGS and SETTINGS[name].needs_owner
+    return name == "logins" or (name in SETTINGS and SETTINGS[name].needs_owner)

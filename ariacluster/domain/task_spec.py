@@ -237,6 +237,8 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     """
     sync_schedule: SyncSchedule | None = None
     """The regular syncs that the user has asked for. Only a group with a link can have them."""
+    may_use_logins: bool = False
+    """Whether requests for this spec get remembered logins. The node that makes them sets this; no stored task has it."""
 
     @property
     def path(self) -> str:

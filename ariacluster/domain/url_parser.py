@@ -59,6 +59,19 @@ def split(text: str) -> Url:
     return Url(scheme, login if at else None, host, port, path, query)
 
 
+def server_of(link: str) -> str:
+    """Return a link's `scheme://host:port`, without the port if it is the usual one; empty if it has no such server."""
+    url = split(link)
+    if not url.host or url.scheme not in PORTS:
+        return ""
+    return f"{url.scheme}://{url.host}" if url.port == PORTS[url.scheme] else f"{url.scheme}://{url.host}:{url.port}"
+
+
+def is_encrypted_scheme(link: str) -> bool:
+    """Return whether the link's protocol hides a password from the network."""
+    return split(link).scheme in ("https", "sftp")
+
+
 def has_token(text: str) -> bool:
     """Return whether a part of the text looks like a token or hash, which nobody can guess."""
     return _TOKEN.search(text) is not None

@@ -144,6 +144,8 @@ class AccessChangeResource(msgspec.Struct, frozen=True, kw_only=True):
     locked: bool
     offline: list[str]
     """The names of the offline nodes, which keep the old rules until they meet another node of the cluster."""
+    forgotten_logins: list[str] = []
+    """The servers whose remembered logins an unlock has deleted. Change those logins: a node that joins can still find them."""
 
 
 class TokenResource(msgspec.Struct, frozen=True, kw_only=True):

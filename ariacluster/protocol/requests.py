@@ -243,6 +243,14 @@ class NodePatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """The node's upload speed limit in bytes per second; 0 for none."""
 
 
+class ServerLogin(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A login to remember for a server: `user` and `password`, or `headers` with a token or cookie."""
+
+    user: str = ""
+    password: str = ""
+    headers: list[str] = []
+
+
 def _patch_type(setting: Setting) -> Any:
     """Return the type that a setting has in a patch."""
     if setting.kind == "text":
@@ -258,7 +266,10 @@ def _patch_type(setting: Setting) -> Any:
 
 _Settings: Any = msgspec.defstruct(
     "_Settings",
-    [(name, _patch_type(setting), msgspec.UNSET) for name, setting in SETTINGS.items()],
+    [
+        *((name, _patch_type(setting), msgspec.UNSET) for name, setting in SETTINGS.items()),
+        ("logins", dict[str, ServerLogin | None] | msgspec.UnsetType, msgspec.UNSET),
+    ],
     frozen=True,
     kw_only=True,
     forbid_unknown_fields=True,
@@ -271,6 +282,9 @@ class SettingsPatch(_Settings):  # type: ignore[misc]
     """Changes to the cluster settings: the body of `PATCH /settings` (RFC 7396).
 
     Only the named fields change. Null resets a field to its default, or removes the limit of a server.
+
+    `logins` names servers, such as `https://example.org`. A login is remembered for that server, null forgets it, and `{}`
+    retries one that was refused. This needs a locked cluster. Everybody who may add downloads can then fetch from that server.
     """
 
 

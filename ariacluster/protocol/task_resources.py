@@ -383,6 +383,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the download has failed because of its link, which `relink` can replace."""
     needs_login: bool = False
     """Whether the download has failed because its login is missing or wrong, which `trust` replaces."""
+    awaited_login: str | None = None
+    """The server whose remembered login the download waits for. `trust` gives the download a login of its own instead."""
     can_keep: bool = False
     """Whether the download has failed because its file looks like an error page, which `keep` accepts."""
     is_folder_link: bool = False

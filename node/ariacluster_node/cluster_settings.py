@@ -16,7 +16,9 @@ from ariacluster.domain.settings import (
     MAX_ORIGINS,
     MAX_TARGETS,
     MAX_TEXT_CHARS,
+    SETTINGS,
     ClusterSettings,
+    RememberedLogin,
     SlowMode,
     Strategy,
     needs_owner,
@@ -25,11 +27,12 @@ from ariacluster.domain.settings import (
 )
 from ariacluster.domain.speed_limit import minutes_to_next_change, parse_hours, settings_at
 from ariacluster.domain.task_spec import TaskSpec, spec_size
-from ariacluster.protocol.requests import SettingsPatch
+from ariacluster.protocol.requests import ServerLogin, SettingsPatch
 from ariacluster.time_zones import find_zone, minutes_later, week_minute
 from ariacluster_node.events.history_query import parse_kind
 from ariacluster_node.events.notifications import check_target, redact_target
 from ariacluster_node.groups.hub_choice import HubChoice
+from ariacluster_node.logins.changes import patched_logins, retry_failed
 from ariacluster_node.state import delivery_rules
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -40,14 +43,14 @@ from ariacluster_node.system.clock import Clock
 
 DEFAULTS = ClusterSettings()
 
-FIRST_NOTIFY_ON = f"{DEFAULTS.notify_on},node_problem"
+FIRST_NOTIFY_ON = f"{DEFAULTS.notify_on},node_problem,login_refused"
 """The value that `notify_on` gets when a user adds the first notification target. It adds problems such as a full disk.
 
 The default of `notify_on` itself can't change, because it is a part of the stored format.
 """
 
 HIDDEN = "***"
-"""Users see this in place of `hf_token`. A patch with this value keeps the token."""
+"""Users see this in place of a secret. As the `hf_token` of a patch, it keeps the token."""
 
 MAX_SETTINGS_BYTES = 31 * 1024
 """The largest encoded size of the settings. They must fit into one log entry, even in the command that merges clusters."""
@@ -104,6 +107,8 @@ class SettingsService:
         def command() -> UpdateSettings | None:
             current = self._replica.state.settings
             changed = _patched(current, patch, self._credentials)
+            if patch.logins is not msgspec.UNSET:
+                changed = msgspec.structs.replace(changed, logins=self._patched_logins(patch.logins))
             is_first_target = bool(changed.notify) and not current.notify
             if is_first_target and patch.notify_on is msgspec.UNSET and current.notify_on == DEFAULTS.notify_on:
                 changed = msgspec.structs.replace(changed, notify_on=FIRST_NOTIFY_ON)
@@ -122,7 +127,15 @@ class SettingsService:
             return self._update(changed, named)
 
         await self._replica.change_current(command)
+        if patch.logins is not msgspec.UNSET:
+            await retry_failed(self._replica, [address for address, login in patch.logins.items() if login is not None])
         return self.show()
+
+    def _patched_logins(self, patch: Mapping[str, ServerLogin | None]) -> dict[str, RememberedLogin]:
+        state = self._replica.state
+        if not state.lock and any(patch.values()):
+            raise InvalidInput("login.needs_lock", field="logins")
+        return patched_logins(state.settings.logins, patch, self._credentials, self._clock.now())
 
     def _check_hub(self, changed: ClusterSettings, patch: SettingsPatch) -> None:
         """Raise `InvalidInput` if the patch could leak `hf_token`, or points `hf_endpoint` at this cluster's own hub mirror."""
@@ -167,6 +180,7 @@ def without_secrets(settings: ClusterSettings, credentials: CredentialStore) -> 
         notify=" ".join(redact_target(target, credentials) for target in settings.notify_targets),
         hf_token=HIDDEN if settings.hf_token else "",
         rpc_options={name: display_option(name, value) for name, value in settings.rpc_options.items()},
+        logins={server: msgspec.structs.replace(login, secret=HIDDEN) for server, login in settings.logins.items()},
     )
 
 
@@ -194,7 +208,7 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: Crede
         "origin_limits": lambda limits: _patch_origin_limits(settings.origin_limits, limits),
     }
     fields = {}
-    for name in patch.__struct_fields__:
+    for name in SETTINGS:
         value = getattr(patch, name)
         if value is msgspec.UNSET:
             continue

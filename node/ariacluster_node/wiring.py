@@ -82,6 +82,7 @@ from ariacluster_node.links.table import LinkTable
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.lock_and_login import LockService
+from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.models.hf_cache_reconciler import HfCacheReconciler
 from ariacluster_node.models.hub_access import HubAccess
 from ariacluster_node.models.hub_catalog import HubCatalog
@@ -98,7 +99,7 @@ from ariacluster_node.models.stored_listing import list_stored
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
-from ariacluster_node.scheduler.attention import setting_problems
+from ariacluster_node.scheduler.attention import login_problems, setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.sources.interface import Lister
@@ -263,6 +264,7 @@ class Wiring:
             self.notifications.run,
             self.sync_timer.run,
             self.known_keys.run,
+            self.logins.run,
         ]
         if self.settings.password:
             services.append(self._keep_locked)
@@ -314,7 +316,7 @@ class Wiring:
             storage,
             self.content_lookup,
             self.bandwidth,
-            lambda task: origin_probe.probe(task.spec, local_servers=local_servers(task)),
+            lambda task: origin_probe.probe(self.logins.spec_of(task), local_servers=local_servers(task)),
         )
         context = WorkerContext(
             replica=replica,
@@ -324,6 +326,7 @@ class Wiring:
                 self.group_downloads,
                 now,
                 self.credentials,
+                self.logins,
                 self.documents,
                 local_servers,
                 self.bandwidth,
@@ -333,7 +336,7 @@ class Wiring:
             staging=StagingIndex(storage, self.check_schedule),
             health=HealthMonitor(storage, adapters.create_machine(self.settings.download_folder), self.check_schedule),
             check_schedule=self.check_schedule,
-            checks=BackgroundChecks(origin_probe, storage, local_servers, on_answer=wake),
+            checks=BackgroundChecks(origin_probe, storage, local_servers, wake, self.logins.spec_of),
             transfers=IncomingTransfers(
                 replica, storage, adapters.peer_client, self.bandwidth, search, errors, on_end=wake
             ),
@@ -343,7 +346,7 @@ class Wiring:
         )
         return Worker(
             context,
-            ActionRunner(context, Completion(context)),
+            ActionRunner(context, Completion(context, self.logins)),
             self.credentials,
             self.usage,
             self.me,
@@ -446,6 +449,9 @@ class Wiring:
         )
         self.known_keys = KnownKeys(replica, adapters.data_folder.server_keys, adapters.data_folder.save_server_keys)
         adapters.network.known_keys = self.known_keys
+        self.logins = adapters.network.logins = RememberedLogins(
+            replica, self.credentials, self.home_networks.is_private, checks_certificates=settings.check_certificate
+        )
         self.document_folder = DocumentFolder(settings.data_folder / "documents")
         self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)
         self.usage = UsageMeter(replica, clock)
@@ -506,6 +512,7 @@ class Wiring:
             self.listings,
             self.content_lookup,
             hub_access,
+            self.logins,
             self.hub_choice.default_hub,
         )
         self.speed_shares = SpeedShares(replica, self.node_status, clock)
@@ -550,7 +557,11 @@ class Wiring:
             self.home_networks,
             self.bootstrap,
             clock,
-            lambda: [*setting_problems(replica.state), *self.copy_leader_loop.problems()],
+            lambda: [
+                *login_problems(replica.state),
+                *setting_problems(replica.state),
+                *self.copy_leader_loop.problems(),
+            ],
             attention.counts,
         )
         self.node_removal = NodeRemoval(replica, node_status, node_actions, self.cluster_status, clock)

@@ -13,6 +13,7 @@ from typing import Any
 import structlog
 from msgspec.structs import replace
 
+from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
 from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
@@ -51,10 +52,13 @@ from ariacluster_node.state.retry import (
     FILE_CHANGED,
     FILE_SYSTEM_LIMIT,
     IO_ERROR,
+    LOGIN_FAILED,
+    MEANINGS,
     SSH_REFUSED,
     UNKNOWN_ERROR,
     WRONG_CHECKSUM,
     is_refused_ssh_login,
+    meaning_of,
 )
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.safe_paths import accepts_file
@@ -119,6 +123,8 @@ class _Running:
     last_detail: Detail | None = None
     login_check: asyncio.Task[str] | None = None
     """The question why an SFTP server has refused the login; see `explain_refused_login`."""
+    has_logged_in: bool = False
+    """Whether aria2 has got past the login of an FTP or SFTP server with a remembered login."""
 
     @property
     def is_checking(self) -> bool:
@@ -254,7 +260,13 @@ class Aria2Downloader(Downloader):
     def _register(self, job: Aria2Job, session: OriginSession | None) -> _Running:
         """Record a job before it is sent to aria2, because the download may finish before aria2's answer arrives."""
         session = session or OriginSession(
-            self._network, self._clock, job.links, job.headers, job.options, job.local_servers
+            self._network,
+            self._clock,
+            job.links,
+            job.headers,
+            job.options,
+            job.local_servers,
+            may_use_logins=job.may_use_logins,
         )
         if job.folder_spec:
             session.cookies = self._network.group_cookies.of(job.folder_spec)
@@ -410,7 +422,7 @@ class Aria2Downloader(Downloader):
         for gid, download in downloads.items():
             if running := self._running.get(gid):
                 with self._guard(gid):
-                    downloads[gid] = _with_checksum(running, download, found[gid][0])
+                    downloads[gid] = _with_checksum(running, _with_login_verdict(running, download), found[gid][0])
         failures = [
             download for download in downloads.values() if download.status == "error" and download.gid in self._running
         ]
@@ -691,6 +703,26 @@ class Aria2Downloader(Downloader):
     def _notify(self) -> None:
         for callback in self._callbacks:
             asyncio.get_running_loop().call_soon(callback)
+
+
+def _with_login_verdict(running: _Running, download: Download) -> Download:
+    """Return the download as waiting for its remembered login, if its end shows that the server has refused that.
+
+    The session notices the status 401 by itself. But only aria2 sees an SFTP login fail, and a login page shows at the end.
+    """
+    gateway = running.gateway
+    session, is_ftp = gateway.session, gateway.remembered_ftp_login is not None
+    if session.sent_login is None:
+        return download
+    has_failed_login = meaning_of(download.error_code, download.error_message) is MEANINGS[LOGIN_FAILED]
+    is_login_page = download.obstacle is Obstacle.LOGIN and not running.job.is_set(KEEP_PAGE)
+    if (is_ftp and has_failed_login) or is_login_page:
+        error = session.refuse_login(gateway.ftp_links[0] if is_ftp else running.job.links[0])
+        return replace(download, status="error", error_code=error.code, error_message=error.message, files=())
+    if is_ftp and not running.has_logged_in and (download.total or download.status in _ENDED):
+        running.has_logged_in = True
+        session.end_trial()
+    return download
 
 
 def _with_checksum(running: _Running, download: Download, entry: Entry) -> Download:

@@ -105,6 +105,11 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
     if download.ftp_links and all(map(download.session.trusts, download.ftp_links)):
         options |= {name: job.options[name] for name in ("ftp-user", "ftp-passwd") if name in job.options}
         download.has_ftp_login = "ftp-user" in options or "ftp-passwd" in options
+    # aria2 has one login for all FTP and SFTP links of a download, so a remembered one must be right for each of them.
+    logins = [download.session.login_for(link) for link in download.ftp_links]
+    if logins and logins[0] and logins.count(logins[0]) == len(logins):
+        download.remembered_ftp_login = logins[0]
+        options |= logins[0].ftp_options
     # aria2's timeout must cover several responses, because the gateway may need them for a version check before it answers.
     # With FTP it stays short, because only aria2 notices a stalled FTP transfer.
     responses = 1 if download.ftp_links else 1 + CLOCK_CHECKS

@@ -117,6 +117,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """The facts from the listing of a folder or model, if the file comes from one."""
     local_servers: tuple[str, ...] = ()
     """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""
+    may_use_logins: bool = False
+    """See `TaskSpec.may_use_logins`."""
     linked_document: DocumentFile | None = None
     """The stored torrent or Metalink that `urls` have led to earlier."""
     seed_only: bool = False

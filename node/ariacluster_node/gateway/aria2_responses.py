@@ -24,6 +24,7 @@ from ariacluster_node.gateway.remote_file import ByteRange, FetchVersion, FileSp
 from ariacluster_node.gateway.response_headers import Extent
 from ariacluster_node.gateway.uplinks import PIECE_BYTES, Body, DownloadUplinks, Part, UplinkBalancer
 from ariacluster_node.gateway.version_record import VersionRecord
+from ariacluster_node.logins.remembered import Login
 from ariacluster_node.state import retry
 from ariacluster_node.storage.interface import Reserve
 from ariacluster_node.system.concurrency import Throttle
@@ -141,6 +142,8 @@ class GatewayDownload:
         """The download's FTP and SFTP links. If there are none, the gateway refuses to open a tunnel for aria2."""
         self.has_ftp_login = False
         """Whether aria2 has got the task's FTP login, which it would send to every FTP or SFTP server."""
+        self.remembered_ftp_login: Login | None = None
+        """The remembered login that aria2 has got instead, if any."""
         self.ftp_servers: dict[Address, bool] = {}
         """The download's FTP servers, and whether each has begun a transfer."""
         self.sftp_servers: set[Address] = set()

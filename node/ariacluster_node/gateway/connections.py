@@ -42,6 +42,7 @@ from ariacluster_node.gateway.errors import (
 from ariacluster_node.gateway.lenient_http import MAX_HEAD_BYTES, LenientRequest, LenientResponse
 from ariacluster_node.gateway.proxies import Proxy, ProxySettings
 from ariacluster_node.gateway.proxy_handshakes import TunnelRefused, request_tunnel
+from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 
@@ -155,6 +156,8 @@ class OriginNetwork:
         self.group_cookies = GroupCookies()
         self.known_keys: KnownKeys | None = None
         """The keys of SFTP servers. The node sets this once it has its state; without it, any key is accepted."""
+        self.logins: RememberedLogins | None = None
+        """The cluster's remembered logins. The network is created before the replica, so it gets them later."""
         self._lookup = lookup
         self._ca_file, self._check_certificate = ca_file, check_certificate
         self._tls = {True: _create_tls_context(ca_file, check_certificate)} if ca_file else {}

@@ -109,7 +109,7 @@ class GroupCookies:
 
 def _key_of(group: TaskSpec) -> str:
     options = sorted((name, value) for name, value in group.options.items() if name in _SESSION_OPTIONS)
-    return repr((group.urls, group.headers, options))
+    return repr((group.urls, group.headers, options, group.may_use_logins))
 
 
 def _split_pair(text: str) -> tuple[str, str]:

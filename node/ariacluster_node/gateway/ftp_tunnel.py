@@ -23,6 +23,7 @@ from ariacluster_node.ssh import handshake
 from ariacluster_node.ssh.handshake import Streams
 from ariacluster_node.ssh.known_keys import server_of
 from ariacluster_node.state import retry
+from ariacluster_node.state.origin_servers import origin_of
 from ariacluster_node.system.concurrency import race
 
 CONNECTED = b"HTTP/1.1 200 Connection Established\r\n\r\n"
@@ -56,6 +57,10 @@ async def run_tunnel(
     if download.has_ftp_login and not is_trusted:
         raise GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=server))
     try:
+        if (login := download.remembered_ftp_login) and not transfer:
+            if origin_of(login.server) != f"{target.host}:{target.port}":
+                raise GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=server))
+            await session.take_turn(login)
         route = (
             transfer.route if transfer else await session.network.route(target, session.options, session.local_servers)
         )

@@ -74,7 +74,7 @@ class HttpOriginProbe(OriginProbe):
         link = next((url for url in spec.urls if split(url).scheme in ("http", "https")), None)
         if link is None or not is_one_file(spec) or _is_document(spec, spec.out or ""):
             return None
-        session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        session = OriginSession.of(self._network, self._clock, spec, local_servers)
         slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S), slots:

@@ -7,7 +7,8 @@ import re
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from functools import partial
+from typing import NamedTuple, Self
 from urllib.parse import quote, unquote_to_bytes
 
 import aiohttp
@@ -18,8 +19,9 @@ from ariacluster.credential_detection import is_trusted, public_headers, public_
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.pasted_links import clean_link
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import check_link
-from ariacluster.domain.url_parser import PORTS, Url, split
+from ariacluster.domain.url_parser import PORTS, Url, server_of, split
 from ariacluster.messages import message
 from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
@@ -36,6 +38,7 @@ from ariacluster_node.gateway.errors import (
 from ariacluster_node.gateway.lenient_http import LenientResponse
 from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.response_headers import Extent, extent_of, retry_after_of
+from ariacluster_node.logins.remembered import Login, has_cookie
 from ariacluster_node.state import retry
 from ariacluster_node.system.clock import Clock
 
@@ -279,8 +282,8 @@ class _Server(NamedTuple):
 class OriginSession:
     """The HTTP client of one download, which keeps its headers, logins and cookies.
 
-    The download's secrets go only to the servers of `links`, and to the hosts that the task trusts. `headers`, `options` and
-    `local_servers` are as in `Job`.
+    The download's secrets go only to the servers of `links`, and to the hosts that the task trusts. The other arguments
+    are as in `Job`.
     """
 
     def __init__(
@@ -291,6 +294,8 @@ class OriginSession:
         headers: Sequence[str],
         options: Mapping[str, str],
         local_servers: tuple[str, ...],
+        *,
+        may_use_logins: bool = False,
     ) -> None:
         self.network, self.clock, self.links = network, clock, links
         self.options, self.local_servers = options, local_servers
@@ -314,11 +319,56 @@ class OriginSession:
         """The prepared origin and headers of each server, by a link's scheme and authority, and by the referer."""
         self._digests: dict[tuple[URL, bytes], aiohttp.DigestAuthMiddleware] = {}
         """The state of Digest authentication (RFC 7616), by the server that has asked for it and by login."""
+        self._logins = network.logins if may_use_logins else None
+        self._links_by_server = {server_of(link): link for link in links} if self._logins else {}
+        self.sent_login: Login | None = None
+        """The remembered login that the session has sent last, if any."""
+        self.withheld: GatewayError | None = None
+        """The error of the last request whose remembered login was refused or withheld, if any."""
+
+    @classmethod
+    def of(cls, network: OriginNetwork, clock: Clock, spec: TaskSpec, local_servers: tuple[str, ...]) -> Self:
+        """Return a new session for a spec whose secrets are decrypted."""
+        return cls(
+            network, clock, spec.urls, spec.headers, spec.options, local_servers, may_use_logins=spec.may_use_logins
+        )
 
     @property
     def has_entered_cookies(self) -> bool:
-        """Whether the user has given the task a `Cookie` header."""
-        return any(line.lower().startswith("cookie:") for line in self._lines)
+        """Whether the user has given the task or its remembered login a `Cookie` header."""
+        return has_cookie(self._lines) or (self.sent_login is not None and has_cookie(self.sent_login.headers))
+
+    def login_for(self, link: str) -> Login | None:
+        """Return the remembered login that a request for this link gets, if any.
+
+        The link must be on the server of one of the download's own links, and no proxy of the download may see the request.
+        """
+        login = self._logins.find(link) if self._logins else None
+        if login is None or (own_link := self._links_by_server.get(login.server)) is None:
+            return None
+        proxy = self.network.proxy_for(split(link), self.options, self.local_servers)
+        is_suitable = all(login.suits(url, self._lines, self.options) for url in (link, own_link))
+        return login if is_suitable and (proxy is None or proxy.of_node) else None
+
+    async def take_turn(self, login: Login) -> None:
+        """Wait until the remembered login may be sent. Raises `GatewayError` if it may not. See `RememberedLogins`."""
+        assert self._logins is not None
+        if reason := await self._logins.take_turn(login):
+            self.withheld = GatewayError(retry.LOGIN_WITHHELD, reason)
+            raise self.withheld
+        self.sent_login = login
+
+    def end_trial(self) -> None:
+        """Let other requests send the `sent_login`, because its server has not refused it."""
+        if self._logins and self.sent_login:
+            self._logins.end_trial(self.sent_login)
+
+    def refuse_login(self, link: str) -> GatewayError:
+        """Record that a server has refused the `sent_login` for this link, and return the error for that."""
+        assert self._logins is not None
+        assert self.sent_login is not None
+        self.withheld = GatewayError(retry.LOGIN_WITHHELD, self._logins.refuse(self.sent_login, link))
+        return self.withheld
 
     def trusts(self, url: str) -> bool:
         """Return whether the server of `url` may get the download's logins and secret headers."""
@@ -346,14 +396,19 @@ class OriginSession:
         """
         url = address or link
         targets: list[str] = []
+        login = self.login_for(link)
         try:
             for redirects in range(MAX_REDIRECTS + 1):
-                raw = await self._send(method, link, url, headers if redirects >= plain_hops else {})
+                # Once a redirect has left the server, another one chooses the address, even if it leads back.
+                if login and server_of(url) != login.server:
+                    login = None
+                send = partial(self._send_with, login) if login else self._send
+                raw = await send(method, link, url, headers if redirects >= plain_hops else {})
                 try:
                     if raw.status in SUCCESSES or (method, raw.status) == ("PROPFIND", 207):
                         return Response(raw, url, targets)
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
-                        raise self._refusal(link, url, raw)
+                        raise self._refusal(link, url, raw, is_logged_in=login is not None)
                 except BaseException:
                     raw.release()
                     raise
@@ -385,7 +440,7 @@ class OriginSession:
             raise Redirected(target)
         return target
 
-    def _refusal(self, link: str, url: str, raw: aiohttp.ClientResponse) -> GatewayError:
+    def _refusal(self, link: str, url: str, raw: aiohttp.ClientResponse, *, is_logged_in: bool) -> GatewayError:
         """Return the error for a response that is neither a success nor a redirect."""
         host = name_of_server(url)
         if raw.status == 407 and (proxy := self.network.proxy_for(split(url), self.options, self.local_servers)):
@@ -395,18 +450,48 @@ class OriginSession:
             can_be_trusted = is_trusted(url, [f"{self._scheme}://{host}"])
             reason = message("failure.login_host" if can_be_trusted else "failure.login_plain", host=host)
             return GatewayError(retry.LOGIN_FAILED, reason, status=401)
+        is_remembered = self.network.logins is not None and self.network.logins.find(url) is not None
+        if raw.status == 401 and is_remembered and not (is_logged_in or has_login):
+            return GatewayError(retry.LOGIN_FAILED, message("failure.login_not_sent", host=host), status=401)
         retry_after = retry_after_of(raw.headers, self.clock.now())
         return status_error(raw.status, host, retry_after, raw.headers.get("X-Error-Code", ""))
 
+    async def _send_with(
+        self, login: Login, method: str, link: str, url: str, extra: Mapping[str, str]
+    ) -> aiohttp.ClientResponse:
+        """Send one request with a remembered login. Raises `GatewayError` if that is withheld or refused."""
+        await self.take_turn(login)
+        try:
+            raw = await self._send(method, link, url, extra, remembered=login)
+            # Other methods only test whether the server knows WebDAV, for which it may want another login.
+            if raw.status == 401 and method in ("GET", "HEAD"):
+                raw.release()
+                self.sent_login = login
+                raise self.refuse_login(url)
+            return raw
+        finally:
+            self.end_trial()
+
     async def _send(
-        self, method: str, link: str, url: str, extra: Mapping[str, str], body: bytes = b""
+        self,
+        method: str,
+        link: str,
+        url: str,
+        extra: Mapping[str, str],
+        body: bytes = b"",
+        *,
+        remembered: Login | None = None,
     ) -> aiohttp.ClientResponse:
         """Send one request, and once more if the server asks for Digest authentication."""
         egress, login = None, self._login(link, url)
+        if remembered and remembered.user:
+            login = f"{remembered.user}:{remembered.password}".encode()
         cookies = self._own_cookies.get(link, self.cookies)
         try:
             start, rest = _cut(url)
             server = self._server_at(start, self._referer(link, url))
+            if remembered:
+                server = server._replace(headers=_with_lines(server.headers, remembered.headers))
             parsed = URL(f"{server.origin}{_escape(rest.partition('#')[0])}", encoded=True)
             egress = self.network.egress_for(server.target, self.options, self.local_servers)
             headers = self._headers(server, parsed, extra, cookies)
@@ -491,8 +576,7 @@ class OriginSession:
         lines = self._lines
         if not self.trusts(url):
             lines, referer = list(public_headers(lines)), public_link(referer)
-        given = ((name.strip(), value.strip()) for name, _, value in (line.partition(":") for line in lines))
-        headers = CIMultiDict((name, value) for name, value in given if name.lower() not in TRANSFER_HEADERS)
+        headers = _parse_lines(lines)
         for name, value in self._default_headers(referer, has_origin="Origin" in headers):
             if value:
                 headers.setdefault(name, value)
@@ -519,6 +603,18 @@ class OriginSession:
             yield from (("Cache-Control", "no-cache"), ("Pragma", "no-cache"))
         if has_origin:
             yield OUTGOING, "1"
+
+
+def _with_lines(headers: CIMultiDict[str], lines: Sequence[str]) -> CIMultiDict[str]:
+    """Return a copy of the headers, in which these header lines replace those of the same names."""
+    merged = headers.copy()
+    merged.update(_parse_lines(lines))
+    return merged
+
+
+def _parse_lines(lines: Sequence[str]) -> CIMultiDict[str]:
+    given = ((name.strip(), value.strip()) for name, _, value in (line.partition(":") for line in lines))
+    return CIMultiDict((name, value) for name, value in given if name.lower() not in TRANSFER_HEADERS)
 
 
 def name_of_server(url: str) -> str:

@@ -459,9 +459,7 @@ class HttpSmallFiles:
     def open(self, request: ClientRequest) -> SmallFileClient:
         """Return a new client for the small files of one group."""
         spec = request.spec
-        session = OriginSession(
-            self._network, self._clock, spec.urls, spec.headers, spec.options, request.local_servers
-        )
+        session = OriginSession.of(self._network, self._clock, spec, request.local_servers)
         if spec.group and spec.urls:
             session.cookies = self._network.group_cookies.of(spec)
         return _Client(session, self._balancer, request)

@@ -211,6 +211,7 @@ class Groups:
                 draft=draft,
                 replaces=request.replace,
                 is_trusted=IS_TRUSTED.get(),
+                may_use_logins=self._may_use_logins(group),
                 # A user who excludes files wants fewer of them, and not the moved ones back.
                 drops_moved_files=group.accepts_moved_files and bool(request.exclude),
             )
@@ -245,6 +246,7 @@ class Groups:
                 draft=draft,
                 replaces=schedule.replaces,
                 is_trusted=not schedule.spares_users_files,
+                may_use_logins=self._may_use_logins(group),
                 drops_moved_files=group.accepts_moved_files,
             )
             await self._plan_sync(plan, group, [])
@@ -282,6 +284,7 @@ class Groups:
                 is_target_implied=not spec.deliver_to,
                 replaces=request.replace,
                 is_trusted=IS_TRUSTED.get(),
+                may_use_logins=known is None or self._may_use_logins(known),
                 tree=tree,
             )
             if known:
@@ -295,6 +298,9 @@ class Groups:
                 self._check_group(plan)
                 await ListPlanner(plan, self.downloaded).add_links(request.text, request.defaults)
             yield plan
+
+    def _may_use_logins(self, group: Task) -> bool:
+        return trust.may_use_logins(group, self.replica.state.members)
 
     def _merge_into_known(self, plan: Plan, known: Task, request: GroupCreate) -> None:
         """Base the plan on the existing group `known`, with the request's edits and file patterns applied to it."""
@@ -352,7 +358,7 @@ class Groups:
         path_patterns.check(plan.group)
         task_validation.check_before_download(group.id, plan.spec)
         plan.local_servers = self.localhost_permits.servers_of(group) if self.localhost_permits else ()
-        listing = await self.lister.list_files(plan.spec, local_servers=plan.local_servers)
+        listing = await self.lister.list_files(plan.request, local_servers=plan.local_servers)
         quantizations = await _quantizations_in(listing, plan.group)
         # The model must not move on to a commit in which it has no weights.
         if quantizations.missing:
@@ -502,7 +508,7 @@ class Groups:
             return kept[1]
         detect = request.detect and not plan.known
         try:
-            listing = await self.lister.list_files(plan.spec, local_servers=plan.local_servers, detect=detect)
+            listing = await self.lister.list_files(plan.request, local_servers=plan.local_servers, detect=detect)
         except ListingFailed as error:
             is_hub_absent = plan.group.source == SOURCE and _HUB_REFUSALS.isdisjoint(causes_in(error.message))
             if not (is_hub_absent and (stored := await self.list_stored(plan.spec, plan.known))):

@@ -167,7 +167,7 @@ class FolderPlanner:
 
         async def ask_server(files: Iterator[tuple[KnownFile, Entry]]) -> None:
             async for file, listed in in_turns(files):
-                request = file_spec(self._plan.spec, listed)
+                request = file_spec(self._plan.request, listed)
                 found = await self._origin_probe.probe(request, local_servers=self._plan.local_servers)
                 if found and found.validator:
                     differences[listed.path] = not versions.match(file.validator, found.validator)

@@ -208,6 +208,8 @@ class Plan:
     """Whether files that have changed at the source are downloaded again."""
     is_trusted: bool = False
     """Whether the request comes from an owner or `admin`."""
+    may_use_logins: bool = False
+    """See `TaskSpec.may_use_logins`."""
     drops_moved_files: bool = False
     """Whether the files that a user has moved away leave the group, instead of being downloaded again."""
     restores_files: bool = False
@@ -249,6 +251,11 @@ class Plan:
         # By canceling the group, the user has withdrawn any earlier request to replace changed files.
         elif self.known and self.known.state is TaskState.CANCELED:
             self.draft.replace_asked_at = 0
+
+    @property
+    def request(self) -> TaskSpec:
+        """The `spec` for requests to the source. Unlike `spec`, it is never stored."""
+        return replace(self.spec, may_use_logins=self.may_use_logins)
 
     @property
     def group(self) -> GroupSpec:

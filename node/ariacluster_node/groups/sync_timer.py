@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 import structlog
 
 from ariacluster.credential_detection import redact_message
+from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import AriaClusterError, explain
 from ariacluster.domain.task import SYNCED_ON_SCHEDULE, CopyState, Task
 from ariacluster.domain.task_spec import spec_hash, sync_delay_ms
@@ -112,7 +113,9 @@ class SyncTimer:
             if not isinstance(error, AriaClusterError):
                 log.exception("check of a folder failed", task=group.id)
             reason = shorten(redact_message(explain(error)), MAX_MESSAGE_CHARS)
-            problem = message("sync.failed", id=group.id, error=reason)
+            # The status reports a refused login once, for all its folders.
+            awaits_login = Cause.LOGIN_WITHHELD in causes_in(reason)
+            problem = "" if awaits_login else message("sync.failed", id=group.id, error=reason)
             return [RecordSyncCheck(group.id, expected_hash, problem, has_failed=True)]
 
 

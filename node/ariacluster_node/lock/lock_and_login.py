@@ -170,8 +170,13 @@ class LockService:
 
     async def unlock(self) -> AccessChangeResource:
         """Remove the lock with its password and tokens, so that the cluster is open again."""
-        await self._change(lambda _: None)
-        return await self._wait_for_members()
+        servers: list[str] = []
+
+        def remove(_: Lock) -> None:
+            servers[:] = self._replica.state.settings.logins
+
+        await self._change(remove)
+        return replace(await self._wait_for_members(), forgotten_logins=servers)
 
     async def login(self, password: str, address: str) -> SessionResource:
         """Return a session for the cluster's password. This needs no leader.

@@ -10,6 +10,7 @@ so `tasks.attention_index` can count them without looking at each.
 
 import shlex
 from collections.abc import Sequence
+from itertools import starmap
 from typing import NamedTuple
 
 from ariacluster.domain.causes import Cause, cause_of, causes_in
@@ -24,7 +25,14 @@ from ariacluster_node.state.delivery_rules import parse_rules, targets
 from ariacluster_node.state.file_locations import HAS_FILES, folders_of, folders_with_files
 from ariacluster_node.state.origin_servers import common_outage, origins_of
 from ariacluster_node.state.queue import NO_REQUIREMENTS, Requirements, requirements_of
-from ariacluster_node.state.retry import connection_failure, counts_tries, is_folder_link, login_host, needs_login
+from ariacluster_node.state.retry import (
+    connection_failure,
+    counts_tries,
+    is_folder_link,
+    login_host,
+    needs_login,
+    refusal_message,
+)
 
 UNKNOWN_HOST_MS = 30_000
 """A task needs attention if its host name was not found for this long, and has never answered: it is probably misspelled."""
@@ -280,6 +288,11 @@ def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
     if trouble is Trouble.NO_SERVER and task.is_group:  # A group can't get a new link.
         return message("attention.advice.no_folder_server", id=task.id, name=name_of(task))
     return message(f"attention.advice.{trouble}", **values)
+
+
+def login_problems(state: ClusterState) -> list[str]:
+    """Return a message for each remembered login that its server has refused. It stands for all downloads that wait for it."""
+    return list(filter(None, starmap(refusal_message, state.settings.logins.items())))
 
 
 def setting_problems(state: ClusterState) -> list[str]:

@@ -9,8 +9,9 @@ from typing import NamedTuple
 
 from ariacluster.domain.causes import Cause, blames_older_files, cause_of, causes_in, quoted_error
 from ariacluster.domain.member import UNKNOWN_FREE, Member
-from ariacluster.domain.settings import ClusterSettings, Strategy
+from ariacluster.domain.settings import ClusterSettings, RememberedLogin, Strategy
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
+from ariacluster.domain.url_parser import is_encrypted_scheme
 from ariacluster.messages import message
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.peers.status_report import NodeView, StatusReport, disk_for, disk_problem
@@ -18,7 +19,13 @@ from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
-from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries
+from ariacluster_node.state.retry import (
+    SERVER_PROBLEMS,
+    awaited_login,
+    connection_failure,
+    counts_tries,
+    refusal_message,
+)
 
 PREFETCH_TASKS = 2
 """How many tasks a node gets beyond its slots, so that aria2 can start the next one without waiting for the leader."""
@@ -87,6 +94,8 @@ class Candidate(NamedTuple):
     """The cluster's setting of that name."""
     further_free: Mapping[str, int] = {}
     """The same as `free` for each further disk, by its path below the download folder."""
+    logins: Mapping[str, RememberedLogin] = {}
+    """The cluster's setting of that name."""
 
     @property
     def id(self) -> str:
@@ -136,8 +145,16 @@ class Candidate(NamedTuple):
         return self.view.member.may_run(requirements.node, requirements.tags)
 
     def obstacle(self, requirements: Requirements) -> str:
-        """Return the message that the node is away from home, or can't deliver or store such a task; otherwise empty."""
+        """Return the message that the node can't log in for such a task, deliver it or store it; otherwise empty."""
+        if reason := self.login_obstacle(requirements.login):
+            return reason
         return self.paths.obstacle(self.view, requirements) or self.disk_obstacle(requirements.dir)
+
+    def login_obstacle(self, server: str) -> str:
+        """Return the message that the node would not send this server's remembered login; otherwise empty."""
+        if server in self.logins and self.view.member.away and not is_encrypted_scheme(server):
+            return message("login.away", server=server, node=self.view.member.name)
+        return refusal_message(server, self.logins.get(server))
 
     def disk_obstacle(self, dir: str | None) -> str:
         """Return the message that the node has several disks, and that of the folder `dir` takes no files; otherwise empty."""
@@ -169,7 +186,7 @@ class Candidate(NamedTuple):
 
     def awaits_away_from_home(self, task: Task) -> bool:
         """Return whether the node is a laptop away from home, and the task is meant only for it and has not failed yet."""
-        if not self.view.member.away or task.failures:
+        if not self.view.member.away or task.failures or self.login_obstacle(awaited_login(task)):
             return False
         return self.paths.is_only_target(self.view.member, requirements_of(task))
 
@@ -269,6 +286,7 @@ def build_candidate(
         paths=paths or DeliveryPaths(),
         min_free=settings.min_free,
         further_free=further_free,
+        logins=settings.logins,
     )
 
 
@@ -495,6 +513,9 @@ def hold_for(state: ClusterState, task: Task, origin: str, at: int) -> Hold | No
 
 def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], now: int) -> str:
     """Return why a pending task has no node yet."""
+    server = awaited_login(task)
+    if reason := refusal_message(server, state.settings.logins.get(server)):
+        return reason
     if task.not_before > now:
         return server_wait_reason(state, task, now) or _delay_reason(task, now)
     if reason := keeper_wait_reason(task, (candidate.view for candidate in candidates)):

@@ -6,6 +6,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 
+from msgspec.structs import replace
+
+from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.task_spec import TaskSpec
@@ -63,7 +66,7 @@ class SourceLister(Lister):
         self._budget = PageBudget()
 
     async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
-        session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        session = OriginSession.of(self._network, self._clock, spec, local_servers)
         session.cookies = self._network.group_cookies.renew(spec)
         walk = Walk(spec, session, PageRequests(session, self._budget))
         scheme = split(walk.link).scheme
@@ -77,7 +80,7 @@ class SourceLister(Lister):
                 on_error.callback(lambda: walk.entries.close())
                 async with asyncio.timeout(LISTING_TIMEOUT_S):
                     source = source or await (_detect(walk) if detect else _recognize(walk))
-                    listing = await source(walk)
+                    listing = await _list_logged_in(source, walk)
                 on_error.pop_all()
                 return listing
         except GatewayError as error:
@@ -86,7 +89,7 @@ class SourceLister(Lister):
             raise ListingFailed("listing.slow", minutes=round(LISTING_TIMEOUT_S / 60)) from None
 
     async def read_page(self, spec: TaskSpec, method: str, *, local_servers: tuple[str, ...] = ()) -> bytes:
-        session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        session = OriginSession.of(self._network, self._clock, spec, local_servers)
         try:
             with (
                 closing(PageRequests(session, self._budget)) as pages,
@@ -95,6 +98,27 @@ class SourceLister(Lister):
                 return page.body
         except GatewayError as error:
             raise ListingFailed("listing.failed", error=error.message) from None
+
+
+async def _list_logged_in(source: Source, walk: Walk) -> Listing:
+    """List a source, and report if its server refuses a remembered login. Over HTTP, the session adds that login itself."""
+    session = walk.session
+    if not session.speaks_http(walk.link) and (login := session.login_for(walk.link)):
+        await session.take_turn(login)
+        walk.spec = replace(walk.spec, options=walk.spec.options | login.ftp_options)
+    try:
+        listing = await source(walk)
+    except (GatewayError, ListingFailed) as error:
+        causes = causes_in(error.message)
+        if session.sent_login and Cause.LOGIN_NEEDED in causes and Cause.REDIRECT_FAILED not in causes:
+            raise session.refuse_login(walk.link) from None
+        raise
+    finally:
+        session.end_trial()
+    # The source has skipped the subfolders that it couldn't read.
+    if session.withheld:
+        raise session.withheld
+    return listing
 
 
 async def _recognize(walk: Walk) -> Source:

@@ -19,6 +19,7 @@ from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.state.retry import (
     LOCAL_SERVER,
     WHOLE_PAGE,
+    awaited_login,
     final_failure,
     is_folder_link,
     login_host,
@@ -111,6 +112,7 @@ def task_resource(
         file_choice=file_choice(task),
         needs_link=_needs_link(task) and not (task.is_group or is_folder_link(task) or refused_key(task)),
         needs_login=needs_login(task),
+        awaited_login=awaited_login(task) or None,
         is_folder_link=is_folder_link(task),
         can_keep=can_keep(task),
         login_host=login_host(task),

@@ -97,10 +97,14 @@ class CredentialStore:
         defaults = TaskSpec(urls=(), options=snapshot.settings.rpc_options)
         defaults = credential_detection.map_secrets(defaults, lambda secret: _reencrypt_secret(old, new, secret))
         token = snapshot.settings.hf_token and _reencrypt_secret(old, new, snapshot.settings.hf_token)
+        logins = {
+            server: msgspec.structs.replace(login, secret=_reencrypt_secret(old, new, login.secret))
+            for server, login in snapshot.settings.logins.items()
+        }
         return msgspec.structs.replace(
             snapshot,
             settings=msgspec.structs.replace(
-                snapshot.settings, notify=notify, hf_token=token, rpc_options=defaults.options
+                snapshot.settings, notify=notify, hf_token=token, rpc_options=defaults.options, logins=logins
             ),
             tasks={task_id: reencrypt_task(task, old, new) for task_id, task in snapshot.tasks.items()},
         )

@@ -14,7 +14,7 @@ from sortedcontainers import SortedDict, SortedList
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import Priority
 from ariacluster_node.state.origin_servers import origins_of
-from ariacluster_node.state.retry import counts_tries
+from ariacluster_node.state.retry import awaited_login, counts_tries
 
 AGE_MS = 30 * 60_000
 """The head start in the queue for each level of priority, in ms.
@@ -112,6 +112,8 @@ class Requirements(NamedTuple):
     """The tags that the task prefers. A laptop with one of them may run the task even away from home."""
     dir: str | None = ""
     """The folder that gets the files, which decides their disk. None stands for any subfolder; see `_known_destination`."""
+    login: str = ""
+    """The server whose remembered login the task waits for, if any."""
 
 
 NO_REQUIREMENTS = Requirements((), None)
@@ -121,7 +123,8 @@ NO_REQUIREMENTS = Requirements((), None)
 def requirements_of(task: Task) -> Requirements:
     """Return the conditions that a node must meet to run the task."""
     names_nodes = task.spec.tags or task.spec.prefer_tags or task.spec.node or task.spec.deliver_to or task.is_group
-    if not (task.size or task.needed_space or names_nodes or task.spec.from_rpc or task.spec.dir):
+    login = awaited_login(task)
+    if not (task.size or task.needed_space or names_nodes or task.spec.from_rpc or task.spec.dir or login):
         return NO_REQUIREMENTS
     room = room_for(task.size)
     keepers = [copy.folder for copy in task.copies if copy.is_keeper] if task.is_group else task.following_folders
@@ -136,6 +139,7 @@ def requirements_of(task: Task) -> Requirements:
         task.spec.deliver_to,
         tuple(sorted(task.spec.prefer_tags.items())),
         _known_destination(task),
+        login,
     )
 
 

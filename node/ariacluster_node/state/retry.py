@@ -3,10 +3,20 @@
 Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides where the next attempt runs.
 """
 
+import shlex
 from typing import NamedTuple
 
-from ariacluster.domain.causes import Cause, cause_of, causes_in, details_of, quoted_error, refused_key_in
-from ariacluster.domain.settings import ClusterSettings
+from ariacluster.credential_detection import has_own_login
+from ariacluster.domain.causes import (
+    Cause,
+    cause_of,
+    causes_in,
+    details_of,
+    quoted_error,
+    refused_key_in,
+    withheld_server,
+)
+from ariacluster.domain.settings import ClusterSettings, RememberedLogin
 from ariacluster.domain.task import Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, number_option, origins_of
@@ -103,6 +113,8 @@ WRONG_SIZE = 112
 """The error code for a response whose size differs from the listing of its folder. The partial file may still be good."""
 SSH_REFUSED = 113
 """The error code for an SFTP server that has the wrong key, or takes no passwords."""
+LOGIN_WITHHELD = 114
+"""The error code for a request that needs a remembered login which may not be sent now. The task waits, and doesn't fail."""
 
 
 class ErrorMeaning(NamedTuple):
@@ -167,6 +179,7 @@ MEANINGS: dict[int, ErrorMeaning] = {
     WEB_PAGE: ErrorMeaning(FailureKind.LINK, False, "failure.refused_link"),
     WHOLE_PAGE: ErrorMeaning(FailureKind.LINK, False, "failure.refused_link"),
     WRONG_SIZE: ErrorMeaning(FailureKind.CONTENT, False, "failure.unknown"),
+    LOGIN_WITHHELD: ErrorMeaning(FailureKind.LINK, False, "failure.login"),
     NO_CONNECTION: ErrorMeaning(FailureKind.UNREACHABLE, True, "failure.unreachable"),
 }
 
@@ -203,6 +216,20 @@ def is_folder_link(task: Task) -> bool:
 def needs_login(task: Task) -> bool:
     """Return whether the task failed because its login is missing or wrong."""
     return (last := final_failure(task)) is not None and Cause.LOGIN_NEEDED in causes_in(last.message)
+
+
+def awaited_login(task: Task) -> str:
+    """Return the server whose remembered login a pending task waits for; empty if there is none."""
+    server = withheld_server(task.reason) if task.state is TaskState.PENDING else ""
+    return "" if server and has_own_login(task.spec.headers, task.spec.options, counts_cookies=True) else server
+
+
+def refusal_message(server: str, login: RememberedLogin | None) -> str:
+    """Return the message that the server has refused its remembered login, with advice; empty if it has not."""
+    if login is None or not login.refused_link:
+        return ""
+    option = f"--header {shlex.quote(f'{login.header}: VALUE')}" if login.header else "--user NAME"
+    return message("login.refused", server=server, link=login.refused_link, argument=shlex.quote(server), option=option)
 
 
 def login_host(task: Task) -> str | None:

@@ -89,6 +89,11 @@ def needs_review(task: Task, members: Container[str]) -> bool:
     return not _provenance_of(task).is_reviewed and is_unowned(task, members)
 
 
+def may_use_logins(task: Task, members: Container[str]) -> bool:
+    """Return whether the task gets remembered logins. The hub mirror's groups don't, because it may serve strangers."""
+    return not (is_unowned(task, members) or task.is_for_hub_mirror)
+
+
 def may_be_forged(group: Task, members: Container[str], *, is_locked: bool) -> bool:
     """Return whether an untrusted party may have supplied the group's listing and its checksums, and so its files."""
     return _provenance_of(group).had_untrusted_route or (is_locked and is_unowned(group, members))

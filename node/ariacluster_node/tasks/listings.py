@@ -10,7 +10,7 @@ from ariacluster.credential_detection import is_trusted, with_links, with_login
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
 from ariacluster.domain.task_spec import Listed, TaskSpec
-from ariacluster.domain.url_parser import split
+from ariacluster.domain.url_parser import server_of, split
 from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.tasks.document_replication import Documents
 
@@ -53,6 +53,9 @@ def file_spec(group: TaskSpec, entry: Entry) -> TaskSpec:
         login = split(group.urls[0]).login
         is_for_server = login and is_trusted(entry.url, group.urls)
         spec = with_links(group, [with_login(entry.url, login) if login and is_for_server else entry.url])
+        # Like a redirect, an index may lead to any server, and must not choose which remembered login is sent.
+        if spec.may_use_logins and server_of(entry.url) != server_of(group.urls[0]):
+            spec = replace(spec, may_use_logins=False)
     else:
         headers, options = group.headers or entry.headers, entry.options | group.options
         spec = replace(group, urls=(entry.url, *entry.mirrors), headers=headers, options=options)

@@ -25,6 +25,7 @@ from ariacluster.credential_detection import (
     with_trusted_hosts,
 )
 from ariacluster.domain import file_selection, task_validation
+from ariacluster.domain.causes import withheld_server
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
@@ -37,7 +38,7 @@ from ariacluster.domain.errors import (
     by_code,
 )
 from ariacluster.domain.hub_links import to_content_link
-from ariacluster.domain.task import Task, name_of
+from ariacluster.domain.task import Task, TaskState, name_of
 from ariacluster.domain.task_spec import (
     MAX_SYNC_INTERVAL_S,
     MIN_SYNC_INTERVAL_S,
@@ -296,7 +297,10 @@ class Submissions:
         await self._replica.change_current(command)
 
     async def trust(self, task: Task, request: TrustRequest) -> None:
-        """Retry a failed task with a new login, which may also be sent to the additional hosts that the request names."""
+        """Give a new login to a task that has failed, or that waits for a remembered login.
+
+        It may also be sent to the additional hosts that the request names.
+        """
         protocols = {"ftp" if url.lower().startswith(("ftp:", "sftp:")) else "http" for url in task.spec.urls}
         # A named list has no link of its own, and its entries may use any protocol.
         protocols = protocols or {"ftp", "http"}
@@ -308,7 +312,7 @@ class Submissions:
             raise InvalidInput("input.no_login", field="user")
         entered = TaskSpec(urls=(), options=login, headers=tuple(request.headers))
 
-        def command() -> Retry:
+        def command() -> Retry | Edit:
             current = self._replica.state.tasks.get(task.id, task)
             spec = with_trusted_hosts(self.request_of(current), request.hosts, entered)
             _check_route(self.request_of(current), spec)
@@ -316,7 +320,8 @@ class Submissions:
                 task.id, msgspec.structs.replace(spec, urls=spec.urls or (PLACEHOLDER,))
             )
             task_validation.validate_size(spec)
-            return Retry(task.id, self._credentials.encrypt(spec), spec_hash(current.spec))
+            change = Edit if current.state is TaskState.PENDING and withheld_server(current.reason) else Retry
+            return change(task.id, self._credentials.encrypt(spec), spec_hash(current.spec))
 
         await self._replica.change_current(command)
 

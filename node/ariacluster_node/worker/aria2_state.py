@@ -23,6 +23,7 @@ from ariacluster_node.aria2.crash_isolation import AttemptRef, CrashingTask, Cra
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
 from ariacluster_node.files.peer_transfers import Bandwidth
+from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, SetFileInfo
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -53,6 +54,7 @@ class Aria2State:
         downloader: Downloader,
         clock: Callable[[], float],
         credentials: CredentialStore,
+        logins: RememberedLogins,
         documents: Documents,
         local_servers: Callable[[Task], tuple[str, ...]],
         bandwidth: Bandwidth,
@@ -85,6 +87,7 @@ class Aria2State:
         """The options of each task at the time when aria2 last got them, by GID."""
         self._clock = clock
         self._credentials = credentials
+        self._logins = logins
         self._documents = documents
         self._reserve = reserve
         self._local_servers = local_servers
@@ -178,7 +181,7 @@ class Aria2State:
     async def _job(self, prepared: PreparedTask) -> Job:
         """Build the aria2 job for a task, with decrypted secrets and with its torrent or Metalink."""
         task, folder, out = prepared
-        spec = self._credentials.decrypt(task.spec)
+        spec = self._credentials.decrypt(self._logins.spec_of(task))
         if mirror := retry.mirror_to_try(task):
             spec = msgspec.structs.replace(spec, urls=(spec.urls[task.spec.urls.index(mirror)],))
         document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
@@ -203,6 +206,7 @@ class Aria2State:
             group=msgspec.structs.replace(task, spec=spec) if task.is_group else None,
             connections=task.connections,
             local_servers=self._local_servers(task),
+            may_use_logins=spec.may_use_logins,
             size=task.size,
             seed_only=task.result is not None,
             uploaded=task.uploaded,

@@ -40,6 +40,9 @@ OTHER_DISK_DELAY_MS = 10_000
 If a symlink leads to that disk, the leader looks at the space of the wrong one, and keeps assigning the task.
 """
 
+LOGIN_DELAY_MS = 5_000
+"""Delay before a task whose remembered login was withheld is assigned again. By then, the leader knows why."""
+
 
 Outcome = list[Command] | AriaClusterError
 """Result of an action: commands for the state, or the error that stopped it."""
@@ -104,6 +107,12 @@ def waits_for_room(task: Task, error: NoRoom, needed: int, *, discard: bool = Fa
     """
     delay = NO_ROOM_DELAY_MS if error.is_main_disk else OTHER_DISK_DELAY_MS
     return Withdraw(task.id, task.attempt, error.message, delay, discard, needed)
+
+
+def waits_for_login(task: Task, download: Download) -> Withdraw:
+    """Build the command that returns a task to the leader, because a remembered login is withheld. A login page is deleted."""
+    is_page = download.obstacle is Obstacle.LOGIN
+    return Withdraw(task.id, task.attempt, download.error_message, LOGIN_DELAY_MS, discard=is_page)
 
 
 def download_failed(task: Task, download: Download) -> Fail:

@@ -74,8 +74,16 @@ class BackgroundChecks:
         storage: DownloadStorage,
         local_servers: Callable[[Task], tuple[str, ...]] = lambda _: (),
         on_answer: Callable[[], None] = lambda: None,
+        spec_of: Callable[[Task], TaskSpec] = lambda task: task.spec,
     ) -> None:
-        """`local_servers` is `LocalhostPermits.servers_of`. `on_answer` is called whenever a check ends."""
+        """Start without any checks.
+
+        Args:
+            local_servers: `LocalhostPermits.servers_of`.
+            on_answer: Is called whenever a check ends.
+            spec_of: `RememberedLogins.spec_of`.
+        """
+        self._spec_of = spec_of
         self._local_servers = local_servers
         self._origin_probe = origin_probe
         self._storage = storage
@@ -159,7 +167,8 @@ class BackgroundChecks:
                     )
                     return CheckResult(None, reason)
             async with asyncio.timeout(CHECK_TIMEOUT_S), self._slots:
-                return CheckResult(await self._origin_probe.probe(task.spec, local_servers=self._local_servers(task)))
+                spec = self._spec_of(task)
+                return CheckResult(await self._origin_probe.probe(spec, local_servers=self._local_servers(task)))
         except (TimeoutError, AriaClusterError):
             return CheckResult(None)
         except Exception as error:

@@ -19,6 +19,7 @@ from ariacluster.domain.task import CopyJob, Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
 from ariacluster.timing import Backoff, loop_time
+from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.state import keepers
 from ariacluster_node.state.commands import Command, Start
 from ariacluster_node.state.file_locations import folders_of
@@ -73,7 +74,8 @@ class Postponed(NamedTuple):
 class Completion:
     """Publishes finished downloads and reports them. Its only state is the retry schedule of failed publications."""
 
-    def __init__(self, context: WorkerContext) -> None:
+    def __init__(self, context: WorkerContext, logins: RememberedLogins) -> None:
+        self._logins = logins
         self._replica = context.replica
         self._aria2 = context.aria2
         self._storage = context.storage
@@ -154,8 +156,11 @@ class Completion:
             files_hash(task.spec),
             self._naming(task),
             # A file that aria2 has not downloaded may be a copy of a private one.
-            is_public=bool(download and task.spec.checksum) and is_public_request(task.spec),
+            is_public=bool(download and task.spec.checksum) and self._is_public(task),
         )
+
+    def _is_public(self, task: Task) -> bool:
+        return is_public_request(task.spec) and not self._logins.may_have_opened(task.spec.urls)
 
     def _naming(self, task: Task) -> Naming:
         """Return the rules for name conflicts, which depend on whether the files stay here or are delivered elsewhere."""

@@ -11,6 +11,7 @@ from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, D
 from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.group_transfer import TransferContext
 from ariacluster_node.gateway.interface import SmallFileClients
+from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.models.hub_access import HubAccess
 from ariacluster_node.storage.interface import Arriving, DownloadStorage
 from ariacluster_node.tasks.listings import Listings
@@ -33,6 +34,7 @@ class GroupDownloads(Downloader):
         listings: Listings,
         lookup: ContentLookup,
         hub_access: HubAccess,
+        logins: RememberedLogins,
         default_hub: str,
     ) -> None:
         self._aria2 = aria2
@@ -40,7 +42,14 @@ class GroupDownloads(Downloader):
         self._listings = listings
         self._lookup = lookup
         self._origins = OriginContext(
-            aria2, small_files, storage, lambda: transfers.replica.state.settings, self._notify, hub_access, default_hub
+            aria2,
+            small_files,
+            storage,
+            lambda: transfers.replica.state.settings,
+            self._notify,
+            hub_access,
+            logins,
+            default_hub,
         )
         self._runs: dict[str, GroupRun] = {}
         """The groups that have been added, by task id, in the order in which they get a slot."""

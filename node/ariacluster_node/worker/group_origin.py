@@ -33,6 +33,7 @@ from ariacluster_node.aria2.interface import Detail, Download, Downloader, Job
 from ariacluster_node.files.running_files import MAX_OPEN_FILES, next_gap, pieces_of, segments_of
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFileClient, SmallFileClients
+from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.models.hub_access import HubAccess
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import drop_oldest
@@ -109,6 +110,7 @@ class OriginContext:
     on_change: Callable[[], None]
     """Called when a group has changed, so that the worker polls the downloads soon."""
     hub_access: HubAccess
+    logins: RememberedLogins
     default_hub: str
     """The value of `HF_ENDPOINT` in this node's environment."""
 
@@ -258,6 +260,9 @@ class GroupOrigin:
                 # The hub mirror stores no empty files, but a model that has one must complete without the internet.
                 if (entry.size, entry.checksum) == (0, EMPTY_BLOB):
                     return Downloaded(b"")
+                if error.code == retry.LOGIN_WITHHELD:
+                    self._holds[scopes.server] = error
+                    raise Held(error) from None
                 if error.kind in retry.SERVER_PROBLEMS or error.code == retry.LOGIN_FAILED:
                     scope = scopes.folder if error.code == retry.LOGIN_FAILED else scopes.server
                     self._count_refusal(scope, error, is_news=not has_failed)
@@ -482,6 +487,7 @@ class GroupOrigin:
             connections=1 if self._connection_slots[origin] else 0,
             size=task.size,
             local_servers=self._job.local_servers,
+            may_use_logins=spec.may_use_logins,
         )
 
     async def _run_job(self, job: Job, file: _LargeFile) -> Download:

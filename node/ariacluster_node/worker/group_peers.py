@@ -169,6 +169,7 @@ class GroupContent:
         self._group = group
         self._default_hub = origins.default_hub
         self._hub_access = origins.hub_access
+        self._logins = origins.logins
         self._is_public_model: bool | None = None
         """The hub's answer, once it has been asked."""
         self._question_lock = asyncio.Lock()
@@ -203,7 +204,9 @@ class GroupContent:
         spec = self._group.spec
         if not entry.checksum:
             return False
-        if is_public_request(spec) and is_public_request(file_spec(spec, entry)):
+        request = file_spec(spec, entry)
+        may_need_login = self._logins.may_have_opened((*spec.urls, *request.urls))
+        if is_public_request(spec) and is_public_request(request) and not may_need_login:
             return True
         # A user who is logged in sends a token for public models, too. The question must not bypass a proxy.
         if not (repository := self._repository()) or not has_same_route(spec, TaskSpec(urls=())):

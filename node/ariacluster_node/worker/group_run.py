@@ -454,7 +454,7 @@ class GroupRun:
 
     def _postpone(self, error: GatewayError) -> None:
         """Note a file that has not been requested, because its server is on hold."""
-        if error.kind in retry.SERVER_PROBLEMS:
+        if error.kind in retry.SERVER_PROBLEMS or error.code == retry.LOGIN_WITHHELD:
             self._server_problem = error
         else:
             self._failed_files += 1

@@ -26,6 +26,7 @@ from ariacluster_node.worker.attempt_results import (
     download_failed,
     file_info_command,
     filled_disk,
+    waits_for_login,
     waits_for_room,
 )
 from ariacluster_node.worker.background_checks import CheckKind, is_up_to_date
@@ -358,6 +359,8 @@ class ActionRunner:
         task, download = action
         if isinstance(download.refusal, NoRoom):
             return [waits_for_room(task, download.refusal, download.refusal.needed)]
+        if download.error_code == retry.LOGIN_WITHHELD:
+            return [waits_for_login(task, download)]
         if download.error_code == DISK_FULL and not (task.size or download.total):
             return [filled_disk(task, download.completed)]
         if download.error_code == retry.FILE_CHANGED and task.id in self._resumed:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 
 import msgspec
+from msgspec.structs import replace
 
 from ariacluster.credential_detection import is_trusted
 from ariacluster.domain import task_validation
@@ -24,7 +25,7 @@ from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.small_files import fetch_file, may_be_small
 from ariacluster_node.gateway.uplinks import Body, Relays
 from ariacluster_node.scheduler.relay_choice import choose_relays, idle_nodes, may_relay
-from ariacluster_node.state import retry
+from ariacluster_node.state import retry, trust
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -130,11 +131,12 @@ class RelayServer:
 
     async def _send(self, task: Task, request: RelayRequest | FileRequest, begin: Begin) -> None:
         """Check that the requested link belongs to the task, and then relay the file or the range."""
-        spec = self._credentials.decrypt(task.spec)
+        may_use_logins = trust.may_use_logins(task, self._replica.state.members)
+        spec = replace(self._credentials.decrypt(task.spec), may_use_logins=may_use_logins)
         task_validation.check_before_download(task.id, spec)
         task_validation.check_link(request.link)
         is_on_group_server = task.is_group and is_trusted(request.link, spec.urls)
-        session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, ())
+        session = OriginSession.of(self._network, self._clock, spec, ())
         if isinstance(request, FileRequest):
             if not is_on_group_server:
                 raise InvalidInput("relay.refused")

@@ -56,6 +56,7 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "password_changed": ("lock", "ok"),
     "token_created": ("lock", "ok"),
     "token_revoked": ("lock", "ok"),
+    "login_refused": ("triangle-alert", "warn"),
 }
 """The icon and the tone (a color) of each kind of history entry. Kinds that only newer nodes know get a neutral icon."""
 

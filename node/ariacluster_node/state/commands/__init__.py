@@ -21,6 +21,7 @@ from ariacluster_node.state.commands.cluster_commands import (
     RecordIncident,
     RecordLeader,
     RecordUsage,
+    RefuseLogin,
     RewindDeadlines,
     SetLock,
     UpdateSettings,
@@ -132,7 +133,7 @@ CopyCommand = Verify | WantCopy | CancelCopy | ReleaseCopy | ReportCopy | DropCo
 Command = (
     TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | Expire | RecordShare | RevokeLinks
     | UpdateSettings | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand | Redirect
-    | ServerKeyCommand
+    | ServerKeyCommand | RefuseLogin
 )  # fmt: skip
 """Any command that the log accepts."""
 

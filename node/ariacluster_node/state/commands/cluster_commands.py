@@ -74,6 +74,16 @@ class UpdateSettings(msgspec.Struct, frozen=True, tag="update_settings"):
     """The new entries of `ClusterState.setting_owners`. Other settings that the command changes have no owner afterwards."""
 
 
+class RefuseLogin(msgspec.Struct, frozen=True, tag="refuse_login"):
+    """Record that a server has refused its remembered login, so that no node sends it any more."""
+
+    server: str
+    saved_at: int
+    """The `RememberedLogin.saved_at` of that login. The command changes nothing if a user has renewed it since."""
+    link: str
+    """The link that was requested, without its secrets."""
+
+
 class RecordUsage(msgspec.Struct, frozen=True, tag="record_usage"):
     """Add the bytes that a node has transferred since its last report to the statistics."""
 

@@ -107,9 +107,9 @@ def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
         server_key_handlers.forget_unowned(state)
         for task in risky_downloads(state):
             state.put(_made_harmless(state, task, at))
-    # Unlocking deletes the Hugging Face token, because anybody can join an open cluster and decrypt it.
-    if command.lock is None and state.settings.hf_token:
-        update_settings(state, UpdateSettings(with_defaults_for(state.settings, ["hf_token"])), at)
+    # Unlocking deletes the Hugging Face token and the logins, because anybody can join an open cluster and decrypt them.
+    if command.lock is None:
+        update_settings(state, UpdateSettings(msgspec.structs.replace(state.settings, hf_token="", logins={})), at)
     _note_lock_change(state, state.lock, command.lock)
     has_same_password = state.lock and command.lock and state.lock.password_hash == command.lock.password_hash
     if not has_same_password:

@@ -63,7 +63,8 @@ def _import_cluster(state: ClusterState, command: ImportCluster, at: int) -> Out
     if command.last_event is None:
         # The other cluster may be a stranger's, so it may bring only the settings that a stranger could change here.
         refused = [name for name in sensitive_values(command.settings) if state.lock or needs_owner(name)]
-        settings = merge_rules.combine_settings(state.settings, with_defaults_for(command.settings, refused))
+        harmless = msgspec.structs.replace(with_defaults_for(command.settings, refused), logins={})
+        settings = merge_rules.combine_settings(state.settings, harmless)
         state.note(Kind.CLUSTER_IMPORTED, detail=command.cluster)
         return update_settings(state, UpdateSettings(settings), at)
     state.history = state.history.shifted(max(0, min(command.last_event, 2**52 - state.history.seq)))

@@ -7,6 +7,7 @@ import msgspec
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import (
+    MAX_TEXT_CHARS,
     SECRET_SETTINGS,
     SETTINGS,
     sensitive_values,
@@ -18,6 +19,7 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Outcome,
     Refusal,
+    RefuseLogin,
     UpdateSettings,
 )
 
@@ -32,6 +34,8 @@ def update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> O
     if not state.lock and command.settings.hf_token not in ("", state.settings.hf_token):
         # The cluster was unlocked after the API had checked the request.
         return Refusal("conflict", "input.hub_token_needs_lock")
+    if not state.lock and command.settings.logins:
+        return Refusal("conflict", "login.needs_lock")
     before, after = sensitive_values(state.settings), sensitive_values(command.settings)
     unchanged = {name: node for name, node in state.setting_owners.items() if before.get(name) == after.get(name)}
     state.setting_owners = {name: node for name, node in (unchanged | command.owners).items() if name in after}
@@ -43,6 +47,16 @@ def update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> O
         state.note(Kind.SETTINGS_CHANGED, detail="\n".join(_setting_line(state, name) for name in changed))
         if "hf_token" in changed and not state.settings.hf_token:
             _delete_copies_of_hub_token(state)
+    return None
+
+
+def _refuse_login(state: ClusterState, command: RefuseLogin, _at: int) -> Outcome:
+    login = state.settings.logins.get(command.server)
+    if login and login.saved_at == command.saved_at and not login.refused_link:
+        refused = msgspec.structs.replace(login, refused_link=command.link[:MAX_TEXT_CHARS] or command.server)
+        logins = state.settings.logins | {command.server: refused}
+        state.settings = msgspec.structs.replace(state.settings, logins=logins)
+        state.note(Kind.LOGIN_REFUSED, detail=command.server)
     return None
 
 
@@ -68,4 +82,5 @@ def _delete_copies_of_hub_token(state: ClusterState) -> None:
 
 HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     UpdateSettings: update_settings,
+    RefuseLogin: _refuse_login,
 }

@@ -1,0 +1,10 @@
+"""Remembered logins: passwords, tokens and cookies that a locked cluster keeps for a server, and gives to its downloads.
+
+The logins are a cluster setting, which `changes.py` edits. The entry point for requests is `remembered.RememberedLogins`.
+
+Invariants:
+
+- A login never becomes part of a task. Each request looks it up, so forgetting, renewing or unlocking acts at once.
+- It goes only to its scheme, host and port, and only for a link that the user has given there (`OriginSession.login_for`).
+- Once its server has refused it, no node sends it until a user renews or retries it. Its downloads wait, and don't fail.
+"""

@@ -1,0 +1,182 @@
+"""Hand the remembered logins to this node's requests, and stop as soon as a server refuses one."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import msgspec
+import structlog
+
+from ariacluster.credential_detection import has_own_login, redact_url
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.settings import MAX_TEXT_CHARS, RememberedLogin
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.domain.url_parser import decoded, is_encrypted_scheme, server_of, split
+from ariacluster.messages import message
+from ariacluster.protocol.requests import ServerLogin
+from ariacluster.timing import loop_time
+from ariacluster_node.state import trust
+from ariacluster_node.state.commands import RefuseLogin
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.retry import refusal_message
+from ariacluster_node.system.concurrency import WakeEvent
+
+log = structlog.get_logger()
+
+TRIAL_TIMEOUT_S = 10.0
+"""The longest wait for the result of a login's trial. FTP and SSH servers delay a refusal by up to five seconds."""
+
+TRIAL_VALID_S = 1.0
+"""For this time after a server's last answer, requests need no new trial. So a folder's files don't wait for each other."""
+
+REPORT_INTERVAL_S = 5.0
+"""The pause before a refusal is reported again, if the cluster had no leader."""
+
+IDLE_S = 3_600.0
+
+
+class Login(ServerLogin, frozen=True, kw_only=True):
+    """A remembered login in decrypted form."""
+
+    server: str
+    saved_at: int
+    """See `RememberedLogin.saved_at`."""
+
+    @property
+    def ftp_options(self) -> dict[str, str]:
+        """The aria2 options that log in to an FTP or SFTP server."""
+        return {"ftp-user": self.user, "ftp-passwd": self.password}
+
+    def suits(self, link: str, headers: Sequence[str], options: Mapping[str, str]) -> bool:
+        """Return whether a request may get this login, because it brings no login of its own, and no key to trust."""
+        names_other_user = decoded(split(link).login or "") not in ("", self.user)
+        # A browser's extension adds the site's cookies to every download, so those replace only a remembered cookie.
+        has_own = has_own_login(headers, options, counts_cookies=has_cookie(self.headers))
+        return not (names_other_user or has_own or "ssh-host-key-md" in options)
+
+
+def has_cookie(headers: Sequence[str]) -> bool:
+    """Return whether one of these header lines is a cookie."""
+    return any(line.lower().startswith("cookie:") for line in headers)
+
+
+@dataclass
+class _Trial:
+    """One request that tries a login, while this node's other requests to that server wait."""
+
+    until: float
+    """The loop time from which a request starts a new trial."""
+    has_ended: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class RememberedLogins:
+    """Decides whether and when this node's requests send a remembered login.
+
+    A request calls `find`, then `take_turn`, and once it has the answer `refuse` or `end_trial`.
+
+    Args:
+        is_away: Returns whether this node is a laptop in a foreign network.
+        checks_certificates: Whether this node verifies the certificates of servers.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        credentials: CredentialStore,
+        is_away: Callable[[], Awaitable[bool]],
+        *,
+        checks_certificates: bool = True,
+    ) -> None:
+        self._replica = replica
+        self._credentials = credentials
+        self._is_away = is_away
+        self._checks_certificates = checks_certificates
+        self._trials: dict[str, _Trial] = {}
+        """The latest trial at each server to which this node has sent a login."""
+        self._refusals: dict[str, RefuseLogin] = {}
+        """The latest refusal that this node has seen at each server. It counts here even before the cluster has stored it."""
+        self._wake = WakeEvent()
+
+    def spec_of(self, task: Task) -> TaskSpec:
+        """Return the task's spec with `may_use_logins` filled in. Its secrets stay encrypted."""
+        may_use = trust.may_use_logins(task, self._replica.state.members)
+        return msgspec.structs.replace(task.spec, may_use_logins=may_use)
+
+    def find(self, link: str) -> Login | None:
+        """Return the login for the server of a link; None if there is none, or if it can't be decrypted."""
+        if not self._stored or (stored := self._stored.get(server := server_of(link))) is None:
+            return None
+        try:
+            entered = msgspec.json.decode(self._credentials.decrypt_secret(stored.secret), type=ServerLogin)
+        except (AriaClusterError, msgspec.MsgspecError):
+            return None
+        return Login(**msgspec.structs.asdict(entered), server=server, saved_at=stored.saved_at)
+
+    def may_have_opened(self, links: Sequence[str]) -> bool:
+        """Return whether a login, even a forgotten one, may have been sent for one of these links."""
+        return any(server in self._stored or server in self._trials for server in map(server_of, links))
+
+    async def take_turn(self, login: Login) -> str:
+        """Wait until a request may send the login. Return a message if it must not; else an empty string.
+
+        After a pause, one request goes first. Otherwise a changed password would be sent once for each waiting download.
+        """
+        is_protected = is_encrypted_scheme(login.server) and self._checks_certificates
+        if not is_protected and await self._is_away():
+            node = self._replica.state.name_of(self._replica.node_id)
+            return message("login.away", server=login.server, node=node)
+        if reason := self._why_withheld(login):
+            return reason
+        trial = self._trials.get(login.server)
+        if trial is None or trial.until <= loop_time():
+            self._trials[login.server] = _Trial(loop_time() + TRIAL_TIMEOUT_S)
+            return ""
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(trial.until):
+                await trial.has_ended.wait()
+        return self._why_withheld(login)
+
+    def end_trial(self, login: Login) -> None:
+        """Let the waiting requests go on, because one with this login has ended."""
+        if trial := self._trials.get(login.server):
+            trial.until = loop_time() + TRIAL_VALID_S
+            trial.has_ended.set()
+
+    def refuse(self, login: Login, link: str) -> str:
+        """Note that the server has refused the login for this link, and return the message for users."""
+        if not self._why_withheld(login):
+            log.warning("login refused", server=login.server)
+            self._refusals[login.server] = RefuseLogin(login.server, login.saved_at, redact_url(link)[:MAX_TEXT_CHARS])
+            self._wake()
+        self.end_trial(login)
+        return self._why_withheld(login)
+
+    async def run(self) -> None:
+        """Report the refusals that the cluster doesn't know yet."""
+        while True:
+            unreported = [refusal for refusal in self._refusals.values() if self._is_unreported(refusal)]
+            if unreported:
+                with suppress(AriaClusterError):
+                    await self._replica.propose(unreported)
+            await self._wake.wait(REPORT_INTERVAL_S if unreported else IDLE_S)
+
+    @property
+    def _stored(self) -> Mapping[str, RememberedLogin]:
+        state = self._replica.state
+        return state.settings.logins if state.lock else {}
+
+    def _is_unreported(self, refusal: RefuseLogin) -> bool:
+        stored = self._stored.get(refusal.server)
+        return stored is not None and stored.saved_at == refusal.saved_at and not stored.refused_link
+
+    def _why_withheld(self, login: Login) -> str:
+        """Return the message that the login was refused, replaced or forgotten; empty if it may still be sent."""
+        stored, own = self._stored.get(login.server), self._refusals.get(login.server)
+        if stored is None or stored.saved_at != login.saved_at:
+            return message("login.changed", server=login.server)
+        if own and self._is_unreported(own):
+            stored = msgspec.structs.replace(stored, refused_link=own.link)
+        return refusal_message(login.server, stored)
