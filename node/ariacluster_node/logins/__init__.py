@@ -1,6 +1,6 @@
 """Remembered logins: passwords, tokens and cookies that a locked cluster keeps for a server, and gives to its downloads.
 
-The logins are a cluster setting, which `changes.py` edits. The entry point for requests is `remembered.RememberedLogins`.
+Entry point: `remembered.RememberedLogins`. The logins are a cluster setting, which `changes.py` edits.
 
 Invariants:
 

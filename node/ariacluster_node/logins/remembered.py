@@ -67,6 +67,7 @@ def has_cookie(headers: Sequence[str]) -> bool:
 class _Trial:
     """One request that tries a login, while this node's other requests to that server wait."""
 
+    login: Login
     until: float
     """The loop time from which a request starts a new trial."""
     has_ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -131,8 +132,8 @@ class RememberedLogins:
         if reason := self._why_withheld(login):
             return reason
         trial = self._trials.get(login.server)
-        if trial is None or trial.until <= loop_time():
-            self._trials[login.server] = _Trial(loop_time() + TRIAL_TIMEOUT_S)
+        if trial is None or trial.login != login or trial.until <= loop_time():
+            self._trials[login.server] = _Trial(login, loop_time() + TRIAL_TIMEOUT_S)
             return ""
         with suppress(TimeoutError):
             async with asyncio.timeout_at(trial.until):
@@ -141,7 +142,8 @@ class RememberedLogins:
 
     def end_trial(self, login: Login) -> None:
         """Let the waiting requests go on, because one with this login has ended."""
-        if trial := self._trials.get(login.server):
+        trial = self._trials.get(login.server)
+        if trial and trial.login == login:
             trial.until = loop_time() + TRIAL_VALID_S
             trial.has_ended.set()
 

@@ -66,6 +66,7 @@ from ariacluster_node.state.commands import (
     RecordUsage,
     Redirect,
     Refusal,
+    RefuseLogin,
     Register,
     Release,
     ReleaseCopy,
@@ -408,7 +409,7 @@ EVERY = [
     LearnServerKeys("s", ServerKeys(("k",))), AcceptServerKeys("s", ServerKeys(("k",))),
     RecordMerge("c"), MergeInto(INTO), RecordUsage(DayUsage(day="2026-01-01")), MarkNotified("a", 1, 2),
     RewindDeadlines(0), SetLock(None, 0), Invite(b"k", 5), Admit(BOB), SetRemoving("a", True), Expire("t"),
-    Redirect("t"), ImportRemovedMember(RemovedMember(id="x", name="x")),
+    Redirect("t"), ImportRemovedMember(RemovedMember(id="x", name="x")), RefuseLogin("http://a", 1, "http://a/f"),
 ]  # fmt: skip
 
 

@@ -70,7 +70,7 @@ ACCESS_SETTINGS_EVENTS = ("cluster_locked", "cluster_unlocked", "password_change
 
 EVENT_FILTERS: dict[str, tuple[str, ...]] = {
     "done": ("task_completed",),
-    "failed": ("task_failed", "task_attempt_failed", "task_error", "task_command_failed"),
+    "failed": ("task_failed", "task_attempt_failed", "task_error", "task_command_failed", "login_refused"),
     "tasks": tuple(kind for kind in OUTCOMES if kind.startswith(("task_", "files_"))),
     "nodes": tuple(
         kind

@@ -60,11 +60,13 @@ def _import_cluster(state: ClusterState, command: ImportCluster, at: int) -> Out
     if command.cluster in state.merged_clusters:
         return None
     state.merged_clusters = state.merged_clusters | {command.cluster: False}
+    # Logins come only from the past of this same cluster, and only while it is locked.
+    if command.last_event is None or not state.lock:
+        command = msgspec.structs.replace(command, settings=msgspec.structs.replace(command.settings, logins={}))
     if command.last_event is None:
         # The other cluster may be a stranger's, so it may bring only the settings that a stranger could change here.
         refused = [name for name in sensitive_values(command.settings) if state.lock or needs_owner(name)]
-        harmless = msgspec.structs.replace(with_defaults_for(command.settings, refused), logins={})
-        settings = merge_rules.combine_settings(state.settings, harmless)
+        settings = merge_rules.combine_settings(state.settings, with_defaults_for(command.settings, refused))
         state.note(Kind.CLUSTER_IMPORTED, detail=command.cluster)
         return update_settings(state, UpdateSettings(settings), at)
     state.history = state.history.shifted(max(0, min(command.last_event, 2**52 - state.history.seq)))

@@ -1,0 +1,153 @@
+"""Real nodes log in to real servers with a remembered login, and stop when it is refused."""
+
+import asyncio
+import base64
+import hashlib
+import secrets
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from ariacluster_node.logins.remembered import TRIAL_VALID_S
+from tests.integration.files.steps import add, ask, completed, task_when
+from tests.support import locked, nodes
+from tests.support.folders import files_in
+from tests.support.nodes import Cluster, Node
+from tests.support.processes import until
+from tests.support.servers import ftp, sftp
+from tests.support.servers.scripted import Request, Response, file, redirect, scripted
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
+
+HTML = {"Content-Type": "text/html"}
+INDEX = b'<title>Index of /tree</title><h1>Index of /tree</h1><a href="small">small</a> <a href="large">large</a>'
+LOGIN_PAGE = b'<html><title>Log in</title><form method="post"><input type="password"></form></html>'
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
+    env = {**locked.SETTINGS, "ARIACLUSTER_LOG_LEVEL": "debug"}
+    with locked.logged_in():
+        async with nodes.cluster(tmp_path_factory.mktemp("logins"), 2, env=env) as made:
+            yield made
+
+
+class Site:
+    """A server with Basic authentication, which counts the wrong passwords."""
+
+    def __init__(self) -> None:
+        self.password, self.wrong = secrets.token_hex(8), 0
+
+    def __call__(self, request: Request) -> Response:
+        given = request.headers.get("Authorization")
+        if given != f"Basic {base64.b64encode(f'ada:{self.password}'.encode()).decode()}":
+            self.wrong += given is not None
+            return Response(401)
+        if request.method not in ("GET", "HEAD"):
+            return Response(405)
+        if request.path == "/tree/":
+            return Response(200, HTML, INDEX)
+        return file(request, request.path.encode() * (500_000 if request.path.endswith("large") else 1))
+
+
+async def remember(node: Node, server: str, login: dict[str, Any] | None) -> None:
+    await ask(node, "PATCH", "/settings", {"logins": {server: login}})
+
+
+async def waits(node: Node, task: dict[str, Any]) -> None:
+    await task_when(node, task, lambda found: found["awaited_login"], "it waits for the login")
+
+
+async def refusals(node: Node) -> list[str]:
+    logins = (await node.get("/settings"))[1]["logins"]
+    return [server for server, login in logins.items() if login["refused_link"]]
+
+
+async def test_one_login_serves_downloads_folders_and_aria2_clients_until_it_is_refused(cluster: Cluster) -> None:
+    site, (first, second) = Site(), cluster.nodes
+    async with scripted(site) as server:
+        early = await add(first, f"{server.url}/early")
+        await task_when(first, early, lambda task: task["needs_login"], "it needs a login")
+        await remember(second, server.url, {"user": "ada", "password": site.password})
+        folder = (await ask(first, "POST", "/groups", {"url": f"{server.url}/tree/"}))["task"]
+        call = {"jsonrpc": "2.0", "id": 1, "method": "aria2.addUri"}
+        _, added = await first.post("/jsonrpc", call | {"params": [f"token:{first.token}", [f"{server.url}/rpc"]]})
+        for task in (early, folder, {"id": added["result"]}):
+            await completed(first, task)
+
+        shown = [await first.get(path) for path in ("/settings", "/tasks", "/history")]
+        written = [await asyncio.to_thread(files_in, node.data) for node in cluster.nodes]
+        logged = [await node.process.text() for node in cluster.nodes]
+        assert site.password not in repr((shown, written, logged))
+
+        site.password = secrets.token_hex(8)
+        await asyncio.sleep(TRIAL_VALID_S)  # Requests that follow a success at once don't wait for each other.
+        later = await asyncio.gather(
+            *(add(cluster.nodes[number % 2], f"{server.url}/{number}") for number in range(12))
+        )
+        for task in later:
+            await waits(first, task)
+        await until(lambda: refusals(first), "the cluster knows of the refusal")
+        status, _ = await first.post(f"/groups/{folder['id']}/sync", {})
+        assert status >= 400
+        assert 1 <= site.wrong <= len(cluster.nodes)
+        assert (await first.get("/tasks?status=attention"))[1] == []
+        events = (await first.get("/history?kind=login_refused,task_failed"))[1]
+        assert sorted(event["kind"] for event in events) == ["login_refused", "task_failed"]
+
+        await ask(first, "POST", f"/tasks/{later[0]['id']}/trust", {"user": "ada", "password": site.password})
+        await completed(first, later[0])
+        await remember(first, server.url, {"user": "ada", "password": site.password})
+        for task in later:
+            await completed(first, task)
+
+
+@pytest.mark.parametrize("scheme", ["ftp", "sftp"])
+async def test_file_server_gets_a_wrong_password_once(cluster: Cluster, tmp_path: Path, scheme: str) -> None:
+    node, served = cluster.nodes[0], tmp_path / "served"
+    (served / scheme).mkdir(parents=True)
+    for number in range(6):
+        (served / scheme / f"file{number}").write_text(str(number))
+    async with (ftp.origin if scheme == "ftp" else sftp.origin)(served, tmp_path) as origin:
+        server = f"{scheme}://127.0.0.1:{origin.port}"
+        await remember(node, server, {"user": "ada", "password": "wrong"})
+        tasks = await asyncio.gather(*(add(node, f"{server}/{scheme}/file{number}") for number in range(6)))
+        for task in tasks:
+            await waits(node, task)
+        assert (await origin.process.text()).count("failed login") == 1
+        await remember(node, server, {"user": "ada", "password": "right"})
+        folder = (await ask(node, "POST", "/groups", {"url": f"{server}/{scheme}/"}))["task"]
+        for task in (*tasks, folder):
+            await completed(node, task)
+
+
+async def test_expired_cookie_is_refused_and_its_login_page_is_not_kept(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+
+    def site(request: Request) -> Response:
+        if request.path == "/login":
+            return Response(200, HTML, LOGIN_PAGE)
+        return file(request, b"report") if "sid=new" in request.cookies else redirect("/login?next=/report")
+
+    async with scripted(site) as server:
+        await remember(node, server.url, {"headers": ["Cookie: sid=old"]})
+        await waits(node, task := await add(node, f"{server.url}/report"))
+        await remember(node, server.url, {"headers": ["Cookie: sid=new"]})
+        assert cluster.path(await completed(node, task)).read_bytes() == b"report"
+
+
+@pytest.mark.parametrize("needs_login", [False, True])
+async def test_checksum_opens_a_removed_file_only_if_it_needed_no_login(cluster: Cluster, needs_login: bool) -> None:
+    node, content = cluster.nodes[0], secrets.token_bytes(100)
+    checksum = f"sha-256={hashlib.sha256(content).hexdigest()}"
+    async with scripted(lambda request: file(request, content)) as server, scripted(lambda _: Response(404)) as empty:
+        if needs_login:
+            await remember(node, server.url, {"headers": ["X-Token: secret"]})
+        task = await completed(node, await add(node, f"{server.url}/file{needs_login}", checksum=checksum))
+        await ask(node, "DELETE", f"/tasks/{task['id']}")
+        guess = await add(node, f"{empty.url}/guess{needs_login}", checksum=checksum)
+        [ended] = await cluster.finished([guess["id"]])
+    assert ended["status"] == ("failed" if needs_login else "completed")

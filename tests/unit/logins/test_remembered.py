@@ -1,0 +1,255 @@
+"""Which requests get a remembered login, and what happens to it when the cluster changes."""
+
+import asyncio
+import base64
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.domain.causes import Cause, causes_in
+from ariacluster.domain.errors import Forbidden, InvalidInput
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.settings import ClusterSettings, RememberedLogin
+from ariacluster.domain.task import Provenance, Task
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
+from ariacluster.protocol.requests import ServerLogin, SettingsPatch
+from ariacluster_node.gateway.connections import OriginNetwork
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.origin_session import OriginSession
+from ariacluster_node.gateway.resolver import Resolver
+from ariacluster_node.logins.remembered import RememberedLogins
+from ariacluster_node.peers.passwords import create_lock
+from ariacluster_node.state import snapshot
+from ariacluster_node.state.commands import ImportCluster, RefuseLogin, SetLock
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.proposals import IS_TRUSTED
+from ariacluster_node.tasks.listings import file_spec
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.site import FakeSite, SiteNode
+from tests.support.servers.proxies import proxying
+from tests.support.servers.scripted import Request, Response, Server, redirect, scripted
+
+ADA = ServerLogin(user="ada", password="right")
+BASIC = f"Basic {base64.b64encode(b'ada:right').decode()}"
+
+
+@dataclass
+class Home:
+    """A locked node that remembers `ADA` for `server`. A path below `/to` on either server redirects to its query."""
+
+    site: FakeSite
+    node: SiteNode
+    server: Server
+    other: Server
+    is_away: bool = False
+
+    def __post_init__(self) -> None:
+        async def is_away() -> bool:
+            return self.is_away
+
+        self.network = OriginNetwork(Resolver().addresses, allow_local=True)
+        self.logins = self.network.logins = RememberedLogins(self.node.replica, self.node.credentials, is_away)
+
+    async def change(self, logins: dict[str, ServerLogin | None]) -> ClusterSettings:
+        token = IS_TRUSTED.set(True)
+        try:
+            return await self.node.services.settings.change(SettingsPatch(logins=logins))
+        finally:
+            IS_TRUSTED.reset(token)
+
+    def session(self, *links: str, **fields: Any) -> OriginSession:
+        spec = TaskSpec(**{"urls": links, "may_use_logins": True} | fields)
+        return OriginSession.of(self.network, FakeClock(), spec, ())
+
+    async def cause(self, link: str, session: OriginSession | None = None) -> Cause | None:
+        """Request a link, and return the cause of its error, if any."""
+        try:
+            (await (session or self.session(link)).get(link, {})).close()
+        except GatewayError as error:
+            [cause] = causes_in(error.message) - {Cause.REDIRECT_FAILED}
+            return cause
+        return None
+
+    def logins_seen(self, server: Server) -> list[str]:
+        return [request.headers.get("Authorization", "") for request in server.requests]
+
+
+def answer(request: Request) -> Response:
+    if request.path == "/to":
+        return redirect(request.target.partition("?")[2])
+    return Response(200 if request.headers.get("Authorization") == BASIC else 401, delay_s=0.01)
+
+
+@pytest.fixture
+async def home() -> AsyncIterator[Home]:
+    site = FakeSite()
+    [node] = await site.up("m")
+    await site.commit(SetLock(create_lock(None), node.replica.state.access_version))
+    async with scripted(answer) as server, scripted(answer) as other:
+        home = Home(site, node, server, other)
+        await home.change({f"{server.url}/any/path": ADA})
+        yield home
+        await home.network.close()
+
+
+async def test_login_is_stored_encrypted_and_not_shown(home: Home) -> None:
+    [stored] = home.node.replica.state.settings.logins.values()
+    assert "right" not in repr(stored) and "ada" not in repr(stored)
+    assert home.node.services.settings.show().logins == {home.server.url: replace(stored, secret="***")}
+
+
+async def test_login_follows_a_redirect_only_while_that_stays_on_its_server(home: Home) -> None:
+    server, other = home.server.url, home.other.url
+    assert await home.cause(f"{server}/to?{server}/file") is None
+    assert home.logins_seen(home.server) == [BASIC, BASIC]
+    home.server.requests.clear()
+    assert await home.cause(f"{other}/to?{server}/file")
+    assert await home.cause(f"{server}/to?{other}/to?{server}/file")
+    assert home.logins_seen(home.server) == ["", BASIC, ""]
+    assert home.logins_seen(home.other) == ["", ""]
+
+
+async def test_mirrors_and_trusted_hosts_do_not_get_the_login(home: Home) -> None:
+    links = f"{home.server.url}/file", f"{home.other.url}/file"
+    session = home.session(*links, options={"trusted-hosts": home.other.address})
+    assert [await home.cause(link, session) for link in links] == [None, Cause.LOGIN_NEEDED]
+    assert home.logins_seen(home.other) == [""]
+
+
+async def test_link_from_another_servers_document_or_index_does_not_get_the_login(home: Home) -> None:
+    link, folder = f"{home.server.url}/file", f"{home.other.url}/folder/"
+    assert await home.cause(link, home.session(folder)) is Cause.LOGIN_NEEDED
+    group = TaskSpec(urls=(folder,), out="folder", group=GroupSpec(), may_use_logins=True)
+    assert not file_spec(group, Entry(path="file", url=link)).may_use_logins
+    assert file_spec(group, Entry(path="file", url=f"{folder}file")).may_use_logins
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_sent"),
+    [
+        ({"headers": ("Cookie: theme=dark", "Sec-Fetch-Mode: navigate", "Referer: http://a/")}, True),
+        ({"options": {"bt-tracker": "udp://tracker:1", "http-user": ""}}, True),
+        ({"may_use_logins": False}, False),
+        ({"headers": ("Host: other.example",)}, False),
+        ({"headers": ("X-HTTP-Method-Override: DELETE",)}, False),
+        ({"options": {"header": "X-Original-URL: /admin"}}, False),
+        ({"options": {"http-user": "bob"}}, False),
+        ({"options": {"ssh-host-key-md": "md5=" + 32 * "0"}}, False),
+    ],
+)
+async def test_only_a_request_without_a_login_or_route_of_its_own_gets_it(
+    home: Home, fields: dict[str, Any], is_sent: bool
+) -> None:
+    link = f"{home.server.url}/file"
+    await home.cause(link, home.session(link, **fields))
+    assert (BASIC in home.logins_seen(home.server)) == is_sent
+
+
+@pytest.mark.parametrize(("login", "is_sent"), [("ada", True), ("bob", False), ("ada:wrong", False)])
+async def test_link_may_name_the_same_user(home: Home, login: str, is_sent: bool) -> None:
+    cause = await home.cause(f"http://{login}@{home.server.address}/file")
+    assert cause is (None if is_sent else Cause.LOGIN_NEEDED)
+
+
+async def test_proxy_of_a_download_never_sees_the_login(home: Home) -> None:
+    link = f"{home.server.url}/file"
+    async with proxying() as proxy:
+        assert await home.cause(link, home.session(link, options={"all-proxy": proxy.address})) is Cause.LOGIN_NEEDED
+    assert proxy.hosts and home.logins_seen(home.server) == [""]
+
+
+async def test_laptop_away_from_home_sends_it_only_encrypted(home: Home) -> None:
+    home.is_away = True
+    assert await home.cause(f"{home.server.url}/file") is Cause.LOGIN_WITHHELD
+    assert not home.server.requests
+    await home.change({"https://example.org": ADA})
+    login = home.logins.find("https://example.org/file")
+    assert login and await home.logins.take_turn(login) == ""
+
+
+async def test_wrong_login_is_sent_once_for_many_requests_until_it_is_retried(home: Home) -> None:
+    await home.change({home.server.url: ServerLogin(user="ada", password="wrong")})
+    for sent in (1, 2):
+        causes = await asyncio.gather(*(home.cause(f"{home.server.url}/{number}") for number in range(20)))
+        assert (set(causes), len(home.server.requests)) == ({Cause.LOGIN_WITHHELD}, sent)
+        await home.change({home.server.url: ServerLogin()})
+
+
+async def test_refusal_of_an_old_login_spares_its_successor(home: Home) -> None:
+    old = home.node.replica.state.settings.logins[home.server.url]
+    await home.change({home.server.url: ADA})
+    await home.site.commit(RefuseLogin(home.server.url, old.saved_at, "http://link"))
+    assert await home.cause(f"{home.server.url}/file") is None
+
+
+async def test_forgotten_login_is_not_sent_by_a_running_download_and_stays_a_secret(home: Home) -> None:
+    session = home.session(link := f"{home.server.url}/file")
+    assert await home.cause(link, session) is None
+    await home.change({home.server.url: None})
+    assert await home.cause(link, session) is Cause.LOGIN_NEEDED
+    assert home.logins.may_have_opened([link])
+    assert not home.logins.may_have_opened([home.other.url])
+
+
+@pytest.mark.parametrize(
+    ("fields", "may_use"),
+    [
+        ({}, True),
+        ({"provenance": Provenance(is_anonymous=True, is_reviewed=True)}, False),
+        ({"provenance": Provenance(owner_nodes=("removed",))}, False),
+        ({"spec": TaskSpec(urls=("http://hub/model",), group=GroupSpec(is_for_hub_mirror=True))}, False),
+    ],
+)
+async def test_download_that_may_be_a_strangers_gets_none(home: Home, fields: dict[str, Any], may_use: bool) -> None:
+    task = Task(id="t", spec=TaskSpec(urls=(home.server.url,), may_use_logins=True), seq=1, created_at=0, updated_at=0)
+    assert home.node.logins.spec_of(replace(task, **fields)).may_use_logins == may_use
+
+
+async def test_open_cluster_has_no_logins(home: Home) -> None:
+    await home.site.commit(SetLock(None, home.node.replica.state.access_version))
+    assert not home.node.replica.state.settings.logins
+    with pytest.raises(InvalidInput, match="locked"):
+        await home.change({home.server.url: ADA})
+
+
+async def test_only_an_admin_changes_logins(home: Home) -> None:
+    token = IS_TRUSTED.set(False)
+    with pytest.raises(Forbidden):
+        await home.node.services.settings.change(SettingsPatch(logins={home.server.url: None}))
+    IS_TRUSTED.reset(token)
+
+
+async def test_merged_cluster_brings_no_login(home: Home) -> None:
+    await home.change({home.server.url: None})
+    foreign = ClusterSettings(logins={home.server.url: RememberedLogin(secret="{}", saved_at=1)}, min_free=5)
+    await home.site.commit(ImportCluster("other", foreign))
+    assert home.node.replica.state.settings == ClusterSettings(min_free=5)
+
+
+async def test_recovered_cluster_can_read_the_login(home: Home) -> None:
+    old = home.node.adapters.cluster_key()
+    assert old
+    moved = home.node.credentials.reencrypt(snapshot.take(home.node.replica.state), old, b"n" * 32)
+    assert "right" in CredentialStore(lambda: b"n" * 32).decrypt_secret(moved.settings.logins[home.server.url].secret)
+
+
+@pytest.mark.parametrize(
+    ("address", "login", "code"),
+    [
+        ("example.org", ADA, "login.bad_server"),
+        ("https://ada:right@example.org", ADA, "login.bad_server"),
+        ("https://example.org", None, "login.unknown"),
+        ("https://example.org", ServerLogin(), "login.unknown"),
+        ("https://example.org", ServerLogin(password="right"), "login.no_user"),
+        ("ftp://example.org", ServerLogin(user="ada", password="a\r\nDELE b"), "login.control_character"),
+        ("ftp://example.org", ServerLogin(user="ada", headers=["Cookie: a=b"]), "login.header_without_http"),
+        ("https://example.org", ServerLogin(headers=["token"]), "login.bad_header"),
+    ],
+)
+async def test_invalid_change_is_refused(home: Home, address: str, login: ServerLogin | None, code: str) -> None:
+    with pytest.raises(InvalidInput) as refused:
+        await home.change({address: login})
+    assert refused.value.message.startswith(code)
