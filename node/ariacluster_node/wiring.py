@@ -450,7 +450,7 @@ class Wiring:
         self.known_keys = KnownKeys(replica, adapters.data_folder.server_keys, adapters.data_folder.save_server_keys)
         adapters.network.known_keys = self.known_keys
         self.logins = adapters.network.logins = RememberedLogins(
-            replica, self.credentials, self.home_networks.is_private, checks_certificates=settings.check_certificate
+            replica, self.credentials, self.home_networks.is_private
         )
         self.document_folder = DocumentFolder(settings.data_folder / "documents")
         self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)

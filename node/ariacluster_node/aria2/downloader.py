@@ -422,13 +422,15 @@ class Aria2Downloader(Downloader):
         for gid, download in downloads.items():
             if running := self._running.get(gid):
                 with self._guard(gid):
-                    downloads[gid] = _with_checksum(running, _with_login_verdict(running, download), found[gid][0])
+                    downloads[gid] = _with_checksum(running, download, found[gid][0])
         failures = [
             download for download in downloads.values() if download.status == "error" and download.gid in self._running
         ]
         for failed in failures:
             with self._guard(failed.gid):
                 downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
+        for gid in downloads.keys() & self._running.keys():
+            downloads[gid] = _with_login_verdict(self._running[gid], downloads[gid])
         return downloads
 
     @contextlib.contextmanager

@@ -188,6 +188,13 @@ class OriginNetwork:
         # ignores that attribute, connections only need more memory.
         setattr(sslproto.SSLProtocol, "max_size", self.block_bytes)  # noqa: B010
 
+    def is_protected(self, link: str) -> bool:
+        """Return whether a connection to the link's server is encrypted, and fails if another server answers."""
+        target = split(link)
+        if target.scheme == "sftp":
+            return self.known_keys is not None and self.known_keys.knows(target)
+        return target.scheme == "https" and self._check_certificate
+
     def proxy_for(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Proxy | None:
         """Return the proxy through which a task with these options reaches `target`; None for a direct connection.
 

@@ -353,7 +353,7 @@ class OriginSession:
     async def take_turn(self, login: Login) -> None:
         """Wait until the remembered login may be sent. Raises `GatewayError` if it may not. See `RememberedLogins`."""
         assert self._logins is not None
-        if reason := await self._logins.take_turn(login):
+        if reason := await self._logins.take_turn(login, is_protected=self.network.is_protected(login.server)):
             self.withheld = GatewayError(retry.LOGIN_WITHHELD, reason)
             raise self.withheld
         self.sent_login = login

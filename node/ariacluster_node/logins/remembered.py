@@ -13,7 +13,7 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.settings import MAX_TEXT_CHARS, RememberedLogin
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.domain.url_parser import decoded, is_encrypted_scheme, server_of, split
+from ariacluster.domain.url_parser import decoded, server_of, split
 from ariacluster.messages import message
 from ariacluster.protocol.requests import ServerLogin
 from ariacluster.timing import loop_time
@@ -78,23 +78,13 @@ class RememberedLogins:
 
     A request calls `find`, then `take_turn`, and once it has the answer `refuse` or `end_trial`.
 
-    Args:
-        is_away: Returns whether this node is a laptop in a foreign network.
-        checks_certificates: Whether this node verifies the certificates of servers.
+    The function `is_away` returns whether this node is a laptop in a foreign network.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        credentials: CredentialStore,
-        is_away: Callable[[], Awaitable[bool]],
-        *,
-        checks_certificates: bool = True,
-    ) -> None:
+    def __init__(self, replica: Replica, credentials: CredentialStore, is_away: Callable[[], Awaitable[bool]]) -> None:
         self._replica = replica
         self._credentials = credentials
         self._is_away = is_away
-        self._checks_certificates = checks_certificates
         self._trials: dict[str, _Trial] = {}
         """The latest trial at each server to which this node has sent a login."""
         self._refusals: dict[str, RefuseLogin] = {}
@@ -120,12 +110,12 @@ class RememberedLogins:
         """Return whether a login, even a forgotten one, may have been sent for one of these links."""
         return any(server in self._stored or server in self._trials for server in map(server_of, links))
 
-    async def take_turn(self, login: Login) -> str:
+    async def take_turn(self, login: Login, *, is_protected: bool) -> str:
         """Wait until a request may send the login. Return a message if it must not; else an empty string.
 
         After a pause, one request goes first. Otherwise a changed password would be sent once for each waiting download.
+        `is_protected` says that the connection is encrypted, and that the server must prove who it is.
         """
-        is_protected = is_encrypted_scheme(login.server) and self._checks_certificates
         if not is_protected and await self._is_away():
             node = self._replica.state.name_of(self._replica.node_id)
             return message("login.away", server=login.server, node=node)

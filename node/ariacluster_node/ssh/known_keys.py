@@ -53,6 +53,10 @@ class KnownKeys:
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """A lock for each server, so that many first connections at once fetch its other keys only once."""
 
+    def knows(self, url: Url) -> bool:
+        """Return whether keys are remembered for the server of this link."""
+        return self._keys_of(server_of(url)) is not None
+
     async def objection(
         self,
         server: str,

@@ -117,7 +117,7 @@ async def test_file_server_gets_a_wrong_password_once(cluster: Cluster, tmp_path
         tasks = await asyncio.gather(*(add(node, f"{server}/{scheme}/file{number}") for number in range(6)))
         for task in tasks:
             await waits(node, task)
-        assert (await origin.process.text()).count("failed login") == 1
+        assert (await origin.process.text()).count("failed login" if scheme == "ftp" else "got a password") == 1
         await remember(node, server, {"user": "ada", "password": "right"})
         folder = (await ask(node, "POST", "/groups", {"url": f"{server}/{scheme}/"}))["task"]
         for task in (*tasks, folder):

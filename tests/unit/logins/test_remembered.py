@@ -3,6 +3,7 @@
 import asyncio
 import base64
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -61,7 +62,7 @@ class Home:
             IS_TRUSTED.reset(token)
 
     def session(self, *links: str, **fields: Any) -> OriginSession:
-        spec = TaskSpec(**{"urls": links, "may_use_logins": True} | fields)
+        spec = replace(TaskSpec(urls=links, may_use_logins=True), **fields)
         return OriginSession.of(self.network, FakeClock(), spec, ())
 
     async def cause(self, link: str, session: OriginSession | None = None) -> Cause | None:
@@ -165,9 +166,15 @@ async def test_laptop_away_from_home_sends_it_only_encrypted(home: Home) -> None
     home.is_away = True
     assert await home.cause(f"{home.server.url}/file") is Cause.LOGIN_WITHHELD
     assert not home.server.requests
-    await home.change({"https://example.org": ADA})
-    login = home.logins.find("https://example.org/file")
-    assert login and await home.logins.take_turn(login) == ""
+    # The SFTP server's key is unknown, so any machine of the foreign network could answer.
+    for server, is_sent in (("https://example.org", True), ("sftp://example.org", False)):
+        await home.change({server: ADA})
+        session = home.session(server)
+        login = session.login_for(server)
+        assert login
+        with suppress(GatewayError):
+            await session.take_turn(login)
+        assert (session.sent_login == login) == is_sent
 
 
 async def test_wrong_login_is_sent_once_for_many_requests_until_it_is_retried(home: Home) -> None:
