@@ -14,7 +14,10 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
+from ariacluster.domain.causes import causes_in, http_status_in
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
+from ariacluster.domain.task import FailureKind
+from ariacluster.domain.url_parser import server_of
 from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
@@ -47,6 +50,7 @@ from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.remote_file import RemoteFile
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.uplinks import DownloadUplinks, UplinkBalancer
+from ariacluster_node.logins.remembered import Login
 from ariacluster_node.state.retry import (
     BAD_TORRENT,
     FILE_CHANGED,
@@ -430,7 +434,8 @@ class Aria2Downloader(Downloader):
             with self._guard(failed.gid):
                 downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
         for gid in downloads.keys() & self._running.keys():
-            downloads[gid] = _with_login_verdict(self._running[gid], downloads[gid])
+            with self._guard(gid):
+                downloads[gid] = _with_login_verdict(self._running[gid], downloads[gid])
         return downloads
 
     @contextlib.contextmanager
@@ -708,23 +713,31 @@ class Aria2Downloader(Downloader):
 
 
 def _with_login_verdict(running: _Running, download: Download) -> Download:
-    """Return the download as waiting for its remembered login, if its end shows that the server has refused that.
-
-    The session notices the status 401 by itself. But only aria2 sees an SFTP login fail, and a login page shows at the end.
-    """
-    gateway = running.gateway
-    session, is_ftp = gateway.session, gateway.remembered_ftp_login is not None
-    if session.sent_login is None:
+    """Return the download as waiting for its remembered login, if its end shows that the server has refused that."""
+    gateway, session = running.gateway, running.gateway.session
+    if (login := session.sent_login) is None:
         return download
-    has_failed_login = meaning_of(download.error_code, download.error_message) is MEANINGS[LOGIN_FAILED]
-    is_login_page = download.obstacle is Obstacle.LOGIN and not running.job.is_set(KEEP_PAGE)
-    if (is_ftp and has_failed_login) or is_login_page:
-        error = session.refuse_login(gateway.ftp_links[0] if is_ftp else running.job.links[0])
+    is_ftp = login == gateway.remembered_ftp_login
+    if _shows_refusal(running.job, download, login, is_ftp=is_ftp):
+        link = next((link for link in running.job.links if server_of(link) == login.server), login.server)
+        error = session.refuse_login(login, link)
         return replace(download, status="error", error_code=error.code, error_message=error.message, files=())
     if is_ftp and not running.has_logged_in and (download.total or download.status in _ENDED):
         running.has_logged_in = True
         session.end_trial()
     return download
+
+
+def _shows_refusal(job: Aria2Job, download: Download, login: Login, *, is_ftp: bool) -> bool:
+    """Return whether a download's end shows a refusal of its remembered login that the session can't see in a response."""
+    error = download.error_message
+    if is_ftp:
+        return meaning_of(download.error_code, error) is MEANINGS[LOGIN_FAILED]
+    if download.obstacle is Obstacle.LOGIN:
+        return not job.is_set(KEEP_PAGE)
+    # Many sites answer 403 to an expired token or cookie. In a folder, or with a reason, that is about the one file.
+    is_forbidden = http_status_in(error) == 403 and download.error_kind is FailureKind.LINK and not causes_in(error)
+    return is_forbidden and not login.user and job.listed is None
 
 
 def _with_checksum(running: _Running, download: Download, entry: Entry) -> Download:

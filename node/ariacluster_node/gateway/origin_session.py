@@ -27,6 +27,7 @@ from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
 from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES, Egress, OriginNetwork
 from ariacluster_node.gateway.cookies import Cookies
+from ariacluster_node.gateway.error_pages import HTML, leads_to_login
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
     GatewayError,
@@ -37,7 +38,7 @@ from ariacluster_node.gateway.errors import (
 )
 from ariacluster_node.gateway.lenient_http import LenientResponse
 from ariacluster_node.gateway.proxy_handshakes import login_headers
-from ariacluster_node.gateway.response_headers import Extent, extent_of, retry_after_of
+from ariacluster_node.gateway.response_headers import Extent, extent_of, media_type_of, retry_after_of
 from ariacluster_node.logins.remembered import Login, has_cookie
 from ariacluster_node.state import retry
 from ariacluster_node.system.clock import Clock
@@ -363,11 +364,10 @@ class OriginSession:
         if self._logins and self.sent_login:
             self._logins.end_trial(self.sent_login)
 
-    def refuse_login(self, link: str) -> GatewayError:
-        """Record that a server has refused the `sent_login` for this link, and return the error for that."""
+    def refuse_login(self, login: Login, link: str) -> GatewayError:
+        """Record that a server has refused a remembered login for this link, and return the error for that."""
         assert self._logins is not None
-        assert self.sent_login is not None
-        self.withheld = GatewayError(retry.LOGIN_WITHHELD, self._logins.refuse(self.sent_login, link))
+        self.withheld = GatewayError(retry.LOGIN_WITHHELD, self._logins.refuse(login, link))
         return self.withheld
 
     def trusts(self, url: str) -> bool:
@@ -396,7 +396,7 @@ class OriginSession:
         """
         url = address or link
         targets: list[str] = []
-        login = self.login_for(link)
+        login = first_login = self.login_for(link)
         try:
             for redirects in range(MAX_REDIRECTS + 1):
                 # Once a redirect has left the server, another one chooses the address, even if it leads back.
@@ -406,6 +406,8 @@ class OriginSession:
                 raw = await send(method, link, url, headers if redirects >= plain_hops else {})
                 try:
                     if raw.status in SUCCESSES or (method, raw.status) == ("PROPFIND", 207):
+                        if first_login and media_type_of(raw.headers) in HTML and leads_to_login(link, url):
+                            raise self.refuse_login(first_login, link)
                         return Response(raw, url, targets)
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
                         raise self._refusal(link, url, raw, is_logged_in=login is not None)
@@ -418,6 +420,8 @@ class OriginSession:
                 targets.append(url)
             raise GatewayError(retry.REDIRECT_LOOP, "failure.redirects")
         except GatewayError as error:
+            if error is self.withheld:
+                raise
             error.is_redirected = url != link
             if name_of_server(url) != name_of_server(link):
                 error.message = message("failure.redirected", error=error.message, host=name_of_server(link))
@@ -466,8 +470,7 @@ class OriginSession:
             # Other methods only test whether the server knows WebDAV, for which it may want another login.
             if raw.status == 401 and method in ("GET", "HEAD"):
                 raw.release()
-                self.sent_login = login
-                raise self.refuse_login(url)
+                raise self.refuse_login(login, url)
             return raw
         finally:
             self.end_trial()

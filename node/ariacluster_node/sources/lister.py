@@ -111,7 +111,7 @@ async def _list_logged_in(source: Source, walk: Walk) -> Listing:
     except (GatewayError, ListingFailed) as error:
         causes = causes_in(error.message)
         if session.sent_login and Cause.LOGIN_NEEDED in causes and Cause.REDIRECT_FAILED not in causes:
-            raise session.refuse_login(walk.link) from None
+            raise session.refuse_login(session.sent_login, walk.link) from None
         raise
     finally:
         session.end_trial()

@@ -124,19 +124,25 @@ async def test_file_server_gets_a_wrong_password_once(cluster: Cluster, tmp_path
             await completed(node, task)
 
 
-async def test_expired_cookie_is_refused_and_its_login_page_is_not_kept(cluster: Cluster) -> None:
-    node = cluster.nodes[0]
+async def test_expired_cookie_is_noticed_in_each_usual_way_and_no_page_is_kept(cluster: Cluster) -> None:
+    node, page = cluster.nodes[0], Response(200, HTML, LOGIN_PAGE)
 
     def site(request: Request) -> Response:
-        if request.path == "/login":
-            return Response(200, HTML, LOGIN_PAGE)
-        return file(request, b"report") if "sid=new" in request.cookies else redirect("/login?next=/report")
+        if "sid=new" in request.cookies:
+            return file(request, b"report")
+        return {"/forbidden": Response(403), "/redirected": redirect("/login")}.get(request.path, page)
 
-    async with scripted(site) as server:
-        await remember(node, server.url, {"headers": ["Cookie: sid=old"]})
-        await waits(node, task := await add(node, f"{server.url}/report"))
-        await remember(node, server.url, {"headers": ["Cookie: sid=new"]})
-        assert cluster.path(await completed(node, task)).read_bytes() == b"report"
+    checksum = f"sha-256={hashlib.sha256(b'report').hexdigest()}"
+    cases: dict[str, dict[str, str]] = {"forbidden": {}, "redirected": {"checksum": checksum}, "replaced": {}}
+
+    async def expire_and_renew(name: str) -> None:
+        async with scripted(site) as server:
+            await remember(node, server.url, {"headers": ["Cookie: sid=old"]})
+            await waits(node, task := await add(node, f"{server.url}/{name}", **cases[name]))
+            await remember(node, server.url, {"headers": ["Cookie: sid=new"]})
+            assert cluster.path(await completed(node, task)).read_bytes() == b"report"
+
+    await asyncio.gather(*map(expire_and_renew, cases))
 
 
 @pytest.mark.parametrize("needs_login", [False, True])
