@@ -394,7 +394,7 @@ class TaskFiles:
             file.reader = self._stored_files.reads.watch(manifest, index, file.entry.size)
             return file
 
-        length, blocks = await zip_files(files, open_file)
+        length, blocks = await zip_files(files, open_file, self._replica.state.settings.time_zone)
         return ArchiveContent(archive_name(task), length, blocks)
 
     async def small_files(self, request: BatchRequest) -> dict[int, bytes]:

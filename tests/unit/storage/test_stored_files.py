@@ -263,7 +263,7 @@ async def test_zip_has_its_announced_length_and_no_changed_file(folders: LocalDo
 
     async def archive() -> bytes:
         listed = (await folders.files.look(manifest)).files
-        length, blocks = await zip_files(listed, lambda number: folders.files.open_now(manifest, number))
+        length, blocks = await zip_files(listed, lambda number: folders.files.open_now(manifest, number), "")
         data = b"".join([block async for block in blocks])
         assert len(data) == length
         return data
