@@ -20,11 +20,11 @@ from ariacluster import units
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import YesOption
 from ariacluster.cli.safe_text import plain
-from ariacluster.cli.task_selection import Selection, for_each, has_files, select, with_selection
+from ariacluster.cli.task_selection import Selection, find_task, for_each, has_files, select, with_selection
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.client import FileInfo, NodeClient
 from ariacluster.domain.checksums import start_hash
-from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, TaskNotFound, Unavailable
 from ariacluster.domain.file_names import FOLDER_MARKER, exported_name, portable_name, portable_namer
 from ariacluster.host.files import delete, mark_as_downloaded, open_file, sync, try_lock
 from ariacluster.host.files import replace as replace_file
@@ -48,6 +48,9 @@ MAX_NAMED = 10
 TIME_STEPS_NS = (1, 100, 1_000_000_000)
 """The steps, in ns, to which NFS, SMB and SFTP round a file's modification time."""
 
+TIME_OFFSETS_NS = (1_000, 2_000_000_000)
+"""The time, in ns, by which a saved file is newer than the original. The second is for disks that round it."""
+
 
 class SavedFile(msgspec.Struct, frozen=True):
     """A file that `get` has saved on this machine, as it appears in the JSON output."""
@@ -62,7 +65,11 @@ class _WrongChecksum(Conflict):
 
 def add_to(app: typer.Typer) -> None:
     """Register the command `get`."""
-    examples = ["ariacluster get debian.iso", "ariacluster get --search debian -O ~/Videos/"]
+    examples = [
+        "ariacluster get debian.iso",
+        "ariacluster get photos/2024/beach.jpg",
+        "ariacluster get --search debian -O ~/Videos/",
+    ]
     command(app, "get", examples=examples)(get)
 
 
@@ -78,9 +85,9 @@ async def get(
 ) -> int:
     """Save the files of downloads on this machine.
 
-    It doesn't matter which node has them. Run it again to continue after an interruption. A download that is still
-    running is saved as it arrives; a filter selects only finished ones. If a folder has failed or is still running, you
-    get its finished files, and the exit code is 1.
+    It doesn't matter which node has them. NAME/PATH saves one file or subfolder of a folder, model or torrent. Run it again
+    to continue after an interruption. A download that is still running is saved as it arrives; a filter selects only
+    finished ones. If a folder has failed or is still running, you get its finished files, and the exit code is 1.
     """
     if path == "-" and sys.stdout.isatty():
         raise typer.BadParameter("A file could mess up your terminal. Pipe it into a program.", param_hint="--out")
@@ -94,35 +101,32 @@ async def get(
         targets = await select(
             output, client, selection, applies=has_files, needs_files=True, question="Save {} here?", yes=yes
         )
-        _, code = await for_each(output, targets, lambda task_id: _get_files(output, client, task_id, path, saved))
+        _, code = await for_each(output, targets, lambda ref: _get_files(output, client, ref, path, saved))
     if output.format == "json" and path != "-" and (saved or not code):
         output.document(saved)
     return code
 
 
-async def _get_files(output: Output, client: NodeClient, task_id: str, path: str, saved: list[SavedFile]) -> None:
+async def _get_files(output: Output, client: NodeClient, ref: str, path: str, saved: list[SavedFile]) -> None:
     """Save the files of one task, and print them. With `-o json`, add them to `saved` instead of printing them.
 
+    `ref` is the task's id, or `NAME/PATH` for a part of it.
     If some files of a group aren't available, the others are saved first, and then `Conflict` is raised.
     """
     missing_names: list[str] = []
-    missing_count = listed_count = 0
-    task = await client.task(task_id)
+    missing_count = 0
+    task, inner_path = await _split_reference(client, ref)
     name_for = _namer()  # One namer serves all pages, because names on two pages may differ only in case.
-    async for page in client.file_pages(task.id):
-        _check_available(page)
-        listed_count += len(page.files)
-        is_list_cut_off = page.next_after is None and listed_count < page.file_count
-        if is_list_cut_off and not task.group:
-            raise Conflict(
-                f"The download has too many files to list. Get them as an archive: ariacluster share {page.id}"
-            )
+    async for page, is_tree in _pages(client, task, inner_path):
         if path == "-":
-            missing = _unfinished_files(task, page)
+            if is_tree and inner_path.parts:
+                raise Conflict("This is a folder, but `-O -` writes only one file. Name a file in it.")
+            elsewhere = {file.index for file in page.files if _may_be_on_another_node(file)}
+            missing = {index: name for index, name in _unfinished_files(task, page).items() if index not in elsewhere}
             await _write_to_stdout(client, task, page, missing)
         else:
             # Missing files get a target, too, so that the other files keep their names in the next run.
-            targets = _targets_in(path, page.files, name_for) if task.group else _choose_targets(page, path, name_for)
+            targets = _targets_in(path, page.files, name_for) if is_tree else _choose_targets(page, path, name_for)
             missing = await _save_page(output, client, task, page, targets, saved)
             if output.format != "json":
                 _print_saved(output, saved)
@@ -135,6 +139,70 @@ async def _get_files(output: Output, client: NodeClient, task_id: str, path: str
             f"The folder lacks {units.plural(missing_count, 'file')}: {names}. "
             f"To see why: ariacluster show {task.id} --files all"
         )
+
+
+async def _split_reference(client: NodeClient, ref: str) -> tuple[TaskResource, PurePosixPath]:
+    """Return the task that `NAME/PATH` begins with, and the path in it. The path is empty if `ref` means the whole task.
+
+    The name may follow the task's `dir`, as in the paths that `show` prints, or the owner of a model, as in `ORG/NAME`.
+    """
+    parts = PurePosixPath(ref).parts
+    if "/" not in ref or not parts or ref.startswith("/"):
+        return await client.task(ref), PurePosixPath()
+    try:
+        return await find_task(client, parts[0], needs_files=True), PurePosixPath(*parts[1:])
+    except TaskNotFound:
+        for depth in range(1, len(parts)):
+            prefix, named = "/".join(parts[:depth]), await client.page(name=parts[depth])
+            if len(found := [task for task in named.tasks if _is_below(prefix, task)]) == 1:
+                return found[0], PurePosixPath(*parts[depth + 1 :])
+        raise
+
+
+def _is_below(prefix: str, task: TaskResource) -> bool:
+    """Return whether `prefix` comes before the task's name: in the download folder, or in the link of a folder or model."""
+    is_in_link = bool(task.group) and any(f"/{prefix}/{task.name}/" in f"{url}/" for url in task.urls)
+    return prefix == task.dir or is_in_link
+
+
+async def _pages(
+    client: NodeClient, task: TaskResource, wanted: PurePosixPath
+) -> AsyncGenerator[tuple[TaskFilesResource, bool], None]:
+    """Yield the pages of a task's files, each with whether they form a folder even if there is only one.
+
+    Unless `wanted` is empty, only the file or subfolder at that path in the task is listed, and the names begin with its
+    own name. Raises `NotFound` if there is none.
+    """
+    listed_count, is_found = 0, False
+    async for page in client.file_pages(task.id):
+        _check_available(page)
+        listed_count += len(page.files)
+        is_list_cut_off = page.next_after is None and listed_count < page.file_count
+        if is_list_cut_off and not task.group:
+            raise Conflict(
+                f"The download has too many files to list. Get them as an archive: ariacluster share {page.id}"
+            )
+        if not wanted.parts:
+            is_found = True
+            yield page, bool(task.group)
+        elif files := _files_at(wanted, task, page.files):
+            is_found = True
+            if files[0].name == wanted.name:
+                yield replace(page, files=files[:1], file_count=1), False
+                return
+            yield replace(page, files=files), True
+    if not is_found:
+        raise NotFound(
+            f"{task.name} has no file or folder {str(wanted)!r}. To see its files: ariacluster show {task.id} --files all"
+        )
+
+
+def _files_at(wanted: PurePosixPath, task: TaskResource, files: Sequence[TaskFileResource]) -> list[TaskFileResource]:
+    """Return the files at or below a path in the task, with names that begin at the last part of that path."""
+    paths = ((file, PurePosixPath(file.name.removeprefix(f"{task.name}/"))) for file in files)
+    return [
+        replace(file, name=str(path.relative_to(wanted.parent))) for file, path in paths if path.is_relative_to(wanted)
+    ]
 
 
 def _unfinished_files(task: TaskResource, page: TaskFilesResource) -> dict[int, str]:
@@ -274,6 +342,7 @@ async def _save(
                 async for block in blocks:
                     output.write(block)
             output.flush()
+            _keep_date(part, info)
             sync(output.fileno())  # The user may delete the original next, so this copy must be on the disk.
             mark_as_downloaded(part)
             _rename_without_replacing(part, target)
@@ -284,6 +353,24 @@ async def _save(
     except OSError as error:
         raise AriaClusterError(f"Cannot write {error.filename or target}: {error.strerror or error}.") from None
     return info.length
+
+
+def _keep_date(part: Path, info: FileInfo) -> None:
+    """Give a saved file the date of the original, if that has one yet and the disk allows it.
+
+    The time is a little later, because `_may_be_saved` takes a file with the very same time for the original.
+    """
+    if not info.modified:
+        return
+    with suppress(OSError, OverflowError):
+        for later_ns in TIME_OFFSETS_NS:
+            os.utime(part, ns=(time.time_ns(), info.modified + later_ns))
+            if not _has_same_time(part, info):
+                return
+
+
+def _has_same_time(file: Path, info: FileInfo) -> bool:
+    return any(file.stat().st_mtime_ns == info.modified // step * step for step in TIME_STEPS_NS)
 
 
 def _try_lock(file: BinaryIO) -> bool:
@@ -312,7 +399,8 @@ async def _write_to_stdout(
     """Write a task's only file to stdout, unless its index is in `skipped`. Raises `Conflict` if it has several files."""
     if page.file_count > 1:
         raise Conflict(
-            f"The download has {page.file_count:,} files, but `-O -` writes only one. Give a folder instead."
+            f"The download has {page.file_count:,} files, but `-O -` writes only one. Give a folder instead, "
+            "or name one file as NAME/PATH."
         )
     if not page.files or (index := page.files[0].index) in skipped:
         return
@@ -371,8 +459,9 @@ def _may_be_saved(target: Path, info: FileInfo) -> bool:
         raise _name_taken(target)
     # A node's download folder has a marker, but a mount of one of its subfolders hides that. There, only the modification
     # time tells the node's own file from one that `get` has saved.
-    has_same_time = any(target.stat().st_mtime_ns == info.modified // step * step for step in TIME_STEPS_NS)
-    if has_same_time or any(os.path.isdir(folder / FOLDER_MARKER) for folder in target.resolve().parents):
+    if _has_same_time(target, info) or any(
+        os.path.isdir(folder / FOLDER_MARKER) for folder in target.resolve().parents
+    ):
         raise Conflict(
             f"{target} seems to be in a node's download folder, where `rm --data` may delete it. "
             "To save a copy, choose another folder with -O."

@@ -85,6 +85,21 @@ async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: 
     assert content(tmp_path / "trip") == files
 
 
+async def test_get_saves_one_file_or_subfolder_with_its_date(site: Site, tmp_path: Path) -> None:
+    link = site.publish("album", {"a": "1", "x/2020/b": "2", "x/2020/in/c": "3", "x/2020.old/d": "4"})
+    os.utime(site.root / "album/a", (0, 1_500_000_000))
+    await site.run(
+        "add", "-r", link, "--dir", "in", "--option", "remote-time=true", "--node", site.other.name, "--watch"
+    )
+    for _ in range(2):  # The date must not make the saved file look like the original in the second run.
+        await site.run("get", "album/a", "in/album/x/2020/", "-O", str(tmp_path))
+    assert content(tmp_path) == {"a": "1", "2020/b": "2", "2020/in/c": "3"}
+    assert int((tmp_path / "a").stat().st_mtime) == 1_500_000_000
+    task_id = (await site.node.get("/tasks/album"))[1]["id"]
+    assert (await site.run("get", f"{task_id[:8]}/x/2020/b", "-O", "-")).out == "2"
+    assert "--files all" in (await site.run("get", "album/x/20", "-O", str(tmp_path), code=1)).err
+
+
 @pytest.mark.slow
 async def test_get_skips_a_namesake_that_has_lost_its_file(site: Site) -> None:
     add = ["add", site.publish("single", {"twice": "1"}) + "twice", "--node", site.node.name, "--watch"]
@@ -296,6 +311,7 @@ async def test_mirror_of_the_cluster_is_recognized_but_gets_no_saved_token(site:
         finally:
             await site.run("settings", "hf_endpoint=")
     assert all((site.node.downloads / path).exists() for path in ("public/a.bin", "a.bin"))
+    assert (await site.run("get", "org/public/a.bin", "-O", "-")).out == "1"
     assert task["urls"] == [page.replace("/blob/", "/resolve/")]
     assert not any("Authorization" in request.headers for request in served.site.requests)
 
