@@ -275,6 +275,7 @@ async def test_interval_is_chosen_and_turned_off(watched: Watched, server: Serve
     await page.get_by_label("Sync automatically").select_option(label="Every day")
     await page.get_by_label("Replace changed files").check()
     await button(page, "Add folder").click()
+    await expect(page.get_by_role("row").filter(has_text="daily")).to_contain_text("Synced every 1 d")
     await page.get_by_role("link", name="daily", exact=True).click()
     await expect(page.locator(".ac-task-summary")).to_contain_text("Completed")
     await expect(page.locator(".ac-facts")).to_contain_text("Every 1 d, replaces changed files")

@@ -125,6 +125,7 @@ def list_row(task: TaskResource) -> dict[str, Any]:
         "copies": copy_rows(task),
         "actions": allowed_actions(task),
         "updated": round(task.updated_at.timestamp()),
+        "sync_every": task.group.sync.every if task.group and task.group.sync else None,
         "file_count": task.result.file_count if task.result else 0,
         "internet_bytes": task.internet_bytes,
         "home_bytes": task.home_bytes,
