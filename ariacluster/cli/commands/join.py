@@ -48,8 +48,9 @@ async def join(
 ) -> int:
     """Join the cluster of another node.
 
-    Your downloads move along, and so do the other nodes of your cluster. Of two open clusters, the smaller one moves; on
-    the larger one, this prints the command to run on the other. If only this machine can connect, its cluster moves.
+    Your downloads move along, and so do the other nodes of your cluster. Of two open clusters, the one that has had far
+    fewer downloads moves, or else the one with fewer nodes. On the one that stays, this prints the command to run on the
+    other. If only this machine can connect, its cluster moves.
 
     If no node runs here, this starts one and keeps it running, like `ariacluster up`. It takes the same options.
     """

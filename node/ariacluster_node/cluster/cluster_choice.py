@@ -18,10 +18,7 @@ from ariacluster_node.peers.path_advice import UNKNOWN_FIREWALL, firewall_advice
 from ariacluster_node.state.cluster_state import ClusterState
 
 MAX_TRIAL_DOWNLOADS = 10
-"""The most downloads that an open single-node cluster may have and still join another cluster by itself.
-
-A node with more has been put to use, and not only tried out.
-"""
+"""The most downloads that a cluster may have had and still count as only tried out."""
 
 
 class Join(NamedTuple):
@@ -55,6 +52,15 @@ def decide(own_id: str, cluster_name: str, nodes: Iterable[NodeInfo]) -> Join | 
     return CreateCluster()
 
 
+def amount_of_use(state: ClusterState) -> int:
+    """Return the bit length of the number of downloads that a cluster has ever had, or 0 if it has only been tried out.
+
+    Removed downloads count, so that tidying the list doesn't change which of two clusters stays.
+    """
+    added = state.next_seq - 1
+    return added.bit_length() if added > MAX_TRIAL_DOWNLOADS or state.scheduled else 0
+
+
 def joins_by_itself(state: ClusterState, is_locked: bool) -> bool:
     """Return whether a node that is alone in this cluster may join another cluster without being told to.
 
@@ -62,7 +68,7 @@ def joins_by_itself(state: ClusterState, is_locked: bool) -> bool:
     """
     if is_locked:  # A locked node moves only to a cluster that knows its join secret, so its settings are safe.
         return not state.tasks
-    if len(state.tasks) > MAX_TRIAL_DOWNLOADS or state.settings != ClusterSettings():
+    if amount_of_use(state) or state.settings != ClusterSettings():
         return False
     if any(member.limits != NodeLimits() for member in state.members.values()):
         return False
@@ -72,8 +78,8 @@ def joins_by_itself(state: ClusterState, is_locked: bool) -> bool:
 def moves_into(own: NodeInfo, other: NodeInfo) -> bool:
     """Return whether the cluster of `own` moves when the two are joined, and not that of `other`.
 
-    An open cluster moves into a locked one, and a cluster into the one that was recovered from it. Otherwise the smaller one
-    moves. Both sides reach the same result.
+    An open cluster moves into a locked one, and a cluster into the one that was recovered from it. Otherwise `_rank`
+    decides. Both sides reach the same result.
     """
     if own.locked != other.locked:
         return other.locked
@@ -213,11 +219,9 @@ def _nodes_of(nodes: Iterable[NodeInfo], cluster_id: str) -> tuple[NodeInfo, ...
 def _rank(node: NodeInfo) -> tuple[bool, int, int, int, str]:
     """Return the sort key that decides which of two clusters stays when they merge: the one that sorts first.
 
-    Clusters that can't move by themselves come first, then those with more members, more downloads, greater age, and a
-    smaller id.
+    Clusters that can't move by themselves come first, then those with more use, more members, greater age, and a smaller
+    id. Use comes before members, because the cluster that moves loses its history.
     """
-    # A node that can move by itself has only a few trial downloads, which must not make its cluster the larger one.
-    downloads = 0 if node.single_node else node.downloads_log2
     # A recovered cluster counts as the oldest, because it continues a cluster that was created earlier.
     created_at = 0 if node.recovered_from else node.created_at
-    return node.single_node, -node.members, -downloads, created_at, node.cluster_id
+    return node.single_node, -node.downloads_log2, -node.members, created_at, node.cluster_id

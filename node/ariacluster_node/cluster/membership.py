@@ -11,7 +11,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
 from ariacluster.domain.member import DRAINED_AT_START, MAX_ADDRESSES, MachineKind, Member, host_port
-from ariacluster_node.cluster.cluster_choice import joins_by_itself
+from ariacluster_node.cluster.cluster_choice import amount_of_use, joins_by_itself
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.links.table import LinkTable
@@ -336,7 +336,7 @@ class LocalNode:
             temporary=self._is_temporary,
             locked=is_locked,
             standalone=self._replica.standalone and not self._replica.has_leader,
-            downloads_log2=0 if is_locked else len(state.tasks).bit_length(),
+            downloads_log2=0 if is_locked else amount_of_use(state),
             unreachable=self.unreachable_clusters,
             firewall=self.member.firewall,
         )

@@ -18,7 +18,7 @@ from ariacluster_node.cluster.cluster_choice import cluster_to_join, join_advice
 from ariacluster_node.cluster.merge_and_recovery import MERGE_DELAY_S
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.peers.status_report import StatusReport
-from ariacluster_node.state.commands import Cancel, Command, SetNodeLimits, Submit, UpdateSettings
+from ariacluster_node.state.commands import Cancel, Command, Remove, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import SPEC, SiteNode, until
 from tests.support.joining import admit
@@ -117,10 +117,25 @@ async def test_node_that_would_join_by_itself_is_not_asked(world: World) -> None
         assert (await ask(trial, "g")).outcome == "joined"
 
 
+@pytest.mark.parametrize("is_tidied", [False, True])
+async def test_two_tried_nodes_move_into_one_that_is_in_use(world: World, is_tidied: bool) -> None:
+    laptop, desktop = await world.node("l", GROWN, created_at=1), await world.node("d", GROWN, created_at=1)
+    nas = await world.node("n", ALONE, single_node=True, created_at=9)
+    await laptop.replica.propose([Submit(T, SPEC)])
+    await nas.replica.propose(finished_downloads(11))
+    if is_tidied:
+        assert not any(await nas.replica.propose([Remove(task_id) for task_id in nas.replica.state.tasks]))
+    async with running(world):
+        assert (await ask(nas, "l")).machine == "l"
+        await join(laptop, "n")
+        await until(lambda: belongs(desktop) == ALONE)
+    assert belongs(nas) == ALONE
+
+
 async def test_cluster_with_fewer_nodes_moves_and_the_other_names_the_machine(world: World) -> None:
     nas, _ = await world.node("n", GROWN, created_at=9), await world.node("l", GROWN, created_at=9)
     trial = await world.node("t", ALONE, created_at=1)
-    await trial.replica.propose([*finished_downloads(20), UpdateSettings(ClusterSettings(min_free=5))])
+    await trial.replica.propose([*finished_downloads(10), UpdateSettings(ClusterSettings(min_free=5))])
     async with running(world):
         for target in ("", "t", (await trial.invitations.create()).command):
             answer = await ask(nas, target)
@@ -128,8 +143,8 @@ async def test_cluster_with_fewer_nodes_moves_and_the_other_names_the_machine(wo
         assert "`ariacluster join n` on t" in nas.cluster_status.status().problems[0]
         assert "` on t" in trial.cluster_status.status().problems[0]
         question = await join(trial, answer.command)
-    assert belongs(trial) == GROWN and len(nas.replica.state.tasks) == 20
-    for words in ("t (t) leaves", "l and n", "20 downloads", "history", "min_free"):
+    assert belongs(trial) == GROWN and len(nas.replica.state.tasks) == 10
+    for words in ("t (t) leaves", "l and n", "10 downloads", "history", "min_free"):
         assert words in question
     assert ALONE not in question and GROWN not in question
 
