@@ -15,7 +15,7 @@ from ariacluster.cli.exit_codes import ExitCode, exit_now
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.client.address import URL_VARIABLE, configured_token, configured_url, is_node, local_url
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import AriaClusterError, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, summarize
 from ariacluster.host import processes, signals
 from ariacluster.messages import to_text
 
@@ -85,8 +85,7 @@ def _in_main_thread() -> bool:
 
 def unexpected(error: Exception) -> AriaClusterError:
     """Describe an unexpected exception in one sentence."""
-    first_line = str(error).strip().splitlines()[:1]
-    what = ": ".join([type(error).__name__, *first_line])
+    what = summarize(error)
     return AriaClusterError(f"Unexpected error ({what}). Please report it with the output of `--debug`{_report_to()}.")
 
 

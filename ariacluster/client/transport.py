@@ -22,6 +22,7 @@ from aiohappyeyeballs import start_connection
 from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header
+from ariacluster.connection_errors import describe_failure
 from ariacluster.domain.errors import (
     AriaClusterError,
     InvalidInput,
@@ -32,7 +33,6 @@ from ariacluster.domain.errors import (
     Overloaded,
     UnknownOutcome,
 )
-from ariacluster.host import sockets
 from ariacluster.host.machine import system_tls_context
 from ariacluster.protocol import error_documents, routes
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
@@ -473,15 +473,4 @@ async def _read_all(response: Stream) -> Response:
 
 def _reason(error: Exception) -> str:
     """Return why a request has failed, as a message code or in the words of the operating system."""
-    match error:
-        case socket.gaierror() | UnicodeError():
-            return "client.unknown_host"
-        case ssl.SSLError():
-            return "client.tls"
-        case TimeoutError():
-            return "client.timed_out"
-        case h11.RemoteProtocolError():
-            return "client.closed"
-        case OSError(errno=int(number)) if number:
-            return sockets.describe(error).lower()
-    return "client.refused"
+    return "client.closed" if isinstance(error, h11.RemoteProtocolError) else describe_failure(error)

@@ -1,5 +1,6 @@
 """The error tree. Each error has a stable code, an HTTP status and a sentence that says what to do."""
 
+import re
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import ClassVar
@@ -11,6 +12,8 @@ TaskGuard = Callable[[str], AbstractContextManager[object]]
 
 The context manager may suppress an error, so that the work on other tasks goes on.
 """
+
+_OBJECT = re.compile(r"<[\w.]+ object at 0x\w+>")
 
 MAX_ERROR_CHARS = 300
 """Limit for the text of an unexpected error, which must fit into an event."""
@@ -237,7 +240,13 @@ def explain(error: BaseException) -> str:
         return explain(error.exceptions[0])
     if isinstance(error, AriaClusterError):
         return error.message
-    return message("failure.unexpected", error=f"{type(error).__name__}: {error}"[:MAX_ERROR_CHARS])
+    return message("failure.unexpected", error=summarize(error))
+
+
+def summarize(error: BaseException) -> str:
+    """Return the type and the first line of an unexpected error, without the Python objects that libraries put into it."""
+    first_line = _OBJECT.sub("…", str(error).strip()[:MAX_ERROR_CHARS]).splitlines()[:1]
+    return ": ".join([type(error).__name__, *first_line])[:MAX_ERROR_CHARS]
 
 
 def by_code(code: str) -> type[AriaClusterError]:

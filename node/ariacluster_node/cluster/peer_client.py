@@ -16,6 +16,7 @@ import msgspec
 from aiohttp.connector import Connection
 from yarl import URL
 
+from ariacluster.connection_errors import describe_failure
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
@@ -706,14 +707,14 @@ class HttpReportStream(ReportStream):
         try:
             await self._socket.send_bytes(data)
         except (aiohttp.ClientError, OSError) as error:
-            raise Unavailable("peer.stream_ended", address=self._leader, reason=error) from None
+            raise Unavailable("peer.stream_ended", address=self._leader, reason=describe_failure(error)) from None
 
     async def receive(self) -> Overview:
         try:
             frame = await self._socket.receive()
         except (aiohttp.ClientError, OSError) as error:
             # Receiving can fail with a write error, because it also answers pings.
-            raise Unavailable("peer.stream_ended", address=self._leader, reason=error) from None
+            raise Unavailable("peer.stream_ended", address=self._leader, reason=describe_failure(error)) from None
         if frame.type is aiohttp.WSMsgType.BINARY:
             try:
                 return decode_overview(frame.data)
@@ -749,11 +750,11 @@ def _no_answer(node: str, error: Exception) -> Unavailable:
     """Return the error for a request that got no answer. `node` is a member's name, or an address."""
     if isinstance(error, WrongCertificate | ssl.SSLCertVerificationError | aiohttp.ServerFingerprintMismatch):
         return Unavailable("peer.wrong_certificate", address=node)
-    if isinstance(error, TimeoutError):  # The text of aiohttp's timeouts has a URL that means nothing to users.
-        return Unavailable("peer.unreachable", address=node, error="client.timed_out")
-    if isinstance(error, aiohttp.ClientPayloadError | ConnectionResetError):
+    if isinstance(error, aiohttp.ClientPayloadError | aiohttp.ServerDisconnectedError | ConnectionResetError):
         return Unavailable("peer.connection_lost", address=node)
-    return Unavailable("peer.unreachable", address=node, error=str(error))
+    is_address_refused = type(error) is ValueError  # `PeerAddresses.check` gives its reason in plain words.
+    reason = str(error) if is_address_refused else describe_failure(error)
+    return Unavailable("peer.unreachable", address=node, error=reason)
 
 
 def error_of_peer(status: int, body: bytes) -> AriaClusterError:

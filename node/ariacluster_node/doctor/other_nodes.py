@@ -18,6 +18,7 @@ import msgspec
 from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header
+from ariacluster.connection_errors import describe_failure
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Unauthorized, Unavailable
 from ariacluster.domain.member import is_address
@@ -175,7 +176,7 @@ def describe_error(error: Exception) -> str:
         return REFUSED
     if isinstance(cause, OSError) and cause.errno == errno.EHOSTUNREACH:
         return f"can't be reached ({NO_ROUTE})"  # asyncio replaces the system's text with "Connect call failed".
-    return f"can't be reached ({getattr(cause, 'strerror', None) or str(cause) or type(cause).__name__})"
+    return f"can't be reached ({to_text(describe_failure(error))})"
 
 
 def measure_clock_offset(date: str, before: float, after: float) -> float | None:

@@ -11,7 +11,7 @@ import msgspec
 
 from ariacluster import node_settings
 from ariacluster.client import local_nodes
-from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable
+from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable, summarize
 from ariacluster.node_settings import ENVIRONMENT, NOT_SETTINGS, Settings
 from ariacluster_node.doctor import links, multicast, other_nodes, own_firewall, this_machine
 from ariacluster_node.doctor.finding import Finding, ok, problem, skipped, warning
@@ -229,7 +229,7 @@ class Doctor:
 
 
 def _failed(check: str, error: Exception) -> Finding:
-    reason = error.detail if isinstance(error, AriaClusterError) else f"{type(error).__name__}: {error}"
+    reason = error.detail if isinstance(error, AriaClusterError) else summarize(error)
     return warning(check, f"This check failed ({reason}).", "Please report it. The other findings are valid.")
 
 
