@@ -13,11 +13,7 @@ from typing import Any
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain.aria2_options import KEEP_PAGE
-from ariacluster.domain.causes import causes_in, http_status_in
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
-from ariacluster.domain.task import FailureKind
-from ariacluster.domain.url_parser import server_of
 from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
@@ -36,6 +32,7 @@ from ariacluster_node.aria2.interface import (
     Job,
 )
 from ariacluster_node.aria2.linked_documents import Ended, Fault, Verdict, check_completed, fault_of_empty
+from ariacluster_node.aria2.login_refusals import judge_login
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.running_checksum import RunningChecksum
@@ -50,19 +47,15 @@ from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.remote_file import RemoteFile
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.uplinks import DownloadUplinks, UplinkBalancer
-from ariacluster_node.logins.remembered import Login
 from ariacluster_node.state.retry import (
     BAD_TORRENT,
     FILE_CHANGED,
     FILE_SYSTEM_LIMIT,
     IO_ERROR,
-    LOGIN_FAILED,
-    MEANINGS,
     SSH_REFUSED,
     UNKNOWN_ERROR,
     WRONG_CHECKSUM,
     is_refused_ssh_login,
-    meaning_of,
 )
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.safe_paths import accepts_file
@@ -127,8 +120,6 @@ class _Running:
     last_detail: Detail | None = None
     login_check: asyncio.Task[str] | None = None
     """The question why an SFTP server has refused the login; see `explain_refused_login`."""
-    has_logged_in: bool = False
-    """Whether aria2 has got past the login of an FTP or SFTP server with a remembered login."""
 
     @property
     def is_checking(self) -> bool:
@@ -435,7 +426,7 @@ class Aria2Downloader(Downloader):
                 downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
         for gid in downloads.keys() & self._running.keys():
             with self._guard(gid):
-                downloads[gid] = _with_login_verdict(self._running[gid], downloads[gid])
+                downloads[gid] = judge_login(self._running[gid].job, self._running[gid].gateway, downloads[gid])
         return downloads
 
     @contextlib.contextmanager
@@ -710,34 +701,6 @@ class Aria2Downloader(Downloader):
     def _notify(self) -> None:
         for callback in self._callbacks:
             asyncio.get_running_loop().call_soon(callback)
-
-
-def _with_login_verdict(running: _Running, download: Download) -> Download:
-    """Return the download as waiting for its remembered login, if its end shows that the server has refused that."""
-    gateway, session = running.gateway, running.gateway.session
-    if (login := session.sent_login) is None:
-        return download
-    is_ftp = login == gateway.remembered_ftp_login
-    if _shows_refusal(running.job, download, login, is_ftp=is_ftp):
-        link = next((link for link in running.job.links if server_of(link) == login.server), login.server)
-        error = session.refuse_login(login, link)
-        return replace(download, status="error", error_code=error.code, error_message=error.message, files=())
-    if is_ftp and not running.has_logged_in and (download.total or download.status in _ENDED):
-        running.has_logged_in = True
-        session.end_trial()
-    return download
-
-
-def _shows_refusal(job: Aria2Job, download: Download, login: Login, *, is_ftp: bool) -> bool:
-    """Return whether a download's end shows a refusal of its remembered login that the session can't see in a response."""
-    error = download.error_message
-    if is_ftp:
-        return meaning_of(download.error_code, error) is MEANINGS[LOGIN_FAILED]
-    if download.obstacle is Obstacle.LOGIN:
-        return not job.is_set(KEEP_PAGE)
-    # Many sites answer 403 to an expired token or cookie. In a folder, or with a reason, that is about the one file.
-    is_forbidden = http_status_in(error) == 403 and download.error_kind is FailureKind.LINK and not causes_in(error)
-    return is_forbidden and not login.user and job.listed is None
 
 
 def _with_checksum(running: _Running, download: Download, entry: Entry) -> Download:

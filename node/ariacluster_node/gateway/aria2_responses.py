@@ -144,6 +144,8 @@ class GatewayDownload:
         """Whether aria2 has got the task's FTP login, which it would send to every FTP or SFTP server."""
         self.remembered_ftp_login: Login | None = None
         """The remembered login that aria2 has got instead, if any."""
+        self.has_passed_ftp_login = False
+        """Whether the download has ended its trial of that login without a refusal."""
         self.ftp_servers: dict[Address, bool] = {}
         """The download's FTP servers, and whether each has begun a transfer."""
         self.sftp_servers: set[Address] = set()
