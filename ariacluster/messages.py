@@ -115,6 +115,14 @@ def message_or_text(code: str, values: Values, text: str) -> str:
     return message(code, **values) if code in texts() else text
 
 
+def as_message(value: Any) -> str:
+    """Return a nested message as a string, whether it is one already or has come from the API as an object."""
+    match value:
+        case {"code": str(code), "values": dict(values)}:
+            return message(code, **values)
+    return str(value)
+
+
 def text_fields(name: str, text: str) -> dict[str, Any]:
     """Return the fields that a message has in the API: `NAME` in English, `NAME_code` and `NAME_values`."""
     code, values = split(text)

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from enum import Enum, auto
 
-from ariacluster.messages import Values, parse
+from ariacluster.messages import Values, as_message, parse
 
 
 class Cause(Enum):
@@ -289,4 +289,4 @@ def _quoted_errors(message: str) -> Iterator[tuple[str, Values]]:
     """Yield the code and the values of a message, then those of the error that it quotes, and so on."""
     while parsed := parse(message):
         yield parsed
-        message = str(parsed[1].get("error", ""))
+        message = as_message(parsed[1].get("error", ""))

@@ -18,6 +18,7 @@ from ariacluster.time_zones import to_datetime
 from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.state.retry import (
     LOCAL_SERVER,
+    SSH_REFUSED,
     WHOLE_PAGE,
     awaited_login,
     final_failure,
@@ -110,7 +111,7 @@ def task_resource(
         file_type=file_type(task),
         source=task.source or None,
         file_choice=file_choice(task),
-        needs_link=_needs_link(task) and not (task.is_group or is_folder_link(task) or refused_key(task)),
+        needs_link=_needs_link(task) and not (task.is_group or is_folder_link(task)),
         needs_login=needs_login(task),
         awaited_login=awaited_login(task) or None,
         is_folder_link=is_folder_link(task),
@@ -137,7 +138,7 @@ def offline_message(node: str, reason: str, last_seen: datetime | None) -> str:
 
 def _needs_link(task: Task) -> bool:
     last = final_failure(task)
-    return last is not None and last.kind is FailureKind.LINK and last.code != LOCAL_SERVER
+    return last is not None and last.kind is FailureKind.LINK and last.code not in (LOCAL_SERVER, SSH_REFUSED)
 
 
 def can_keep(task: Task) -> bool:

@@ -85,7 +85,7 @@ async def test_server_that_takes_only_keys_is_named_as_such(site: Site) -> None:
         unknown_user = await site.download(url=site.link("keys.invalid", "folder/file", user="bob"), options=options)
     assert "takes no password" in preview["detail"]
     assert "takes no password" in failed["error_message"]
-    assert (failed["needs_login"], unknown_user["needs_login"]) == (False, True)
+    assert (failed["needs_login"], failed["needs_link"], unknown_user["needs_login"]) == (False, False, True)
 
 
 async def test_first_use_remembers_every_type_of_key(site: Site) -> None:

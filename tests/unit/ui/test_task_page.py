@@ -6,9 +6,12 @@ import pytest
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, Unavailable
 from ariacluster.domain.task_spec import MAX_DOCUMENT
+from ariacluster.messages import message
 from ariacluster.protocol.error_documents import Problem
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.task_resources import BatchItem, LiveFile, LiveResource, TaskResource
+from ariacluster_node.lock.authentication import Principal
+from ariacluster_ui.actions import server_key_dialog
 from ariacluster_ui.actions.submit_downloads import parse_options
 from ariacluster_ui.actions.task_dialogs import parse_changes, parse_tags
 from ariacluster_ui.components import AddDownloads, AppFrame, EmptyState, PageHeader, TaskDetail
@@ -196,6 +199,22 @@ class TestPage:
             assert visitor.store.tasks[row.id].status == "downloading", "there was no event yet"
             await visitor.pushes(2)
             assert not any('"status":"downloading"' in code for code in visitor.scripts if '"type":"task"' in code)
+
+    async def test_dialog_accepts_the_key_that_it_shows(
+        self, cluster: BusySite, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(server_key_dialog, "require_owner", lambda _: True)
+        monkeypatch.setattr(Principal, "require_trust", lambda _: None)
+        task_id, fingerprint = (await cluster.download("file")).id, "SHA256:" + "k" * 43
+        await cluster.site.fail(
+            task_id, message("failure.server_key_changed", server="sftp://nas:22", fingerprint=fingerprint)
+        )
+        await open_task(visitor, await visitor.store.client.task(task_id))
+        await visitor.emit(TaskDetail, "action", {"action": "accept_key"})
+        assert fingerprint in (await visitor.shown(Dialog)).props["text"]
+        await visitor.emit(Dialog, "confirm", {})
+        await visitor.toast("1 download continues")
+        assert cluster.api.node.replica.state.server_keys["sftp://nas:22"].fingerprints == (fingerprint,)
 
     async def test_error_of_the_node_is_shown_in_the_dialog(
         self, cluster: BusySite, visitor: Visitor, row: TaskResource

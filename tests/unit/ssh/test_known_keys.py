@@ -1,0 +1,136 @@
+"""The keys of SFTP servers in a cluster: first use, locking, merging, a node without a leader, and accepting."""
+
+import asyncio
+
+import pytest
+
+from ariacluster.client.client import NodeClient
+from ariacluster.domain.causes import refused_key_in
+from ariacluster.domain.errors import Forbidden, ListingFailed
+from ariacluster.domain.task_spec import TaskSpec, spec_hash
+from ariacluster.messages import message
+from ariacluster.protocol.error_documents import error_from, problem_of
+from ariacluster_node.peers.access import ANONYMOUS, Lock
+from ariacluster_node.ssh import known_keys
+from ariacluster_node.standalone import mode_switch
+from ariacluster_node.state import commands as c
+from ariacluster_node.state import proposals, snapshot
+from ariacluster_node.state.commands.cluster_commands import ServerKeys
+from ariacluster_node.state.handlers import server_key_handlers
+from ariacluster_node.state.handlers.lock_handlers import review_hash
+from ariacluster_node.state.merge_rules import export_commands, restrict_import
+from ariacluster_node.system.lifecycle import background_tasks
+from tests.support.cli import Run
+from tests.support.fakes.served_site import ServedApi, ServedSite
+from tests.support.fakes.site import FakeSite, SiteNode, until
+from tests.support.models.copy_cluster import CopyCluster
+
+SERVER = "sftp://nas:22"
+OLD, NEW = ("SHA256:" + letter * 43 for letter in "on")
+OWNERS, STRANGERS = "a" * 16, "b" * 16
+
+
+async def is_refused(node: SiteNode, fingerprint: str, server: str = SERVER, task_id: str = OWNERS) -> bool:
+    async def no_others() -> list[str]:
+        return []
+
+    objection = await node.known_keys.objection(server, fingerprint, proxy="", task_id=task_id, fetch_others=no_others)
+    return refused_key_in(objection) == (server, fingerprint)
+
+
+@pytest.fixture
+async def cluster() -> FakeSite:
+    """Three nodes of an open cluster, with one download of an owner and one of a stranger."""
+    site = FakeSite()
+    await site.up("abc")
+
+    async def submit_as_stranger() -> None:
+        proposals.CREDENTIAL.set(ANONYMOUS)
+        proposals.IS_TRUSTED.set(False)
+        await site.commit(c.Submit(STRANGERS, TaskSpec(urls=("sftp://nas/b",))))
+
+    await site.commit(c.Submit(OWNERS, TaskSpec(urls=("sftp://nas/a",))))
+    await asyncio.create_task(submit_as_stranger())
+    return site
+
+
+async def test_two_nodes_that_learn_at_once_agree_on_one_key(cluster: FakeSite) -> None:
+    refused = await asyncio.gather(is_refused(cluster.nodes["a"], OLD), is_refused(cluster.nodes["b"], NEW))
+    assert sorted(refused) == [False, True]
+    await cluster.settled()
+    assert [await is_refused(cluster.nodes["c"], key) for key in (OLD, NEW)] == list(refused)
+
+
+async def test_locking_keeps_only_the_keys_that_an_owner_has_met(cluster: FakeSite) -> None:
+    node = cluster.leader()
+    for server, tasks in {"owner": [OWNERS], "stranger": [STRANGERS], "both": [STRANGERS, OWNERS]}.items():
+        for task_id in tasks:
+            assert not await is_refused(node, OLD, server, task_id)
+    await cluster.commit(c.LearnServerKeys("removed node", ServerKeys((OLD,), owner_nodes=("gone",))))
+    state = node.replica.state
+    await cluster.commit(c.SetLock(Lock("hash", b"key"), state.access_version, review_hash(state)))
+    await cluster.commit(c.LearnServerKeys("handed over late", ServerKeys((OLD,), is_anonymous=True)))
+    assert snapshot.restore(snapshot.parts(snapshot.take(state))).server_keys.keys() == {"owner", "both"}
+
+
+async def test_flood_of_strangers_servers_pushes_no_key_out(cluster: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_key_handlers, "MAX_FOR_STRANGERS", 2)
+    node = cluster.leader()
+    assert not await is_refused(node, OLD)
+    assert [await is_refused(node, OLD, server, STRANGERS) for server in "xy"] == [False, True]
+    assert await is_refused(node, NEW)
+    assert not await is_refused(node, OLD, "z")
+
+
+async def test_node_without_a_leader_keeps_its_keys_and_hands_them_over(
+    cluster: FakeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mode_switch, "STANDALONE_AFTER_S", 0.0)
+    monkeypatch.setattr(known_keys, "HAND_OVER_S", 0.01)
+    node = cluster.nodes["b"]
+    async with background_tasks(node.standalone.run(), node.known_keys.run()):
+        await until(lambda: node.replica.fallback is not None and node.replica.ready)
+        cluster.consensus.cut(node.me.id)
+        await until(lambda: node.replica.standalone)
+        assert [await is_refused(node, key) for key in (OLD, NEW)] == [False, True]
+        assert list(await node.data_folder.server_keys()) == [SERVER]
+        cluster.consensus.heal(node.me.id)
+        await until(lambda: SERVER in cluster.leader().replica.state.server_keys)
+
+
+def test_client_finds_the_key_in_the_error_of_a_listing() -> None:
+    refusal = message("failure.server_key_changed", server=SERVER, fingerprint=NEW)
+    received = error_from(problem_of(ListingFailed("listing.failed", error=refusal)))
+    assert refused_key_in(received.message) == (SERVER, NEW)
+
+
+def test_merge_adds_keys_but_replaces_none() -> None:
+    own, other = CopyCluster("ab"), CopyCluster("cd")
+    own.apply(c.LearnServerKeys(SERVER, ServerKeys((OLD,))))
+    other.apply(*(c.LearnServerKeys(server, ServerKeys((NEW,))) for server in (SERVER, "other")))
+    own.apply(*export_commands(restrict_import(other.state, own.state.tasks, 0), "with another lock"))
+    assert list(own.state.server_keys) == [SERVER]
+    own.apply(*export_commands(other.state, "other"))
+    assert own.state.server_keys == {SERVER: ServerKeys((OLD,)), "other": ServerKeys((NEW,))}
+
+
+def test_accepting_makes_a_failed_scheduled_sync_due() -> None:
+    cluster = CopyCluster("ab")
+    cluster.apply(c.Submit("t", TaskSpec(urls=("sftp://nas/",))))
+    cluster.apply(c.RecordSyncCheck("t", spec_hash(cluster.task.spec), "problem", has_failed=True))
+    assert not cluster.task.last_sync_check.must_repeat
+    cluster.apply(c.AcceptServerKeys(SERVER, ServerKeys((NEW,)), ("t", "removed")))
+    assert cluster.task.last_sync_check.must_repeat
+
+
+async def test_only_an_owner_of_an_open_cluster_accepts_a_key(
+    site: ServedSite, api: ServedApi, client: NodeClient, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    [task_id] = await site.put("pending")
+    await site.fail(task_id, message("failure.server_key_changed", server=SERVER, fingerprint=NEW))
+    with pytest.raises(Forbidden):
+        await client.accept_server_keys(SERVER, [NEW])
+    monkeypatch.setenv("ARIACLUSTER_TOKEN", api.node.services.owner_token)
+    assert "43 characters" in (await run("login", SERVER, "--accept-key", NEW[:-1])).err
+    assert "1 download continues" in (await run("login", "sftp://NAS./folder/", "--accept-key", NEW)).out
+    assert [await is_refused(api.node, key) for key in (OLD, NEW)] == [True, False]
