@@ -22,7 +22,9 @@ from ariacluster_node.system.concurrency import in_turns
 HAND_OVER_S = 2.0
 """How often a node looks for a leader while it has keys that it has learned alone."""
 
-MAX_HOST_CHARS = 253
+_SERVER = re.compile(r"sftp://(?:[\w.-]{1,253}|\[[\w.:%-]{2,64}\]):[0-9]+")
+"""Matches a real server's name. A stranger's proxy answers for any name, which would get into the log and into the command that
+the error advises."""
 
 _FINGERPRINT = re.compile(r"SHA256:[A-Za-z0-9+/]{43}")
 
@@ -79,6 +81,8 @@ class KnownKeys:
             fetch_others: Returns the fingerprints of the server's other keys. They are remembered, too, because SSH clients
                 prefer different types: aria2 for Windows knows only RSA.
         """
+        if not _SERVER.fullmatch(server):
+            return "input.server_name"
         async with self._turns.setdefault(server, asyncio.Lock()):
             await self._load_unsent()
             name = f"{server} via {proxy}" if proxy and not self._keys_of(server) else server
@@ -99,7 +103,7 @@ class KnownKeys:
     async def accept(self, link: str, fingerprints: Sequence[str]) -> ServerKeysResult:
         """Make these the only keys of a link's server, and restart the tasks that they have stopped."""
         url = split(link)
-        if url.scheme != "sftp" or not 0 < len(url.host) <= MAX_HOST_CHARS:
+        if url.scheme != "sftp" or not _SERVER.fullmatch(server_of(url)):
             raise InvalidInput("server_key.address", field="server")
         if not 0 < len(fingerprints) <= MAX_FINGERPRINTS or not all(map(_FINGERPRINT.fullmatch, fingerprints)):
             raise InvalidInput("server_key.fingerprint", most=MAX_FINGERPRINTS, field="fingerprints")

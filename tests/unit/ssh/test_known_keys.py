@@ -34,8 +34,7 @@ async def is_refused(node: SiteNode, fingerprint: str, server: str = SERVER, tas
     async def no_others() -> list[str]:
         return []
 
-    objection = await node.known_keys.objection(server, fingerprint, proxy="", task_id=task_id, fetch_others=no_others)
-    return refused_key_in(objection) == (server, fingerprint)
+    return bool(await node.known_keys.objection(server, fingerprint, proxy="", task_id=task_id, fetch_others=no_others))
 
 
 @pytest.fixture
@@ -65,21 +64,30 @@ async def test_locking_keeps_only_the_keys_that_an_owner_has_met(cluster: FakeSi
     node = cluster.leader()
     for server, tasks in {"owner": [OWNERS], "stranger": [STRANGERS], "both": [STRANGERS, OWNERS]}.items():
         for task_id in tasks:
-            assert not await is_refused(node, OLD, server, task_id)
+            assert not await is_refused(node, OLD, f"sftp://{server}:22", task_id)
     await cluster.commit(c.LearnServerKeys("removed node", ServerKeys((OLD,), owner_nodes=("gone",))))
     state = node.replica.state
     await cluster.commit(c.SetLock(Lock("hash", b"key"), state.access_version, review_hash(state)))
     await cluster.commit(c.LearnServerKeys("handed over late", ServerKeys((OLD,), is_anonymous=True)))
-    assert snapshot.restore(snapshot.parts(snapshot.take(state))).server_keys.keys() == {"owner", "both"}
+    assert snapshot.restore(snapshot.parts(snapshot.take(state))).server_keys.keys() == {
+        "sftp://owner:22",
+        "sftp://both:22",
+    }
 
 
 async def test_flood_of_strangers_servers_pushes_no_key_out(cluster: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_key_handlers, "MAX_FOR_STRANGERS", 2)
     node = cluster.leader()
     assert not await is_refused(node, OLD)
-    assert [await is_refused(node, OLD, server, STRANGERS) for server in "xy"] == [False, True]
+    assert [await is_refused(node, OLD, f"sftp://{server}:22", STRANGERS) for server in "xy"] == [False, True]
     assert await is_refused(node, NEW)
-    assert not await is_refused(node, OLD, "z")
+    assert not await is_refused(node, OLD, "sftp://z:22")
+
+
+@pytest.mark.parametrize("host", ["a;reboot", "$(id)", "a" * 300])
+async def test_name_that_only_a_lying_proxy_knows_is_not_remembered(cluster: FakeSite, host: str) -> None:
+    assert await is_refused(cluster.leader(), OLD, f"sftp://{host}:22")
+    assert not cluster.leader().replica.state.server_keys
 
 
 async def test_node_without_a_leader_keeps_its_keys_and_hands_them_over(
