@@ -21,7 +21,7 @@ from ariacluster_node.gateway.origin_session import OriginSession, name_of_serve
 from ariacluster_node.gateway.versions import Version
 from ariacluster_node.ssh import handshake
 from ariacluster_node.ssh.handshake import Streams
-from ariacluster_node.ssh.known_keys import server_of
+from ariacluster_node.ssh.known_keys import key_name_of
 from ariacluster_node.state import retry
 from ariacluster_node.state.origin_servers import origin_of
 from ariacluster_node.system.concurrency import race
@@ -110,7 +110,7 @@ async def check_server_key(
     The download's own `ssh-host-key-md` is a further condition. It doesn't replace the cluster's key, because anybody who may
     add a download can set it.
     """
-    host = name_of_server(server_of(target))
+    host = name_of_server(key_name_of(target))
     try:
         async with asyncio.timeout(session.timeout):
             shown = await handshake.relay_handshake(client, server)
@@ -134,7 +134,7 @@ async def check_server_key(
     fingerprint = handshake.fingerprint_of(shown.key)
     try:
         objection = await known_keys.objection(
-            server_of(target), fingerprint, proxy=proxy, task_id=task_id, fetch_others=fetch_others
+            key_name_of(target), fingerprint, proxy=proxy, task_id=task_id, fetch_others=fetch_others
         )
     except AriaClusterError as error:
         reason = message("failure.server_key_unsaved", host=host, error=error.message)
@@ -152,7 +152,8 @@ async def explain_refused_login(download: GatewayDownload) -> str:
     links = (url for url in map(split, download.ftp_links) if (url.host, url.port) == download.last_sftp_server)
     if (target := next(links, None)) is None:
         return ""
-    user = decoded((target.login or "").partition(":")[0]) or session.options.get("ftp-user", "anonymous")
+    options = download.remembered_ftp_login.ftp_options if download.remembered_ftp_login else session.options
+    user = decoded((target.login or "").partition(":")[0]) or options.get("ftp-user", "anonymous")
     module = await asyncio.to_thread(importlib.import_module, "ariacluster_node.ssh.login_methods")
 
     async def ask(connected: socket.socket) -> None:
@@ -168,7 +169,7 @@ async def explain_refused_login(download: GatewayDownload) -> str:
             server = await _connect(session, target, route, cleanup)
             connected, client = await client_socket(cleanup)
             await race(ask(connected), relay(client, server))
-    return message("failure.keys_only", host=name_of_server(server_of(target))) if any(answers) else ""
+    return message("failure.keys_only", host=name_of_server(key_name_of(target))) if any(answers) else ""
 
 
 async def client_socket(cleanup: ExitStack) -> tuple[socket.socket, Streams]:

@@ -135,9 +135,8 @@ def _payload_of(packet: bytes) -> bytes:
 
 
 def _packet(payload: bytes) -> bytes:
-    padding = (
-        4 + -(len(payload) + 9) % 8
-    )  # A packet has at least four bytes of padding, and is a multiple of eight long.
+    # A packet has at least four bytes of padding, and is a multiple of eight long.
+    padding = 4 + -(len(payload) + 9) % 8
     return _string(bytes([padding]) + payload + bytes(padding))
 
 

@@ -29,7 +29,7 @@ the error advises."""
 _FINGERPRINT = re.compile(r"SHA256:[A-Za-z0-9+/]{43}")
 
 
-def server_of(url: Url) -> str:
+def key_name_of(url: Url) -> str:
     """Return the name by which a server's keys are remembered and accepted: `sftp://host:port`."""
     return f"sftp://{url.host.removesuffix('.')}:{url.port}"
 
@@ -57,7 +57,7 @@ class KnownKeys:
 
     def knows(self, url: Url) -> bool:
         """Return whether keys are remembered for the server of this link."""
-        return self._keys_of(server_of(url)) is not None
+        return self._keys_of(key_name_of(url)) is not None
 
     async def objection(
         self,
@@ -73,7 +73,7 @@ class KnownKeys:
         Raises `AriaClusterError` if the key is new and can't be stored.
 
         Args:
-            server: The result of `server_of`.
+            server: The result of `key_name_of`.
             fingerprint: That of the key which the server has used.
             proxy: The proxy that the download has chosen itself, if any. It may lead to any machine, so a key that is learned
                 through it counts only for that proxy, and only while the server itself is unknown.
@@ -103,11 +103,11 @@ class KnownKeys:
     async def accept(self, link: str, fingerprints: Sequence[str]) -> ServerKeysResult:
         """Make these the only keys of a link's server, and restart the tasks that they have stopped."""
         url = split(link)
-        if url.scheme != "sftp" or not _SERVER.fullmatch(server_of(url)):
+        if url.scheme != "sftp" or not _SERVER.fullmatch(key_name_of(url)):
             raise InvalidInput("server_key.address", field="server")
         if not 0 < len(fingerprints) <= MAX_FINGERPRINTS or not all(map(_FINGERPRINT.fullmatch, fingerprints)):
             raise InvalidInput("server_key.fingerprint", most=MAX_FINGERPRINTS, field="fingerprints")
-        server = server_of(url)
+        server = key_name_of(url)
         state, accepted = self._replica.state, {(server, fingerprint) for fingerprint in fingerprints}
 
         async def stopped(task_ids: Iterable[str]) -> list[str]:

@@ -30,7 +30,7 @@ def has_room(state: ClusterState, keys: ServerKeys, unsent: int = 0) -> bool:
 
 
 def forget_unowned(state: ClusterState) -> None:
-    """Forget the keys that may be a stranger's. The others count as an owner's for good, even if their nodes leave."""
+    """Forget the keys that may be a stranger's. The others stay trusted, even if their nodes leave."""
     known = state.server_keys.items()
     state.server_keys = {name: ServerKeys(keys.fingerprints) for name, keys in known if not is_unowned(state, keys)}
 
