@@ -67,7 +67,7 @@ SECTIONS = {
         "share": Entry("share", "Create a link to a download, for a phone or another person."),
         "verify": Entry("verify", "Check that finished files are intact."),
         "relink": Entry("change_tasks", "Give a download a new link."),
-        "login": Entry("change_tasks", "Give failed downloads a password, token or cookie."),
+        "login": Entry("change_tasks", "Give downloads or a server a password, token or cookie."),
     },
     "Nodes and cluster": {
         "up": Entry("up_doctor", "Start a node on this machine."),

@@ -79,7 +79,7 @@ def milestone(task: TaskResource) -> tuple[object, ...]:
         return task.status, task.reason_code
     obstacles = [(transfer.node, transfer.reason) for transfer in task.transfers if transfer.reason]
     is_copied = bool(task.transfers and task.result)
-    return task.shown_status, task.node_id, task.attempt, is_finished(task), is_copied, obstacles
+    return task.shown_status, task.node_id, task.attempt, is_finished(task), is_copied, obstacles, task.awaited_login
 
 
 class View(Protocol):

@@ -19,6 +19,7 @@ from ariacluster.domain.aria2_options import LAST_ERROR_CODE, TRUSTED_HOSTS
 from ariacluster.domain.listing import Skipped
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.task_spec import Copies
+from ariacluster.domain.url_parser import server_of
 from ariacluster.messages import Values, message, text_fields
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.error_documents import Problem
@@ -451,6 +452,21 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     def shown_progress(self) -> float:
         """`progress` for people, who see that of a check instead while it runs."""
         return round(100 * self.verified_bytes / max(1, self.total_bytes), 2) if self.verifying else self.progress
+
+    @property
+    def lacks_login(self) -> bool:
+        """Whether `trust` can help the task, because it has failed for lack of a login or waits for one."""
+        return bool(self.needs_login or self.login_host or self.awaited_login)
+
+    @property
+    def servers(self) -> set[str]:
+        """The `server_of` each link. All of them get a login that the task has of its own."""
+        return set(filter(None, map(server_of, self.urls)))
+
+    @property
+    def login_servers(self) -> set[str]:
+        """The servers for which the task's login could be remembered."""
+        return {self.awaited_login} if self.awaited_login else self.servers
 
     @property
     def hosts_to_trust(self) -> list[str]:

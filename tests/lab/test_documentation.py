@@ -82,7 +82,7 @@ CHANGES_THE_SYSTEM = r"ariacluster service|/etc/ariacluster|pipx|loginctl|sudo m
 OF_OLLAMA = r"^ollama "
 """Commands that `test_real_ollama.py` runs."""
 
-ABOUT_THE_LOCK = r"ariacluster (token|cluster (lock|unlock|password|invite))"
+ABOUT_THE_LOCK = r"ariacluster (token|cluster (lock|unlock|password|invite)|login .*--(remember|forget))"
 """Commands that `test_security_guide` runs. The other examples are for an open cluster."""
 
 ABOUT_THE_EXAMPLE = (

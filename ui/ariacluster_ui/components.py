@@ -110,6 +110,7 @@ class AddDownloads(VueComponent, script="add_dialog/form"):
     Events:
         check: The text has changed. The answer is `links_checked`.
         preview: The dialog needs the files of a folder. The answer is `folder_listed`.
+        login: The user wants to log in to the server of the folder. `folder_login` says when that is done.
         submit: The user has sent the form. The answer is `add_result`.
 
     The message `open_add_dialog` opens it.
@@ -168,13 +169,14 @@ class ConnectProgram(VueComponent, script="settings/connect_program"):
 
 
 class AccessSettings(VueComponent, script="settings/access"):
-    """The section of the settings with the cluster's password and the `tokens` of programs.
+    """The section of the settings with the cluster's password, the `tokens` of programs, and the remembered `logins`.
 
     Events:
-        load: The component needs the prop `tokens`.
+        load: The component needs the props `tokens` and `logins`.
         create: The user wants to create a token.
         revoke: The user wants to revoke the token with the given name.
         unlock: The user wants to remove the password.
+        renew, retry, forget: The user wants to do this with the remembered login of the given server.
     """
 
 

@@ -53,9 +53,9 @@ def files_field(name: str, files: Sequence[LiveFile]) -> Field:
     return {"name": name, "type": "files", "files": rows, "value": [file.number for file in files if file.selected]}
 
 
-def checkbox_field(name: str, label: str, value: bool = False) -> Field:
-    """Return a single checkbox."""
-    return {"name": name, "type": "checkbox", "label": label, "value": value}
+def checkbox_field(name: str, label: str, value: bool = False, *, help: str = "", disabled: bool = False) -> Field:
+    """Return a single checkbox. `help` is shown below its label."""
+    return {"name": name, "type": "checkbox", "label": label, "value": value, "help": help, "disabled": disabled}
 
 
 def button_field(name: str, label: str, help: str) -> Field:

@@ -293,6 +293,7 @@ async def add(
     The cluster chooses the nodes. Invalid links and duplicates are reported and skipped.
     Add a folder or model again to get what is new in it, or to get it on another node. If the server needs a password,
     write https://USER:PASSWORD@HOST/…, or run `ariacluster login NAME --user USER` once the download has failed.
+    With `--remember`, you do that only once for each server.
     """
     if out == "-":
         raise typer.BadParameter(

@@ -13,6 +13,7 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import can_ask, confirm
+from ariacluster.cli.server_logins import folder_advice
 from ariacluster.cli.task_options import ARGUMENTS
 from ariacluster.cli.views.group_view import (
     change_lines,
@@ -126,6 +127,8 @@ class GroupAdder:
             is_single_file = request.sync_every and (isinstance(error, NotAFolder) or not link)
             problem = InvalidInput("sync.no_folder", field="sync_every") if is_single_file else error
             self.output.problem(problem, about={"url": source}, arguments=_ARGUMENTS)
+            if not self.hub.is_on_hub(link) and (advice := folder_advice(link, error)):
+                self.output.note(advice)
             self.code = ExitCode.FAILED
         return []
 

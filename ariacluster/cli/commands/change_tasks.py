@@ -3,7 +3,6 @@
 Most of them take the names of tasks, or a filter.
 """
 
-import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Annotated, Any, NamedTuple
@@ -12,13 +11,13 @@ import typer
 from msgspec.structs import replace
 from rich.text import Text
 
+from ariacluster.cli import server_logins
 from ariacluster.cli.commands.remove_copy import remove_copies
 from ariacluster.cli.completion import complete_nodes, complete_tags, complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
-from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
-from ariacluster.cli.safe_text import plain
+from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.cli.task_options import (
     ARGUMENTS,
     FOLDERS,
@@ -47,14 +46,11 @@ from ariacluster.cli.task_selection import (
 )
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, InvalidTransition
+from ariacluster.domain.errors import AriaClusterError, InvalidTransition
 from ariacluster.domain.task import ATTENTION, TRANSITIONS, TaskState
 from ariacluster.domain.task_spec import HERE, PRIORITIES
-from ariacluster.domain.url_parser import split
-from ariacluster.host.terminal import is_terminal
-from ariacluster.messages import to_text
 from ariacluster.protocol.error_documents import error_from
-from ariacluster.protocol.requests import TaskFilter, TaskPatch, TrustRequest
+from ariacluster.protocol.requests import ServerLogin, TaskFilter, TaskPatch, TrustRequest
 from ariacluster.protocol.task_resources import BulkResult, TaskResource
 from ariacluster.units import format_count, format_size, plural
 
@@ -126,6 +122,8 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster login debian.iso --user ann",
         "ariacluster login debian.iso --host login.example.org --user ann",
         "ariacluster login debian.iso --header 'Authorization: Bearer …'",
+        "ariacluster login https://example.org --user ann --remember",
+        "ariacluster login https://example.org --forget",
         "ariacluster login sftp://nas --accept-key SHA256:…  # after its key has changed",
     ]
     command(app, "login", examples=login_examples)(login)
@@ -493,6 +491,13 @@ async def login(
             "--host", metavar="HOST[:PORT]", help="Another host that may get the login, such as a login server."
         ),
     ] = None,
+    remember: Annotated[
+        bool, typer.Option("--remember", help="Use the login for all downloads from this server, also later ones.")
+    ] = False,
+    forget: Annotated[bool, typer.Option("--forget", help="Delete the server's remembered login.")] = False,
+    retry: Annotated[
+        bool, typer.Option("--retry", help="Send a remembered login again that the server has refused.")
+    ] = False,
     accept_key: Annotated[
         list[str] | None,
         typer.Option(
@@ -503,70 +508,69 @@ async def login(
     ] = None,
     yes: YesOption = False,
 ) -> int:
-    """Give failed downloads a password, token or cookie.
+    """Give downloads or a server a password, token or cookie.
 
-    They continue where they stopped. The login is for these downloads only, and replaces their passwords and secret headers,
-    which may be somebody else's. A filter selects only downloads that need a login, and they must all be on the same server.
+    NAME is a download, or a server's address such as https://example.org. An address or a filter selects the downloads that
+    need a login, which must all be on the same server. They continue where they stopped. The login replaces their passwords and
+    secret headers, which may be somebody else's.
+
+    With `--remember`, a locked cluster keeps the login for that server. Everybody who may add downloads can then fetch from it.
     """
     if accept_key:
-        if user or header or hosts or not selection.is_single:
+        if user or header or hosts or remember or forget or retry or not selection.is_single:
             raise typer.BadParameter("Name one server as sftp://HOST, without a login.", param_hint="--accept-key")
-        return await _accept_keys(invocation, selection.names[0], accept_key)
-    output = invocation.output
-    async with invocation.client() as client:
-        targets = await select(
-            output,
-            client,
-            selection,
-            applies=lambda task: task.needs_login or task.login_host,
-            question="Give the login to {}?",
-            yes=yes,
-        )
-        if not selection.names:
-            _check_one_server((await client.tasks_by_id(targets)).values())
-        password = _ask_password(user) if user and targets else ""
-        request = TrustRequest(hosts=hosts or [], user=user, password=password, headers=header or [])
-        arguments = ARGUMENTS | {"user": "--user", "options": "--host"}
-        return await _change_each(output, targets, lambda ref: client.trust(ref, request), arguments)
+        async with invocation.client() as client:
+            await server_logins.accept_keys(invocation.output, client, selection.names[0], accept_key)
+        return ExitCode.DONE
+    output, server = invocation.output, server_logins.named_server(selection.names)
+    if forget or retry:
+        if not server or (forget and retry) or remember or user or header or hosts:
+            option = "--forget" if forget else "--retry"
+            raise typer.BadParameter(
+                "Give only the server's address, as `ariacluster settings` lists it.", param_hint=option
+            )
+        async with invocation.client() as client:
+            await server_logins.change_login(output, client, server, None if forget else ServerLogin())
+        return ExitCode.DONE
+    if not (user or header):
+        raise typer.BadParameter("Give a login with `--user NAME` or `--header 'Name: value'`.", param_hint="--user")
+    if remember and hosts:
+        raise typer.BadParameter("A remembered login goes only to its own server.", param_hint="--host")
+    async with invocation.client(sends_password=remember) as client:
+        if remember:
+            await server_logins.check_may_remember(client)
+        if remember and server:
+            await server_logins.change_login(output, client, server, server_logins.ask_login(user, header or []))
+            return ExitCode.DONE
+        if server:
+            targets = await server_logins.select_at_server(output, client, server, yes)
+        else:
+            targets = await _select_for_login(output, client, selection, yes)
+        if remember and targets:
+            server = server_logins.common_server([await client.task(task_id) for task_id in targets])
+        entered = server_logins.ask_login(user if targets else "", header or [])
+        if remember and targets:
+            await server_logins.change_login(output, client, server, entered, prints_json=False)
+        request = TrustRequest(hosts=hosts or [], user=user, password=entered.password, headers=entered.headers)
+
+        async def give_login(task_id: str) -> TaskResource:
+            # A download that may be a stranger's, or that has a wrong login of its own, doesn't get the remembered one.
+            if remember and (task := await client.task(task_id)).status != TaskState.FAILED:
+                return task
+            return await client.trust(task_id, request)
+
+        return await _change_each(output, targets, give_login, ARGUMENTS | {"user": "--user", "options": "--host"})
 
 
-async def _accept_keys(invocation: Invocation, server: str, fingerprints: list[str]) -> int:
-    output = invocation.output
-    output.arguments |= {"server": "NAME", "fingerprints": "--accept-key"}
-    async with invocation.client() as client:
-        result = await client.accept_server_keys(server, fingerprints)
-    if output.for_people:
-        output.sentence(Text(plain(to_text(result.confirmation))))
-    else:
-        output.document(result)
-    return 0
-
-
-def _ask_password(user: str) -> str:
-    password = ask_secret(f"Password of {user}: ")
-    if not password and not is_terminal(sys.stdin):
-        raise InvalidInput(
-            "There is no password on stdin. Run the command in a terminal, or add `< FILE` with the password in that file."
-        )
-    return password
-
-
-def _check_one_server(tasks: Iterable[TaskResource]) -> None:
-    """Raise `Conflict` if the tasks' links lead to several servers, which would all get the password.
-
-    Anybody can add a download from their own server that the user's filter then matches.
-    """
-    servers = sorted({_server_of(url) for task in tasks for url in task.urls})
-    if len(servers) > 1:
-        raise Conflict(
-            f"These downloads are on several servers, and each would get the login: {', '.join(servers)}. "
-            "Name the downloads instead."
-        )
-
-
-def _server_of(link: str) -> str:
-    url = split(link)
-    return f"{url.scheme}://{url.host}:{url.port}"
+async def _select_for_login(output: Output, client: NodeClient, selection: Selection, yes: bool) -> dict[str, str]:
+    """Return the downloads that get a login, in the form of `select`."""
+    question = "Give the login to {}?"
+    targets = await select(output, client, selection, applies=lambda task: task.lacks_login, question=question, yes=yes)
+    if not selection.names:  # Anybody can add a download from their own server that the user's filter then matches.
+        tasks = (await client.tasks_by_id(targets)).values()
+        servers = {server for task in tasks for server in task.servers}
+        server_logins.check_one_server(servers, "Name the downloads instead.")
+    return targets
 
 
 async def _run_action(invocation: Invocation, action: Action, selection: Selection, yes: bool) -> int:

@@ -63,8 +63,13 @@ async def unlock(invocation: Invocation, yes: YesOption = False) -> None:
         "The password, the tokens and the share links end.",
     ]
     async with invocation.client() as client:
+        if servers := list((await client.settings()).logins):
+            sentences.append(to_text(message("login.unlock_warning", n=len(servers), servers=servers)))
         confirm_or_exit(invocation.output, sentences, "Unlock the cluster?", yes)
-        show_change(invocation.output, await client.unlock(), "The cluster is open.", until_then="stays locked")
+        change = await client.unlock()
+    show_change(invocation.output, change, "The cluster is open.", until_then="stays locked")
+    if servers := change.forgotten_logins:
+        invocation.output.note(to_text(message("login.unlocked", n=len(servers), servers=servers)), style="yellow")
 
 
 async def password(invocation: Invocation, password_file: PasswordFileOption = None) -> None:

@@ -19,6 +19,8 @@ from ariacluster.protocol.requests import SettingsPatch
 
 LIMITS = "origin_limits"
 """The one setting that has a value per server. Users write it as `origin_limits.HOST=N`."""
+LOGINS = "logins"
+"""The remembered logins. They are listed like a setting, but `login` changes them."""
 DEFAULT = "default"
 """The value that resets a setting."""
 
@@ -99,7 +101,7 @@ async def show_or_change(
 ) -> None:
     """Show or change settings, such as the speed limit.
 
-    They apply to all nodes. Without arguments, it lists all settings and what they mean.
+    They apply to all nodes. Without arguments, it lists all settings and what they mean, and the remembered logins.
     """
     if not pairs:
         await _get(invocation, None)
@@ -110,15 +112,20 @@ async def show_or_change(
 
 
 async def _get(invocation: Invocation, key: str | None) -> None:
-    if key is not None and key not in SETTINGS:
-        raise _unknown_setting(key, "KEY")
+    if key not in (None, LOGINS, *SETTINGS):
+        raise _unknown_setting(str(key), "KEY")
     async with invocation.client() as client:
         settings, nodes = await client.settings(), await client.nodes()
     if key is None:
         _show(invocation, settings, nodes, SETTINGS)
+        if invocation.output.for_people and settings.logins:
+            invocation.output.lines([Text(), *_login_table(settings, invocation.output.width)])
         return
     if not invocation.output.for_people:
         invocation.output.document({key: getattr(settings, key)})
+        return
+    if key == LOGINS:
+        invocation.output.lines(_login_table(settings, invocation.output.width) if settings.logins else [])
         return
     value = _in_effect(key, settings, nodes)
     if isinstance(value, bool):
@@ -163,6 +170,8 @@ def _parse_patch(pairs: list[str]) -> SettingsPatch:
 def _unknown_setting(key: str, hint: str) -> typer.BadParameter:
     from ariacluster import node_settings  # This module is slow to import, and only this error needs it.
 
+    if key.partition(".")[0] == LOGINS:
+        return typer.BadParameter("Use `ariacluster login` with `--remember` or `--forget`.", param_hint=LOGINS)
     if (name := key.replace("-", "_")) in node_settings.FIELDS.keys() - SETTINGS.keys():
         return typer.BadParameter(
             f"{name} is a setting of each node, not of the cluster. Set it on the node's machine: with an option of "
@@ -200,6 +209,17 @@ def format_value(key: str, value: Any) -> str:
     if isinstance(value, dict):
         return ", ".join(f"{format_value(key, single)} on {node}" for node, single in value.items())
     return setting_text(key, value)
+
+
+def _login_table(settings: ClusterSettings, width: int) -> list[Text]:
+    """Return the lines that list the remembered logins."""
+    rows: list[list[Cell]] = []
+    for server, login in settings.logins.items():
+        kind = f"header {login.header}" if login.header else "password"
+        status = Cell("refused; see `ariacluster status`", "yellow") if login.refused_link else Cell("in use")
+        rows.append([Cell(server, "bold"), Cell(kind), status])
+    columns = [Column("REMEMBERED LOGIN", min_width=30), Column("KIND", priority=1), Column("STATUS", min_width=7)]
+    return table(columns, rows, width)
 
 
 def _show(invocation: Invocation, settings: ClusterSettings, nodes: list[NodeResource], keys: Iterable[str]) -> None:

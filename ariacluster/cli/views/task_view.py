@@ -237,7 +237,7 @@ def _reason_in_list(task: TaskResource) -> str:
     if task.login_host or (task.needs_login and (task.can_keep or task.hosts_to_trust)):
         return f"{reason} See how: ariacluster show NAME"
     if task.needs_login:
-        return f"{reason} Log in: ariacluster login NAME --user USER"
+        return f"{reason} Log in: ariacluster login NAME --user USER (--remember keeps it for this server)"
     return reason or _schedule(task)
 
 
@@ -249,7 +249,7 @@ def _schedule(task: TaskResource) -> str:
 def _reason_style(task: TaskResource) -> str:
     if task.status == "failed":
         return "red"
-    return "yellow" if task.attention else "dim"
+    return "yellow" if task.attention or task.awaited_login else "dim"
 
 
 def _row(task: TaskResource, shown_id: str, now: datetime, footnote: str = "") -> list[Cell | Text]:
@@ -307,8 +307,8 @@ def reason_text(task: TaskResource) -> str:
 
 
 def obstacles(task: TaskResource) -> list[str]:
-    """Return a sentence for each node that can't get the task's files now."""
-    if cause_of(task.reason_code) is Cause.TOO_FEW_COPIES:
+    """Return a sentence for each node that can't get the task's files now, or for the login that the task waits for."""
+    if cause_of(task.reason_code) in (Cause.TOO_FEW_COPIES, Cause.LOGIN_WITHHELD):
         return [task.reason]
     blocked = (transfer for transfer in task.transfers if transfer.reason)
     return [to_text(message("copy.waiting", node=transfer.node.name, reason=transfer.reason)) for transfer in blocked]
@@ -335,6 +335,8 @@ def next_steps(task: TaskResource) -> list[str]:
         # If the server has sent a login page, it ignores HTTP passwords, so a cookie is suggested instead.
         login = "--header 'Cookie: NAME=VALUE'" if task.can_keep else "--user NAME"
         steps.insert(0, f"log in: ariacluster login {_login_arguments(task)} {login}")
+        if len(task.servers) == 1 and not task.hosts_to_trust:
+            steps.insert(1, "to log in only once for this server: add --remember (needs a locked cluster)")
     if task.is_folder_link:
         steps = [f"download the folder: ariacluster add --recursive {quote(*task.urls[:1])}"]
     return [*steps, f"or keep it anyway: ariacluster retry --keep {task.id}"] if task.can_keep else steps
@@ -407,7 +409,7 @@ def _under_one_label(label: str, values: Iterable[Text]) -> list[tuple[str, Text
 def _reason_label(task: TaskResource) -> str:
     """Return the label under which the details show `task.reason`, which depends on what that explains."""
     cause = cause_of(task.reason_code)
-    if cause is Cause.SERVER_UNREACHABLE or task.attention == Trouble.OUTDATED:
+    if cause in (Cause.SERVER_UNREACHABLE, Cause.LOGIN_WITHHELD) or task.attention == Trouble.OUTDATED:
         return "reason"
     if task.result and cause is not Cause.NODE_CHOSEN:
         return "files"

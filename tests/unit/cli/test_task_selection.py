@@ -199,7 +199,7 @@ async def test_login_with_a_filter_goes_to_one_server_only(site: ServedSite, run
         [task] = await site.put("pending", urls=(f"http://{host}/file",))
         await site.fail(task, "failure.login")
     ran = await run("login", "--all", "--header", "Cookie: a=b", "--yes")
-    assert ran.code == 1 and "http://a.example:80, http://b.example:80" in " ".join(ran.err.split())
+    assert ran.code == 1 and "http://a.example, http://b.example" in " ".join(ran.err.split())
     assert (await run("login", "--search", "a.example", "--header", "Cookie: a=b", "--yes")).code == 0
     assert [task.status for task in site.tasks()] == ["pending", "failed"]
 

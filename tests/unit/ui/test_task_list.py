@@ -65,6 +65,7 @@ class TestActions:
             "keep",
             "keep_here",
             "trust",
+            "accept_key",
             "log_in",
             "redownload",
             "add_folder",

@@ -1,4 +1,4 @@
-"""Dialogs about access: create and revoke tokens, unlock the cluster, and explain that an action needs the owner."""
+"""Dialogs about access: tokens, remembered logins, unlocking the cluster, and actions that need the owner."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, get_args
@@ -6,10 +6,13 @@ from typing import Any, get_args
 from nicegui import ui
 
 from ariacluster.protocol.lock import Scope
+from ariacluster.protocol.requests import ServerLogin, SettingsPatch
+from ariacluster_ui.actions.login_dialogs import ask_to_renew
 from ariacluster_ui.components import AccessSettings
 from ariacluster_ui.form_dialog import copy_field, open_dialog, radio_field, text_field
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
+from ariacluster_ui.presenters.logins import login_rows
 
 SCOPES = get_args(Scope)
 
@@ -18,15 +21,42 @@ OWNER_COMMAND = "ariacluster ui"
 
 
 class AccessActions:
-    """Handles the buttons of the settings' access section: it lists, creates and revokes tokens, and unlocks the cluster."""
+    """Handles the buttons of the settings' access section: it manages tokens and remembered logins, and unlocks the cluster."""
 
     def __init__(self, layout: Layout, settings: AccessSettings) -> None:
         self._layout = layout
         self._settings = settings
-        settings.on("load", self._load_tokens)
+        settings.on("load", self._load)
         settings.on("create", lambda: open_token_dialog(layout, self._load_tokens))
         settings.on("revoke", lambda event: self._revoke_token(str(event.args)))
         settings.on("unlock", self._unlock)
+        settings.on("renew", lambda event: ask_to_renew(layout, str(event.args), self._load_logins))
+        settings.on("retry", lambda event: self._retry_login(str(event.args)))
+        settings.on("forget", lambda event: self._forget_login(str(event.args)))
+
+    async def _load(self) -> None:
+        await self._load_tokens()
+        await self._load_logins()
+
+    async def _load_logins(self) -> None:
+        with self._layout.showing_errors():
+            self._settings.props["logins"] = login_rows(await self._layout.store.client.settings())
+
+    async def _change_login(self, server: str, login: ServerLogin | None, done: str) -> None:
+        settings = await self._layout.store.client.update_settings(SettingsPatch(logins={server: login}))
+        self._settings.props["logins"] = login_rows(settings)
+        self._layout.toast(done)
+
+    async def _retry_login(self, server: str) -> None:
+        with self._layout.showing_errors():
+            await self._change_login(server, ServerLogin(), t("login.retried", server=server))
+
+    def _forget_login(self, server: str) -> None:
+        async def submit(_: object) -> None:
+            await self._change_login(server, None, t("login.forgotten", server=server))
+
+        heading, text = t("logins.forget_name", server=server), t("logins.forget_text")
+        open_dialog(heading, text, action=t("logins.forget"), submit=submit, danger=True)
 
     async def _load_tokens(self) -> None:
         with self._layout.showing_errors():
@@ -48,12 +78,16 @@ class AccessActions:
         heading, text = t("token_list.revoke_name", name=name), t("token_list.revoke_text")
         open_dialog(heading, text, action=t("token_list.revoke"), submit=submit, danger=True)
 
-    def _unlock(self) -> None:
+    async def _unlock(self) -> None:
         async def submit(_: object) -> None:
             await self._layout.store.client.unlock()
 
         heading, text = t("account.unlock_title"), t("account.unlock_text")
-        open_dialog(heading, text, action=t("account.unlock"), submit=submit, danger=True)
+        # Unlocking ends this tab's login, so only the question can name the logins to change.
+        with self._layout.showing_errors():
+            servers = list((await self._layout.store.client.settings()).logins)
+            warnings = [t("login.unlock_warning", n=len(servers), servers=servers)] if servers else []
+            open_dialog(heading, text, action=t("account.unlock"), submit=submit, danger=True, warnings=warnings)
 
 
 def require_owner(layout: Layout) -> bool:

@@ -9,16 +9,18 @@ from nicegui import ui
 
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
-from ariacluster.domain.causes import refused_key_in
+from ariacluster.domain.causes import Cause, causes_in, refused_key_in
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
 from ariacluster.domain.hub_links import may_be_hub_file, quantization_of
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY
+from ariacluster.domain.url_parser import server_of
 from ariacluster.protocol import input_file
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.groups import GroupCreate, SingleFile
-from ariacluster.protocol.requests import TaskCreate, TaskFilter
+from ariacluster.protocol.requests import ServerLogin, TaskCreate, TaskFilter
 from ariacluster.protocol.task_resources import BatchItem, ServerKey
+from ariacluster_ui.actions.login_dialogs import ask_for_folder
 from ariacluster_ui.actions.server_key_dialog import ask_to_accept_key
 from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags
 from ariacluster_ui.components import AddDownloads
@@ -26,6 +28,7 @@ from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import HINT_S, Layout
 from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, preview_row, result_text, stored_note
 from ariacluster_ui.presenters.link_check import MAX_TEXT, check_text, rejected_rows, rejected_text
+from ariacluster_ui.presenters.logins import refusal_in
 from ariacluster_ui.presenters.task_limits import LIMITS, parse_limits
 from ariacluster_ui.presenters.tasks import cache_problem
 from ariacluster_ui.uploads import Uploads, to_base64
@@ -54,10 +57,13 @@ class AddDialog:
         """The URL of the Hugging Face mirror in the cluster's settings (`hf_endpoint`), or empty."""
         self._defaults: dict[str, Any] | None = None
         """Where the cluster's settings save new downloads (`deliver_to`), and whether tags can change that (`has_rules`)."""
+        self._folder_logins: dict[str, ServerLogin] = {}
+        """The login that the user has entered only for the previewed folder, by that folder's link."""
         layout.client.on_delete(self._stop_listing)
         dialog = AddDownloads(limits=LIMITS)
         dialog.on("check", self._check)
         dialog.on("preview", self._preview)
+        dialog.on("login", self._ask_for_login)
         dialog.on("submit", self._submit)
 
     async def _check(self, event: Any) -> None:
@@ -79,23 +85,49 @@ class AddDialog:
         """Cancel the previous listing, and send the browser the files of the event's `folder`, if the event has one."""
         self._stop_listing()
         if not event.args.get("folder"):
+            self._folder_logins = {}
             return
         self._listing, client = asyncio.current_task(), self._layout.store.client
         reply = {"type": "folder_listed", "request": event.args.get("request")}
         try:
-            preview = await client.preview_group(parse_group(event.args))
+            preview = await client.preview_group(self._group_request(event.args))
             if preview.group:  # The folder was added before, so the dialog starts with the patterns from then.
                 known = (await client.task(preview.group)).group
                 if known:
                     reply["patterns"] = {"include": "\n".join(known.include), "exclude": "\n".join(known.exclude)}
         except AriaClusterError as error:
-            self._layout.send(reply | _error_fields(error))
+            self._layout.send(reply | _error_fields(error) | _login_problem(error))
             if key := refused_key_in(error.message):
                 self._listing = None
                 ask_to_accept_key(self._layout, ServerKey(*key), lambda: self._preview(event))
         else:
             self._choices = choices_of(preview)
             self._layout.send(reply | {"preview": preview_row(preview), "files": self._choices})
+
+    def _ask_for_login(self, event: Any) -> None:
+        """Ask for the login of the previewed folder, and then let the browser list that folder again."""
+        link = str(event.args.get("url", ""))
+
+        def use(login: ServerLogin | None) -> None:
+            self._folder_logins = {link: login} if login else {}
+            self._layout.send({"type": "folder_login"})
+
+        if server := server_of(link):
+            ask_for_folder(self._layout, server, use, renews=bool(event.args.get("renews")))
+
+    def _group_request(self, form: dict[str, Any]) -> GroupCreate:
+        """Return the result of `parse_group`, with the login that the user has entered for that folder."""
+        request = parse_group(form)
+        if (login := self._folder_logins.get(request.url or "")) is None:
+            return request
+        protocol = "http" if server_of(request.url or "").startswith("http") else "ftp"
+        options = {f"{protocol}-user": login.user, f"{protocol}-passwd": login.password} if login.user else {}
+        defaults = msgspec.structs.replace(
+            request.defaults,
+            options=request.defaults.options | options,
+            headers=[*request.defaults.headers, *login.headers],
+        )
+        return msgspec.structs.replace(request, defaults=defaults)
 
     async def _submit(self, event: Any) -> None:
         try:
@@ -167,7 +199,7 @@ class AddDialog:
 
     async def _add_group(self, form: dict[str, Any]) -> None:
         """Add the form's folder, or its links under one name, as a single download, and report the result."""
-        client, request = self._layout.store.client, parse_group(form)
+        client, request = self._layout.store.client, self._group_request(form)
         if folder := form.get("folder"):
             wanted = set(folder.get("wanted", []))
             # If the link names a model's quantization, such as `:Q4_K_M`, the node adds all its files to `include`.
@@ -281,6 +313,14 @@ def _out_of_reach_fields() -> dict[str, str]:
 
 def _error_fields(error: AriaClusterError) -> dict[str, Any]:
     return {"error": translate(error.message), "field": error.field, "code": error.code}
+
+
+def _login_problem(error: AriaClusterError) -> dict[str, str]:
+    """Return the fields that make the preview offer the login dialog, if the listing has failed for lack of a login."""
+    if refusal := refusal_in(error.message):
+        return {"login": "refused", "error": translate(refusal)}
+    causes = causes_in(error.message)
+    return {"login": "needed"} if Cause.LOGIN_NEEDED in causes and Cause.REDIRECT_FAILED not in causes else {}
 
 
 def _lines(text: object) -> list[str]:

@@ -1,4 +1,4 @@
-"""Dialogs for actions on one or many downloads: move, share, new link, trusted hosts, edit, sync."""
+"""Dialogs for actions on one or many downloads: move, share, new link, edit, sync."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -16,10 +16,11 @@ from ariacluster.domain.task_validation import MAX_OPTION_CHARS
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains
 from ariacluster.protocol.groups import SyncRequest
-from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch, TrustRequest
+from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch
 from ariacluster.protocol.task_resources import LiveResource, ServerKey, TaskResource
 from ariacluster.units import DAY, HOUR, format_size
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
+from ariacluster_ui.actions.login_dialogs import ask_for_task
 from ariacluster_ui.actions.remove_copy import ask_to_remove_copy
 from ariacluster_ui.actions.save_to import ask_for_one, keep_here
 from ariacluster_ui.actions.server_key_dialog import ask_to_accept_key
@@ -248,32 +249,8 @@ class TaskDialogs(TaskActions):
         open_dialog(t("task.relink.title"), t("task.relink.text"), action=action, submit=submit, fields=fields)
 
     def trust(self, task: TaskResource) -> None:
-        """Open the dialog that retries a download with a login for its server.
-
-        If other hosts are involved, for example after a redirect, it also asks which of them may get the login.
-        """
-
-        async def submit(values: dict[str, Any]) -> None:
-            hosts = str(values.get("hosts", "")).replace(",", " ").split()
-            if task.login_host and not hosts:
-                raise InvalidInput("task.trust.missing", field="hosts")
-            user, header = (str(values.get(name, "")).strip() for name in ("user", "headers"))
-            password = str(values.get("password", ""))
-            request = TrustRequest(hosts=hosts, user=user, password=password, headers=[header] if header else [])
-            await self._finish(self._layout.store.client.trust(task.id, request), t("task.done.retry", name=task.name))
-
-        fields = [
-            text_field("user", t("task.trust.user")),
-            {**text_field("password", t("task.trust.password")), "type": "password"},
-            text_field("headers", t("task.relink.header"), help=t("task.trust.header_help"), placeholder="Cookie: …"),
-        ]
-        servers = sorted({split(url).host for url in task.urls} - {""}) or [task.name]
-        if others := ", ".join(task.hosts_to_trust):
-            fields.insert(0, text_field("hosts", t("task.trust.hosts"), others, help=t("task.trust.help")))
-        text = t("task.trust.text" if others else "task.log_in.text", servers=servers)
-        action = t("task.do.trust" if task.login_host else "task.do.retry")
-        heading = t("task.trust.title" if task.login_host else "task.do.log_in")
-        open_dialog(heading, text, action=action, submit=submit, fields=fields)
+        """Open the dialog that continues a download with a login."""
+        ask_for_task(self._layout, task, self.on_change)
 
     def edit(self, task: TaskResource) -> None:
         """Open the dialog for a download's name, priority, tags, node, folder and limits."""

@@ -10,6 +10,7 @@ from ariacluster_ui.actions.connect_program import add_connect_program
 from ariacluster_ui.components import AccessSettings, SettingsForm
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
+from ariacluster_ui.live_updates import HISTORY
 from ariacluster_ui.presenters.settings import STRATEGIES, form_values, parse_form
 
 
@@ -20,11 +21,11 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 
 def build(layout: Layout) -> None:
     """Build the settings page, and handle its events: load, save, and send a test notification."""
-    layout.start_page(t("nav.settings"))
+    layout.start_page(t("nav.settings"), HISTORY)
     client = layout.store.client
     form = SettingsForm(values=None, strategies=STRATEGIES, error="", errorField=None, slowModeUntil=0, saveCount=0)
     with form.add_slot("access"):
-        AccessActions(layout, AccessSettings(tokens=[]))
+        AccessActions(layout, AccessSettings(tokens=[], logins=[]))
     with form.add_slot("programs"):
         add_connect_program(layout)
     shown = ClusterSettings()

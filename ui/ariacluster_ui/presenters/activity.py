@@ -6,6 +6,7 @@ from typing import Any
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains
 from ariacluster.protocol.cluster_resources import HistoryEntry
+from ariacluster_ui.presenters.logins import refusal_in
 
 EVENT_ICONS: dict[str, tuple[str, str]] = {
     "task_submitted": ("plus", "plain"),
@@ -101,14 +102,19 @@ def event_row(entry: HistoryEntry) -> dict[str, Any]:
         to = f"/downloads/{entry.task}"
     elif entry.node:
         to = f"/nodes/{entry.node}"
+    elif entry.kind == "login_refused":
+        to = "/settings?focus=logins"
     name = entry.task_name or entry.node_name or ""
+    values = entry.text_values
+    if refusal := refusal_in(values.get("detail")):
+        values = values | {"detail": refusal}
     return {
         "seq": entry.seq,
         "at": round(entry.at.timestamp()),
         "kind": entry.kind,
         "icon": icon,
         "tone": tone,
-        "text": message_or_text(entry.text_code, entry.text_values, entry.text),
+        "text": message_or_text(entry.text_code, values, entry.text),
         "name": name if name in entry.text else "",
         "to": None if entry.kind in REMOVAL_EVENTS else to,
         "task": entry.task if entry.count == 1 else None,

@@ -130,7 +130,7 @@ def _task_actions(task: TaskResource) -> list[str]:
     actions = list(ALLOWED_ACTIONS.get(task.status, ("remove",)))
     if task.is_folder_link:
         actions.insert(0, "add_folder")
-    if task.needs_login:
+    if task.needs_login or task.awaited_login:
         actions.insert(0, "log_in")
     if task.refused_key:
         actions.insert(0, "accept_key")

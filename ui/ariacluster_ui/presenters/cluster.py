@@ -8,6 +8,7 @@ from typing import Any
 from ariacluster.domain.causes import Cause, cause_of, quoted_cause
 from ariacluster.messages import Values, message, message_or_text
 from ariacluster.protocol.cluster_resources import NodeResource, StatusResource
+from ariacluster_ui.presenters.logins import refusal_in
 
 WAITING = ("pending", "queued")
 """The statuses that the summary counts as waiting."""
@@ -111,6 +112,8 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
         "text": message_or_text(code, values, text.replace("`", "")),
         "to": None,
     }
+    if refusal := refusal_in(problem["text"]):
+        return problem | {"text": refusal, "setting": "logins"}
     if commands := _COMMAND.findall(text):
         problem["commands"] = commands
     cause = cause_of(code)

@@ -23,6 +23,7 @@ from ariacluster.protocol.task_resources import (
 )
 from ariacluster_ui.i18n import t
 from ariacluster_ui.presenters.allowed_actions import allowed_actions, waits_for_delivery
+from ariacluster_ui.presenters.logins import refusal_in
 from ariacluster_ui.presenters.task_limits import LIMITS, limit_text
 
 OPTIONS_WITH_CONTROLS = frozenset({*LIMITS, KEEP_PAGE, PAUSE_METADATA, SELECT_FILE, TRUSTED_HOSTS})
@@ -402,7 +403,8 @@ def _reason(task: TaskResource) -> str:
         return "task.reason.skipped"
     if cause is Cause.SOURCE_CHANGED:
         return "task.reason.changed"
-    return message_or_text(task.reason_code, task.reason_values, task.error_message or task.reason)
+    reason = message_or_text(task.reason_code, task.reason_values, task.error_message or task.reason)
+    return refusal_in(reason) or reason
 
 
 def _advice(task: TaskResource) -> dict[str, Any] | None:
@@ -415,6 +417,8 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
         return {"text": "task.advice.accept_key", "actions": ["accept_key"]}
     if task.login_host:
         return {"text": "task.advice.trust", "actions": ["trust"]}
+    if task.awaited_login and refusal_in(message_or_text(task.reason_code, task.reason_values, task.reason)):
+        return {"text": "task.advice.renew_login", "actions": ["log_in"]}
     if task.group:
         return _group_advice(task)
     if task.needs_login:

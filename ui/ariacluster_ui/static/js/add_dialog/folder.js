@@ -22,7 +22,7 @@ export const FolderPreview = {
     optionsElement: Object, // the element under "More options" in which this component's fields appear
   },
   // `failed` makes the dialog open "More options", because a listing may fail for lack of a token or a pattern.
-  emits: ["preview", "status", "file", "hub-file", "failed", "leave"],
+  emits: ["preview", "status", "file", "hub-file", "failed", "leave", "login"],
   data: () => ({
     fields: { include: "", exclude: "", token: "", hub: "", replace: false },
     syncEvery: "0", // The sync interval in seconds. It is not among the `fields`, because it doesn't change the preview.
@@ -30,14 +30,15 @@ export const FolderPreview = {
     files: [],
     wanted: [],
     error: "",
+    login: "", // "needed" or "refused" if a login may solve the error
     listingSince: null,
   }),
   created() {
-    this.unsubscribe = onMessage("folder_listed", this.show);
+    this.subscriptions = [onMessage("folder_listed", this.show), onMessage("folder_login", this.list)];
     if (this.automatic) this.list();
   },
   beforeUnmount() {
-    this.unsubscribe();
+    for (const stop of this.subscriptions) stop();
     clearTimeout(this.timer);
     this.$emit("preview", {}); // A preview without a folder cancels the running listing.
   },
@@ -97,12 +98,13 @@ export const FolderPreview = {
       this.timer = setTimeout(() => this.$emit("preview", event), LIST_DELAY_MS);
     },
     // Show the answer to the latest listing. Files that the user has unchecked stay unchecked.
-    show({ request, error, code, files, patterns, preview }) {
+    show({ request, error, code, login, files, patterns, preview }) {
       if (request !== this.requestNumber) return;
       this.listingSince = null;
       this.error = error || "";
+      this.login = this.link.is_model ? "" : login; // A model has its own field for a token.
       if (code === "not_a_folder" && this.detect) this.$emit("file");
-      else if (error || !files.length) this.$emit("failed");
+      else if (error ? !this.login : !files.length) this.$emit("failed");
       if (error) return;
       // Start with the patterns of an existing group. Without them, it would get all the files that the user once left out.
       if (!this.preview && !this.fields.include && !this.fields.exclude) Object.assign(this.fields, patterns);
@@ -118,6 +120,7 @@ export const FolderPreview = {
   <p v-if="status === 'listing'" class="ac-folder-status"><progress :aria-label="t('folder.listing')"></progress><span role="status">{{ t('folder.listing') }}</span><small class="ac-muted ac-num">{{ elapsed }}</small></p>
   <p v-else-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert"/><span>{{ error }}</span></p>
   <p v-else-if="preview" class="ac-folder-status"><Icon name="folder"/><b>{{ t('folder.target', {folder: preview.folder, node: preview.keepers}) }}</b><small v-if="preview.free !== null" class="ac-muted ac-num">{{ t('folder.free', {size: size(preview.free)}) }}</small></p>
+  <button v-if="error && login" type="button" class="ac-button" @click="$emit('login', {url: link.url, renews: login === 'refused'})"><Icon name="log-in"/>{{ t('task.do.log_in') }}</button>
   <template v-if="preview && !error">
     <p v-if="preview.stored_note" class="ac-warning" role="status">{{ preview.stored_note }}</p>
     <template v-if="preview.group"><p>{{ t('folder.known') }} <a :href="url('/downloads/' + preview.group)" @click="$emit('leave')">{{ t('add.show_existing') }}</a></p>

@@ -51,7 +51,7 @@ const joinLines = (...texts) =>
 export default {
   components: { FileChoice, FolderPreview, Icon, MoreOptions, SaveTo },
   props: { limits: Array },
-  emits: ["check", "preview", "submit"],
+  emits: ["check", "preview", "login", "submit"],
   data: () => ({
     shown: false,
     dragging: false,
@@ -424,7 +424,7 @@ export default {
         <small v-else class="ac-faint">{{ t('add.help') }}</small></div>
       <ul v-if="check && check.lines.length && text.trim()" class="ac-add-invalid" tabindex="0" :aria-label="t('add.n_invalid', {n: check.invalid})"><li v-for="invalid in check.lines" :key="invalid.line"><span class="ac-num">{{ invalid.line }}</span><bdi class="ac-mono ac-truncate" :title="invalid.text">{{ invalid.text }}</bdi><small>{{ invalid.reason }}</small></li></ul>
       <label v-if="link?.may_be_folder && !link.is_folder && !link.is_model" class="ac-check"><input type="checkbox" v-model="isFolder" name="is_folder"><span>{{ t('folder.declare') }}</span></label>
-      <FolderPreview v-if="isFolder" ref="folder" :key="link.url" :link="link" :values="values" :detect="link.is_model || (!declaration && !link.is_folder)" :automatic="entered || !!declaration" @preview="$emit('preview', $event)" @status="folderStatus = $event" :options-element="folderOptions" @failed="moreOptions = true" @file="isFolder = false" @hub-file="previewsHubFile = $event" @leave="close"/>
+      <FolderPreview v-if="isFolder" ref="folder" :key="link.url" :link="link" :values="values" :detect="link.is_model || (!declaration && !link.is_folder)" :automatic="entered || !!declaration" @preview="$emit('preview', $event)" @login="$emit('login', $event)" @status="folderStatus = $event" :options-element="folderOptions" @failed="moreOptions = true" @file="isFolder = false" @hub-file="previewsHubFile = $event" @leave="close"/>
       <label v-if="linksTorrent" class="ac-check"><input type="checkbox" v-model="values.choose_files" name="choose_files"><span>{{ t('add.choose_first') }}<small class="ac-muted">{{ t('add.choose_first_help') }}</small></span></label>
       <label v-if="!isGroup" class="ac-drop"><Icon name="file-up"/><span>{{ t('add.files') }} <u>{{ t('add.choose_files') }}</u></span><input type="file" multiple accept=".torrent,.metalink,.meta4,.txt" class="ac-visually-hidden" @change="selectFiles"></label>
       <ul v-if="files.length" class="ac-add-files"><li v-for="(file, i) in files" :key="i"><Icon :name="file.kind === 'torrent' ? 'magnet' : 'file-down'"/><bdi class="ac-truncate">{{ file.name }}</bdi><small v-if="file.error" class="ac-danger">{{ file.error }}</small><small v-else class="ac-faint">{{ uploadText(file) }}</small><button type="button" class="ac-icon-button" :aria-label="t('add.discard_file', {name: file.name})" @click="files.splice(i, 1)"><Icon name="x"/></button>

@@ -79,7 +79,7 @@ export default {
           <button type="button" class="ac-button" @click="copy(field.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ t(copied ? 'task.copied' : 'task.do.copy_link') }}</button></div>
         <div v-else-if="field.type === 'copy'" class="ac-copy-field"><p v-if="field.help" class="ac-muted">{{ field.help }}</p><code class="ac-code">{{ field.value }}</code>
           <button type="button" class="ac-button" @click="copy(field.value)"><Icon :name="copied === field.value ? 'check' : 'copy'"/>{{ copied === field.value ? t('task.copied') : field.label }}</button></div>
-        <label v-else-if="field.type === 'checkbox'" class="ac-check"><input type="checkbox" v-model="values[field.name]"><span>{{ field.label }}</span></label>
+        <label v-else-if="field.type === 'checkbox'" class="ac-check"><input type="checkbox" v-model="values[field.name]" :disabled="field.disabled"><span>{{ field.label }}<small v-if="field.help" class="ac-muted">{{ field.help }}</small></span></label>
         <div v-else-if="field.type === 'button'" class="ac-button-field"><small class="ac-muted">{{ field.help }}</small><button type="button" class="ac-button" :disabled="busy" @click="confirm({[field.name]: true})">{{ field.label }}</button></div>
         <GroupChanges v-else-if="field.type === 'changes'" :rows="field.rows"/>
         <FileChoice v-else-if="field.type === 'files'" :files="field.files" v-model="values[field.name]"/>

@@ -117,7 +117,7 @@ export default {
       <Icon :name="problem.icon"/>
       <p><template v-for="(part, i) in problem.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><template v-for="(part, i) in problem.rest"><template v-if="i % 2">{{ part }}</template><Copyable v-else-if="part" :text="part"/></template></p>
       <template v-if="problem.full_disk"><a :href="largestFilesUrl(problem.name)">{{ t('problem.largest_files') }}</a><a :href="url('/settings?focus=min_free')">{{ t('problem.min_free') }}</a></template>
-      <a v-else-if="problem.setting" :href="url('/settings?focus=' + problem.setting)">{{ t('problem.setting') }}</a>
+      <a v-else-if="problem.setting" :href="url('/settings?focus=' + problem.setting)">{{ t(problem.setting === 'logins' ? 'problem.logins' : 'problem.setting') }}</a>
       <a v-else-if="problem.remove" :href="url('/nodes/' + problem.remove.id + '/remove')">{{ t('problem.remove', {node: problem.remove.name}) }}</a>
       <a v-else-if="problem.to" :href="url(problem.to)">{{ problem.name ? t('problem.view') : t('problem.view_all') }}</a>
       <button v-if="problem.join" type="button" @click="$emit('join')">{{ t('join_dialog.title') }}</button>

@@ -1,11 +1,20 @@
 // The section of the settings about who can use the cluster: the lock, the password, and the tokens of programs.
+// It also lists the remembered logins of download servers, which only a locked cluster has.
 import { Icon, format, logOut, queryParams, setQuery, showToast, state, t, url } from "ariacluster";
+
+// The kinds of events after which the remembered logins may have changed.
+const LOGIN_EVENTS = ["settings_changed", "login_refused"];
 
 export default {
   components: { Icon },
-  props: { tokens: Array },
-  emits: ["load", "create", "revoke", "unlock"],
-  computed: { mode: () => state.summary.mode, version: () => state.summary.access_version },
+  props: { tokens: Array, logins: Array },
+  emits: ["load", "create", "revoke", "unlock", "renew", "retry", "forget"],
+  computed: {
+    mode: () => state.summary.mode,
+    // This changes whenever the lists may be outdated.
+    version: () =>
+      `${state.summary.access_version} ${state.history.find((row) => LOGIN_EVENTS.includes(row.kind))?.seq}`,
+  },
   watch: {
     version: {
       immediate: true,
@@ -44,6 +53,16 @@ export default {
             <span :class="['ac-pill', token.scope === 'admin' ? 'ac-tone-warn' : 'ac-tone-accent']">{{ t('token_list.scope.' + token.scope) }}</span>
             <button type="button" class="ac-icon-button" :title="t('token_list.revoke')" :aria-label="t('token_list.revoke_name', {name: token.name})" @click="$emit('revoke', token.name)"><Icon name="trash-2"/></button></li></ul>
         <button type="button" class="ac-button" @click="$emit('create')"><Icon name="plus"/>{{ t('token_list.create') }}</button></div></section>
+    <section class="ac-card ac-section" name="logins" tabindex="-1"><div class="ac-section-head"><Icon name="log-in"/><h2>{{ t('set.logins') }}</h2><p>{{ t('logins.text') }}</p></div>
+      <div class="ac-access-actions">
+        <ul v-if="logins.length" class="ac-entries ac-logins" :aria-label="t('set.logins')">
+          <li v-for="login in logins" :key="login.server"><span><b><bdi>{{ login.server }}</bdi></b>
+              <small v-if="login.refused_link" class="ac-danger">{{ t('logins.refused_for', {link: login.refused_link}) }}</small>
+              <small v-else class="ac-muted">{{ login.header || t('task.trust.password') }} · {{ dateTime(login.saved) }}</small></span>
+            <template v-if="login.refused_link"><button type="button" class="ac-button ac-primary" @click="$emit('renew', login.server)">{{ t('logins.renew') }}</button>
+              <button type="button" class="ac-button" @click="$emit('retry', login.server)">{{ t('task.do.retry') }}</button></template>
+            <button type="button" class="ac-icon-button" :title="t('logins.forget')" :aria-label="t('logins.forget_name', {server: login.server})" @click="$emit('forget', login.server)"><Icon name="trash-2"/></button></li></ul>
+        <p v-else class="ac-muted">{{ t('logins.none') }}</p></div></section>
   </template>
 </div>`,
 };

@@ -34,7 +34,7 @@ const ADVANCED = [
   { name: "hub", icon: "server", fields: ["hf_endpoint", "hf_token"] },
   { name: "clients", icon: "folder", fields: ["path_aliases"] },
 ];
-const EVENTS = ["task_completed", "task_failed", "node_lost", "node_problem"];
+const EVENTS = ["task_completed", "task_failed", "node_lost", "node_problem", "login_refused"];
 const THEMES = { light: "sun", auto: "monitor", dark: "moon" };
 const SAVE_TIMEOUT_MS = 12000;
 

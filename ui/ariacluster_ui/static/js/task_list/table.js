@@ -215,7 +215,7 @@ export default {
       return this.icons[task.status] || ["info", "plain"];
     },
     mainAction(task) {
-      return ["add_folder", "pause", "resume", "log_in", "retry", "redownload"].find((action) =>
+      return ["add_folder", "log_in", "pause", "resume", "retry", "redownload"].find((action) =>
         task.actions.includes(action),
       );
     },
