@@ -134,7 +134,12 @@ async def check_server_key(
     fingerprint = handshake.fingerprint_of(shown.key)
     try:
         objection = await known_keys.objection(
-            key_name_of(target), fingerprint, proxy=proxy, task_id=task_id, fetch_others=fetch_others
+            key_name_of(target),
+            fingerprint,
+            key_type=handshake.type_of(shown.key),
+            proxy=proxy,
+            task_id=task_id,
+            fetch_others=fetch_others,
         )
     except AriaClusterError as error:
         reason = message("failure.server_key_unsaved", host=host, error=error.message)

@@ -60,6 +60,12 @@ def fingerprint_of(key: bytes) -> str:
     return "SHA256:" + base64.b64encode(hashlib.sha256(key).digest()).decode().rstrip("=")
 
 
+def type_of(key: bytes) -> str:
+    """Return a key's type as OpenSSH shows it: `ECDSA`, `ED25519` or `RSA`; `SSH` for any other."""
+    name = _strings(key, 1)[0].upper()
+    return next((known for known in ("ECDSA", "ED25519", "RSA") if known.encode() in name), "SSH")
+
+
 def has_digest(key: bytes, expected: str) -> bool:
     """Return whether a key fits the value of aria2's option `ssh-host-key-md`, which is `TYPE=HEX`."""
     algorithm, _, digest = expected.lower().replace("-", "").partition("=")

@@ -64,6 +64,7 @@ class KnownKeys:
         server: str,
         fingerprint: str,
         *,
+        key_type: str,
         proxy: str,
         task_id: str,
         fetch_others: Callable[[], Awaitable[list[str]]],
@@ -75,6 +76,7 @@ class KnownKeys:
         Args:
             server: The result of `key_name_of`.
             fingerprint: That of the key which the server has used.
+            key_type: The type of that key, for the message.
             proxy: The proxy that the download has chosen itself, if any. It may lead to any machine, so a key that is learned
                 through it counts only for that proxy, and only while the server itself is unknown.
             task_id: The id of the download; empty for a listing.
@@ -97,7 +99,7 @@ class KnownKeys:
             if (known := self._keys_of(name)) is None:
                 return message("failure.server_key_unknown", server=server, fingerprint=fingerprint)
             if fingerprint not in known.fingerprints:
-                return message("failure.server_key_changed", server=server, fingerprint=fingerprint)
+                return message("failure.server_key_changed", server=server, fingerprint=fingerprint, type=key_type)
             return ""
 
     async def accept(self, link: str, fingerprints: Sequence[str]) -> ServerKeysResult:
@@ -108,14 +110,23 @@ class KnownKeys:
         if not 0 < len(fingerprints) <= MAX_FINGERPRINTS or not all(map(_FINGERPRINT.fullmatch, fingerprints)):
             raise InvalidInput("server_key.fingerprint", most=MAX_FINGERPRINTS, field="fingerprints")
         server = key_name_of(url)
-        state, accepted = self._replica.state, {(server, fingerprint) for fingerprint in fingerprints}
+        state = self._replica.state
 
-        async def stopped(task_ids: Iterable[str]) -> list[str]:
+        async def stopped(task_ids: Iterable[str]) -> dict[str, str]:
+            """Return the fingerprint of the server's key that has stopped each of these tasks, if any has."""
             tasks = (state.tasks.get(task_id) async for task_id in in_turns(list(task_ids)))
-            return [task.id async for task in tasks if task and refused_key(task) in accepted]
+            return {task.id: key[1] async for task in tasks if task and (key := refused_key(task)) and key[0] == server}
 
-        failed = await stopped(state.by_state[TaskState.FAILED].values())
-        syncs = sorted(set(await stopped(state.scheduled)) - set(failed))[: proposals.MAX_COMMANDS]
+        refused = await stopped([*state.by_state[TaskState.FAILED].values(), *state.scheduled])
+        # A server has several keys, and `ssh` shows another one than aria2 uses. Accepting that one would change nothing.
+        if refused and set(fingerprints).isdisjoint(refused.values()):
+            shown = sorted(set(refused.values()))[:MAX_FINGERPRINTS]
+            raise InvalidInput("server_key.other", server=server, shown=shown, field="fingerprints")
+        restarted = [state.tasks.get(task_id) for task_id, key in refused.items() if key in fingerprints]
+        failed = [task.id for task in restarted if task and task.state is TaskState.FAILED]
+        syncs = sorted(task.id for task in restarted if task and task.state is not TaskState.FAILED)[
+            : proposals.MAX_COMMANDS
+        ]
         keys = self._with_sender(tuple(fingerprints), "")
         await self._replica.change(AcceptServerKeys(server, keys, tuple(syncs)))
         outcomes = await self._replica.propose([Retry(task_id) for task_id in failed]) if failed else []

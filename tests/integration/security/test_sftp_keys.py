@@ -57,7 +57,8 @@ async def test_changed_key_gets_no_password_until_exactly_that_key_is_accepted(s
         assert f"ariacluster login {key['server']} --accept-key {fingerprint}" in preview["detail"]
 
         other = {"server": key["server"], "fingerprints": ["SHA256:" + "A" * 43]}
-        assert (await site.post("/server-keys", other, "PUT"))["restarted"] == 0
+        refusal = await site.post("/server-keys", other, "PUT")
+        assert refusal["detail_code"] == "server_key.other" and fingerprint in refusal["detail"]
         assert (await site.download(url=link))["refused_key"] == key
         assert await site.server.password_count() == passwords
 

@@ -34,7 +34,11 @@ async def is_refused(node: SiteNode, fingerprint: str, server: str = SERVER, tas
     async def no_others() -> list[str]:
         return []
 
-    return bool(await node.known_keys.objection(server, fingerprint, proxy="", task_id=task_id, fetch_others=no_others))
+    return bool(
+        await node.known_keys.objection(
+            server, fingerprint, key_type="RSA", proxy="", task_id=task_id, fetch_others=no_others
+        )
+    )
 
 
 @pytest.fixture
@@ -107,7 +111,7 @@ async def test_node_without_a_leader_keeps_its_keys_and_hands_them_over(
 
 
 def test_client_finds_the_key_in_the_error_of_a_listing() -> None:
-    refusal = message("failure.server_key_changed", server=SERVER, fingerprint=NEW)
+    refusal = message("failure.server_key_changed", server=SERVER, fingerprint=NEW, type="RSA")
     received = error_from(problem_of(ListingFailed("listing.failed", error=refusal)))
     assert refused_key_in(received.message) == (SERVER, NEW)
 
@@ -135,7 +139,7 @@ async def test_only_an_owner_of_an_open_cluster_accepts_a_key(
     site: ServedSite, api: ServedApi, client: NodeClient, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     [task_id] = await site.put("pending")
-    await site.fail(task_id, message("failure.server_key_changed", server=SERVER, fingerprint=NEW))
+    await site.fail(task_id, message("failure.server_key_changed", server=SERVER, fingerprint=NEW, type="RSA"))
     with pytest.raises(Forbidden):
         await client.accept_server_keys(SERVER, [NEW])
     monkeypatch.setenv("ARIACLUSTER_TOKEN", api.node.services.owner_token)

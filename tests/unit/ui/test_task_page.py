@@ -207,7 +207,7 @@ class TestPage:
         monkeypatch.setattr(Principal, "require_trust", lambda _: None)
         task_id, fingerprint = (await cluster.download("file")).id, "SHA256:" + "k" * 43
         await cluster.site.fail(
-            task_id, message("failure.server_key_changed", server="sftp://nas:22", fingerprint=fingerprint)
+            task_id, message("failure.server_key_changed", server="sftp://nas:22", fingerprint=fingerprint, type="RSA")
         )
         await open_task(visitor, await visitor.store.client.task(task_id))
         await visitor.emit(TaskDetail, "action", {"action": "accept_key"})
