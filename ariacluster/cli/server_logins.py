@@ -1,7 +1,10 @@
 """The part of `login` that is about servers: find the one that the user means, and change its remembered login or keys."""
 
+import asyncio
 import sys
-from collections.abc import Collection, Sequence
+import time
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import nullcontext
 
 import typer
 from rich.text import Text
@@ -11,13 +14,21 @@ from ariacluster.cli.prompt import ask_secret, confirm_or_exit
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.views.task_view import list_names
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.causes import Cause, causes_in
+from ariacluster.domain.causes import Cause, cause_of, causes_in
 from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, InvalidInput, Unauthorized
 from ariacluster.domain.url_parser import server_of, split
 from ariacluster.host.terminal import is_terminal, quote
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import ServerLogin, SettingsPatch, TaskFilter
 from ariacluster.protocol.task_resources import TaskResource
+
+VERDICT_TIMEOUT_S = 10.0
+"""Seconds that `login` waits for the server's first answer. After a refusal, a download pauses for some seconds."""
+
+POLL_INTERVAL_S = 0.2
+
+MAX_WATCHED = 100
+"""The most downloads that are watched for that answer, so that each look takes one request."""
 
 
 def named_server(names: Sequence[str]) -> str:
@@ -63,8 +74,7 @@ async def select_at_server(output: Output, client: NodeClient, server: str, yes:
 
     Downloads with mirrors elsewhere are left out, because those would get the login, too.
     """
-    candidates = client.each_matching(TaskFilter(status=["failed", "pending"], q=split(server).host))
-    tasks = [task async for task in candidates if task.lacks_login and task.servers == {server}]
+    tasks = [task async for task in _lacking_login(client, server) if task.servers == {server}]
     if not tasks:
         raise Conflict(
             f"No download from {server} needs a login now. To keep one for later downloads, add `--remember`."
@@ -85,22 +95,77 @@ async def check_may_remember(client: NodeClient) -> None:
         raise Forbidden("auth.admin_needed")
 
 
-async def change_login(
-    output: Output, client: NodeClient, server: str, login: ServerLogin | None, *, prints_json: bool = True
-) -> None:
-    """Remember a login for the server, and say so. None forgets its login, and an empty one retries it."""
-    output.arguments |= {"user": "--user", "headers": "--header"}
-    settings = await client.update_settings(SettingsPatch(logins={server: login}))
+async def change_login(output: Output, client: NodeClient, server: str, login: ServerLogin | None) -> None:
+    """Remember a login for the server, and say so. None forgets its login, and an empty one retries it.
+
+    Raises `Conflict` if the server refuses the login for a download that has waited for it.
+    """
+    waiting = await save_login(output, client, server, login)
     if login is None:
-        done = message("login.forgotten", server=server)
-    elif login == ServerLogin():
-        done = message("login.retried", server=server)
+        done = to_text(message("login.forgotten", server=server))
     else:
-        done = message("login.saved", server=server)
+        done = await await_verdict(output, client, server, waiting, is_retry=login == ServerLogin())
     if output.for_people:
-        output.sentence(Text(plain(to_text(done))))
-    elif prints_json:
-        output.document({"logins": settings.logins})
+        output.sentence(Text(plain(done)))
+    else:
+        output.document({"logins": (await client.settings()).logins})
+
+
+async def save_login(output: Output, client: NodeClient, server: str, login: ServerLogin | None) -> list[TaskResource]:
+    """Change the server's login like `change_login`, silently. Return the downloads that lacked it, as they were before."""
+    output.arguments |= {"user": "--user", "headers": "--header"}
+    waiting = [task async for task in _lacking_login(client, server) if server in task.login_servers]
+    await client.update_settings(SettingsPatch(logins={server: login}))
+    return waiting
+
+
+async def await_verdict(
+    output: Output, client: NodeClient, server: str, waiting: Sequence[TaskResource], *, is_retry: bool = False
+) -> str:
+    """Wait until one of the downloads from `save_login` has tried the login, and return the sentences that confirm it.
+
+    Raises `Conflict` if the server refuses it.
+    """
+    done = to_text(message("login.retried" if is_retry else "login.saved", server=server))
+    before = {task.id: task for task in waiting[:MAX_WATCHED]}
+    deadline = time.monotonic() + VERDICT_TIMEOUT_S
+    with output.err_console.status("Trying the login …", spinner="line") if output.live else nullcontext():
+        while True:
+            tasks = (await client.tasks_by_id(before)).values()
+            if refused := await refusals(client, server):
+                raise Conflict(refused[0])
+            if any(
+                task.status == "completed" or task.completed_bytes > before[task.id].completed_bytes for task in tasks
+            ):
+                return done
+            if all(task.status in ("failed", "paused", "canceled") for task in tasks):
+                break
+            if time.monotonic() >= deadline:
+                return f"{done} {to_text('login.undecided')}"
+            await asyncio.sleep(POLL_INTERVAL_S)
+    tried = [task for task in tasks if task.updated_at != before[task.id].updated_at]
+    # A download that has got the login as its own fails with it, without a refusal of the remembered one.
+    for task in tried:
+        if task.needs_login:
+            raise Conflict(f"The login is remembered, but {task.name} has failed with it. {task.error_message}")
+    return done if tried else f"{done} {to_text('login.untried')}"
+
+
+async def refusals(client: NodeClient, server: str = "") -> list[str]:
+    """Return the messages that servers have refused their remembered logins. `server` limits them to one."""
+    status = await client.status()
+    return [
+        message(code, **values)
+        for code, values in zip(status.problem_codes, status.problem_values, strict=True)
+        if cause_of(code) is Cause.LOGIN_WITHHELD and server in ("", values.get("server"))
+    ]
+
+
+async def _lacking_login(client: NodeClient, server: str) -> AsyncIterator[TaskResource]:
+    """Yield the downloads that need a login, and whose name or links contain the server's host."""
+    async for task in client.each_matching(TaskFilter(status=["failed", "pending"], q=split(server).host)):
+        if task.lacks_login:
+            yield task
 
 
 async def accept_keys(output: Output, client: NodeClient, server: str, fingerprints: list[str]) -> None:
@@ -119,6 +184,6 @@ def folder_advice(link: str, error: AriaClusterError) -> str:
     if not server or Cause.LOGIN_NEEDED not in causes or Cause.REDIRECT_FAILED in causes:
         return ""
     return (
-        f"Add the folder again as {server.replace('://', '://USER:PASSWORD@')}/…, or with `--header`. "
+        f"Add the link again as {server.replace('://', '://USER:PASSWORD@')}/…, or with `--header`. "
         f"A locked cluster can remember the login instead: `ariacluster login {quote(server)} --user NAME --remember`."
     )

@@ -252,6 +252,12 @@ def names_server(message: str) -> bool:
     return not _values_of(message).keys().isdisjoint({"host", "proxy"})
 
 
+def lacks_login(message: str) -> bool:
+    """Return whether a request has failed for lack of a login for its own server, and not for one that it was redirected to."""
+    causes = causes_in(message)
+    return Cause.LOGIN_WITHHELD in causes or (Cause.LOGIN_NEEDED in causes and Cause.REDIRECT_FAILED not in causes)
+
+
 def withheld_server(message: str) -> str:
     """Return the server whose remembered login is withheld, if the message says so; else an empty string."""
     return str(_values_of(message).get("server", "")) if cause_of(message) is Cause.LOGIN_WITHHELD else ""

@@ -72,7 +72,7 @@ class Trouble(StrEnum):
     HELD = "held"
     """The cluster has paused the task, and `Task.reason` says why."""
     CHOICE = "choice"
-    """The task waits until the user has chosen which files to get, such as those of a torrent."""
+    """The task waits until the user has decided what to get: which files of a torrent, or the folder behind a link."""
     OUTDATED = "outdated"
     """The task is a group that its regular syncs can't bring up to date, or a model whose update needs the user."""
 

@@ -67,8 +67,8 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
     """The size of the deleted files."""
     freed_on: list[str] = []
     """The names of the nodes on which files are deleted."""
-    ended_schedules: int = 0
-    """The number of removed folders that were synced at an interval."""
+    ended_schedules: list[str] = []
+    """The names of the removed folders that were synced at an interval. A dry run lists them, too."""
 
     @staticmethod
     def total(results: list["BulkResult"]) -> "BulkResult":
@@ -81,7 +81,7 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
             skipped_count=sum(result.skipped_count for result in results),
             freed_bytes=sum(result.freed_bytes for result in results),
             freed_on=sorted({name for result in results for name in result.freed_on}),
-            ended_schedules=sum(result.ended_schedules for result in results),
+            ended_schedules=[name for result in results for name in result.ended_schedules],
         )
 
 
@@ -427,8 +427,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """Why the download needs your attention, if it does.
 
     The values are `failed`, `login`, `lost` (its files), `no_target`, `no_node`, `no_path` (between two nodes), `no_room`,
-    `disk` (it can't be saved there), `no_server`, `held` (paused by the cluster), `choice` (of its files) and `outdated` (see
-    `group.sync`).
+    `disk` (it can't be saved there), `no_server`, `held` (paused by the cluster), `choice` (such as that of its files) and
+    `outdated` (see `group.sync`).
     """
     verifying: bool = False
     """Whether the download or its delivery only waits for a check of its files, such as that of a checksum.
@@ -457,6 +457,11 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     def lacks_login(self) -> bool:
         """Whether `trust` can help the task, because it has failed for lack of a login or waits for one."""
         return bool(self.needs_login or self.login_host or self.awaited_login)
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether the task is a group that is synced at an interval."""
+        return bool(self.group and self.group.sync and self.group.sync.every)
 
     @property
     def servers(self) -> set[str]:

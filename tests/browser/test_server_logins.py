@@ -66,10 +66,6 @@ async def arrives(path: Path) -> None:
 async def test_folder_gets_a_login_of_its_own_in_an_open_cluster(tab: Watched, node: Node, archive: Archive) -> None:
     page = await tab.open("/downloads?add=")
     await page.locator("textarea[name=text]").fill(f"{archive.url}/photos/")
-    # Without a login, the node can't tell that this is a folder.
-    is_folder = page.get_by_label("Download as a folder")
-    await expect(is_folder).not_to_be_checked()
-    await is_folder.check()
     await click(page, "Enter login")
     await expect(page.get_by_label("Remember for all downloads")).to_be_disabled()
     await enter(page, "first")
@@ -99,6 +95,10 @@ async def test_login_is_remembered_renewed_retried_and_forgotten(tab: Watched, n
         archive.password = "second"
         await tab.open(f"/downloads/{await add('two.bin')}")
         await expect(page.locator(".ac-problem")).to_contain_text("has refused")
+        waiting = page.url
+        await tab.open("/downloads?show=attention")
+        await expect(page.locator(".ac-empty")).to_contain_text("has refused")
+        await tab.open(waiting.removeprefix(tab.url))
         await click(page, "Enter login")
         await expect(page.locator("main")).not_to_contain_text("ariacluster login")
         await expect(page.get_by_label("Remember for all downloads")).to_be_checked()

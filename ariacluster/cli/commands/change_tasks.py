@@ -18,6 +18,7 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
+from ariacluster.cli.safe_text import plain
 from ariacluster.cli.task_options import (
     ARGUMENTS,
     FOLDERS,
@@ -549,8 +550,7 @@ async def login(
         if remember and targets:
             server = server_logins.common_server([await client.task(task_id) for task_id in targets])
         entered = server_logins.ask_login(user if targets else "", header or [])
-        if remember and targets:
-            await server_logins.change_login(output, client, server, entered, prints_json=False)
+        waiting = await server_logins.save_login(output, client, server, entered) if remember and targets else []
         request = TrustRequest(hosts=hosts or [], user=user, password=entered.password, headers=entered.headers)
 
         async def give_login(task_id: str) -> TaskResource:
@@ -559,7 +559,12 @@ async def login(
                 return task
             return await client.trust(task_id, request)
 
-        return await _change_each(output, targets, give_login, ARGUMENTS | {"user": "--user", "options": "--host"})
+        code = await _change_each(output, targets, give_login, ARGUMENTS | {"user": "--user", "options": "--host"})
+        if remember and targets:
+            done = await server_logins.await_verdict(output, client, server, waiting)
+            if output.for_people:
+                output.sentence(Text(plain(done)))
+        return code
 
 
 async def _select_for_login(output: Output, client: NodeClient, selection: Selection, yes: bool) -> dict[str, str]:
@@ -608,8 +613,19 @@ async def _confirm_deletion(invocation: Invocation, refs: list[str]) -> list[str
     if all(task.spared_keepers for task in tasks):
         spared = sorted({name for task in tasks for name in task.spared_keepers})
         question = f"Delete the files on this node? While it works on its own, those on {', '.join(spared)} stay."
-    confirm_or_exit(invocation.output, [_line_for(task) for task in tasks], question, yes=False)
+    lines = [_line_for(task) for task in tasks] + _schedule_warnings([task.name for task in tasks if task.is_synced])
+    confirm_or_exit(invocation.output, lines, question, yes=False)
     return [task.id for task in tasks]
+
+
+def _schedule_warnings(names: list[str]) -> list[str]:
+    """Return the warning that these folders will no longer be synced; none if there are no names."""
+    return [f"This ends the automatic sync (`--every`) of {_list_folders(names)}."] if names else []
+
+
+def _list_folders(names: list[str]) -> str:
+    rest = f" and {format_count(len(names) - MAX_SHOWN)} more" if len(names) > MAX_SHOWN else ""
+    return ", ".join(names[:MAX_SHOWN]) + rest
 
 
 def _question(action: Action, selection: str, freed_bytes: int) -> str:
@@ -648,8 +664,9 @@ async def _bulk_action(
         if parts and not yes:
             selection = describe_selected(sum(len(part.ids) for part in parts), description)
             names = await _lines_for_question(client, parts) if action in (CANCEL, REMOVE, DELETE) else []
+            names += _schedule_warnings(preview.ended_schedules)
             confirm_or_exit(output, names, _question(action, selection, preview.freed_bytes), yes)
-        spared = replace(preview, done_count=0, done=[], freed_bytes=0, freed_on=[])
+        spared = replace(preview, done_count=0, done=[], freed_bytes=0, freed_on=[], ended_schedules=[])
         result = BulkResult.total([spared, await _send_parts(output, client, action, parts, changes)])
         refused_ids = [item.id for item in result.refused[:MAX_SHOWN] if item.id]
         refused = await client.tasks_by_id(refused_ids) if refused_ids and output.for_people else {}
@@ -707,8 +724,8 @@ def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResul
         if action.name == "remove" and result.done_count:
             output.note("Finished files stay where they are.")
         if result.ended_schedules:
-            folders = plural(result.ended_schedules, "folder")
-            output.note(f"This includes {folders} with `--every`, now no longer synced. To go on, add the link again.")
+            folders = _list_folders(result.ended_schedules)
+            output.note(f"Now no longer synced: {folders}. To go on, add the link again with `--every`.")
         arguments = EDIT_ARGUMENTS if action is EDIT else None
         for item in result.refused[:MAX_SHOWN]:
             if item.problem is not None:

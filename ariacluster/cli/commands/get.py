@@ -29,7 +29,7 @@ from ariacluster.domain.file_names import FOLDER_MARKER, exported_name, portable
 from ariacluster.host.files import delete, mark_as_downloaded, open_file, sync, try_lock
 from ariacluster.host.files import replace as replace_file
 from ariacluster.host.paths import valid_path
-from ariacluster.host.terminal import write_output
+from ariacluster.host.terminal import quote, write_output
 from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResource, TaskResource
 
 if TYPE_CHECKING:
@@ -174,6 +174,7 @@ async def _pages(
     own name. Raises `NotFound` if there is none.
     """
     listed_count, is_found = 0, False
+    namesake = ""
     async for page in client.file_pages(task.id):
         _check_available(page)
         listed_count += len(page.files)
@@ -191,9 +192,14 @@ async def _pages(
                 yield replace(page, files=files[:1], file_count=1), False
                 return
             yield replace(page, files=files), True
+        elif not namesake:
+            namesake = next((file.name for file in page.files if PurePosixPath(file.name).name == wanted.name), "")
     if not is_found:
+        path = f"{task.name}/{namesake.removeprefix(f'{task.name}/')}"
+        suggestion = f" Did you mean {quote(path)}?" if namesake else ""
         raise NotFound(
-            f"{task.name} has no file or folder {str(wanted)!r}. To see its files: ariacluster show {task.id} --files all"
+            f"{task.name} has no file or folder {str(wanted)!r}.{suggestion} "
+            f"To see its files: ariacluster show {task.id} --files all"
         )
 
 

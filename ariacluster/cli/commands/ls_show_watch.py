@@ -12,6 +12,7 @@ from rich.text import Text
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import watch_matching, watch_tasks
 from ariacluster.cli.safe_text import plain
+from ariacluster.cli.server_logins import refusals
 from ariacluster.cli.task_options import NodeOption, SearchOption, StateOption, TagOption, describe_filter, filter_of
 from ariacluster.cli.task_selection import Selection, first_tasks, for_each, print_json, select, with_selection
 from ariacluster.cli.typer_setup import Invocation, command
@@ -19,6 +20,8 @@ from ariacluster.cli.views.group_view import file_lines
 from ariacluster.cli.views.task_view import task_details, task_table
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.task import ATTENTION
+from ariacluster.messages import to_text
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.task_resources import FILE_STATES, LiveResource, TaskFileResource, TaskResource
@@ -92,8 +95,14 @@ async def ls(
             tasks, total = groups[:max_count], len(groups)
         elif total > len(tasks) and not (sort or everything):
             tasks, total = await first_tasks(client, matching, "", limit)
+        # A refused login needs attention once, so the downloads that wait for it are not in the list.
+        refused = await refusals(client) if output.for_people and ATTENTION in matching.status else []
     if not output.for_people:
         output.document(tasks)
+        return
+    for refusal in refused:
+        output.note(to_text(refusal))
+    if refused and not tasks:
         return
     if not tasks:
         description = ", ".join(filter(None, ["folders" if folders else "", describe_filter(matching)]))

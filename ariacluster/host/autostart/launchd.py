@@ -16,7 +16,7 @@ from types import MappingProxyType
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster.host import system_programs
-from ariacluster.host.autostart.node_service import Folders, Service, start_failure
+from ariacluster.host.autostart.node_service import NO_SERVICE_ADVICE, Folders, Service, start_failure
 from ariacluster.host.autostart.supervisor import POLL_S, STOP_TIMEOUT_S, Supervisor
 
 DAEMONS = Path("/Library/LaunchDaemons")
@@ -71,7 +71,7 @@ class LaunchDaemon(Service):
     def remove(self) -> None:
         self._refuse_root("remove")
         if not self._file.exists():
-            raise StartFailed(f"No service is installed at {self._file}.")
+            raise StartFailed(f"No service is installed at {self._file}. {NO_SERVICE_ADVICE}")
         _sudo("/bin/rm", str(self._file))
         self._unload()
 

@@ -8,6 +8,9 @@ from typing import NamedTuple
 
 from ariacluster.domain.errors import StartFailed
 
+NO_SERVICE_ADVICE = "If you have started the node with `ariacluster up`, stop it there with Ctrl-C."
+"""The advice for a user who wants to remove a service that is not installed."""
+
 
 class Folders(NamedTuple):
     """The folders to which a node writes."""

@@ -13,7 +13,7 @@ import psutil
 
 from ariacluster.domain.errors import ConfigError, StartFailed
 from ariacluster.host import system_programs
-from ariacluster.host.autostart.node_service import Folders, Service, start_failure
+from ariacluster.host.autostart.node_service import NO_SERVICE_ADVICE, Folders, Service, start_failure
 
 NAME = "ariacluster.service"
 
@@ -94,8 +94,12 @@ class _Unit(Service):
 
     def remove(self) -> None:
         if not self.unit.exists():
-            other = "a user's service, run this without sudo" if self.is_system else "the system service, use sudo"
-            raise StartFailed(f"No service is installed at {self.unit}. To remove {other}.")
+            advice = NO_SERVICE_ADVICE
+            if self.is_system:
+                advice = f"To remove a user's service, run this without sudo. {advice}"
+            elif SystemService.unit.exists():
+                advice = "To remove the system service, use sudo."
+            raise StartFailed(f"No service is installed at {self.unit}. {advice}")
         self._systemctl("disable", "--now", NAME)
         self.unit.unlink()
         self._systemctl("daemon-reload")

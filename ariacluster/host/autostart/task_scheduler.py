@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster.host import system_programs
-from ariacluster.host.autostart.node_service import Folders, Service, start_failure
+from ariacluster.host.autostart.node_service import NO_SERVICE_ADVICE, Folders, Service, start_failure
 from ariacluster.host.autostart.supervisor import Supervisor
 
 TEMPLATE = """<?xml version="1.0" encoding="UTF-16"?>
@@ -73,7 +73,9 @@ class LogonTask(Service):
         try:
             self._schtasks("/Query")
         except StartFailed:
-            raise StartFailed(f"No service is installed: Task Scheduler has no task {self._name!r}.") from None
+            raise StartFailed(
+                f"No service is installed: Task Scheduler has no task {self._name!r}. {NO_SERVICE_ADVICE}"
+            ) from None
         self._schtasks("/Delete", "/F")
 
     def notes(self) -> list[str]:

@@ -8,7 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ariacluster.domain.causes import Cause, causes_in
+from ariacluster.domain.causes import Cause, causes_in, lacks_login
 from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.task_spec import TaskSpec
@@ -146,12 +146,18 @@ async def _recognize(walk: Walk) -> Source:
 async def _detect(walk: Walk) -> Source:
     """Return the function that lists a link if it clearly is a folder, or raise `NotAFolder`.
 
-    A link that seems to be a file gets no GET, because it may work only once.
+    A link that seems to be a file gets no GET, because it may work only once. If the link ends in `/` and its server wants a
+    login, raise that error: the link is probably a folder, and a download that was added as a file can't become one.
     """
-    with suppress(GatewayError, TimeoutError):
+    try:
         async with asyncio.timeout(DETECT_TIMEOUT_S):
             if source := await _as_clear_folder(walk):
                 return source
+    except TimeoutError:
+        pass
+    except GatewayError as error:
+        if lacks_login(error.message) and split(walk.link).path.endswith("/"):
+            raise
     raise NotAFolder("listing.no_folder")
 
 
@@ -166,7 +172,9 @@ async def _as_clear_folder(walk: Walk) -> Source | None:
     except GatewayError as error:
         if _may_be_prefix(error):
             return await _as_webdav(walk) or await _as_s3(walk)
-        return await _as_webdav(walk) if error.status in (405, 501) else None
+        if error.status in (405, 501):
+            return await _as_webdav(walk)
+        raise
     response.close()
     is_page = media_type_of(response.headers) in _FOLDER_TYPES
     if "Content-Disposition" in response.headers or (response.extent.size and not is_page):

@@ -18,7 +18,7 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
     by_code,
 )
-from ariacluster.domain.task import DOWNLOADED, FINAL, Task, TaskState
+from ariacluster.domain.task import DOWNLOADED, FINAL, Task, TaskState, name_of
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.routes import DESTRUCTIVE_ACTIONS, TASK_BULK_ACTIONS
@@ -136,6 +136,7 @@ class BulkActions:
         if request.dry_run or request.action not in COMMANDS:
             for task_id in found:
                 self._replica.check_own(task_id)
+        scheduled = self._scheduled_names() if request.action in ("remove", "delete") else {}
         if request.dry_run:
             return BulkResult(
                 done_count=len(found),
@@ -145,8 +146,8 @@ class BulkActions:
                 skipped_count=skipped_count,
                 freed_bytes=freed_bytes,
                 freed_on=freed_on,
+                ended_schedules=[scheduled[task_id] for task_id in found if task_id in scheduled],
             )
-        scheduled = set(self._replica.state.scheduled) if request.action in ("remove", "delete") else set()
         task_ids = iter(found)
         while chunk := list(islice(task_ids, CHUNK_SIZE)):
             with self._task_actions.deleting_from(sizes.keys()), _reporting_partial(has_changed=bool(done)):
@@ -169,8 +170,13 @@ class BulkActions:
             skipped_count=skipped_count,
             freed_bytes=freed_bytes,
             freed_on=freed_on,
-            ended_schedules=len(scheduled.intersection(done)),
+            ended_schedules=[scheduled[task_id] for task_id in done if task_id in scheduled],
         )
+
+    def _scheduled_names(self) -> dict[str, str]:
+        """Return the names of the groups that are synced at an interval, by id."""
+        state = self._replica.state
+        return {task_id: name_of(state.tasks[task_id]) for task_id in state.scheduled}
 
     async def _suitable(self, request: BulkRequest, found: list[str]) -> list[str]:
         """Return those of the tasks that can take the request's kind of change."""

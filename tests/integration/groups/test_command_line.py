@@ -98,6 +98,7 @@ async def test_get_saves_one_file_or_subfolder_with_its_date(site: Site, tmp_pat
     task_id = (await site.node.get("/tasks/album"))[1]["id"]
     assert (await site.run("get", f"{task_id[:8]}/x/2020/b", "-O", "-")).out == "2"
     assert "--files all" in (await site.run("get", "album/x/20", "-O", str(tmp_path), code=1)).err
+    assert "album/x/2020/in/c?" in (await site.run("get", "album/c", "-O", str(tmp_path), code=1)).err
 
 
 @pytest.mark.slow
@@ -351,7 +352,9 @@ async def test_interval_is_set_shown_and_turned_off(site: Site) -> None:
     assert "every 1 d, replaces changed files" in shown
     assert "next check" in shown
     await site.run("add", site.publish("weekly", {"a.txt": "1"}), "--every", "7d", "--paused")
-    assert "no longer synced" in (await site.run("rm", "--search", "weekly", "--yes")).err
+    asked = await site.run("rm", "--search", "weekly", code=1)
+    assert "ends the automatic sync (`--every`) of weekly." in asked.out + asked.err
+    assert "no longer synced: weekly." in (await site.run("rm", "--search", "weekly", "--yes")).err
     await site.run("edit", "daily", "--every", "off")
     assert "next check" not in (await site.run("show", "daily")).out
     assert "Only a folder or model" in (await site.run("add", f"{link}a.txt", "--every", "1d", code=1)).err

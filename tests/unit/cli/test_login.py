@@ -1,5 +1,6 @@
 """`login` with a server's address, `--remember`, `--retry` and `--forget`, and the commands that show remembered logins."""
 
+import asyncio
 import io
 import json
 import re
@@ -8,6 +9,7 @@ import sys
 
 import pytest
 
+from ariacluster.cli import server_logins
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.settings import RememberedLogin
@@ -27,6 +29,7 @@ async def owner(client: NodeClient, api: ServedApi, monkeypatch: pytest.MonkeyPa
     owner = client.with_token(api.node.services.owner_token)
     await owner.lock(PASSWORD, (await owner.lock_plan()).confirm)
     monkeypatch.setenv("ARIACLUSTER_TOKEN", owner.token)
+    monkeypatch.setattr(server_logins, "VERDICT_TIMEOUT_S", 0)
     return owner
 
 
@@ -81,10 +84,12 @@ async def test_unclear_command_changes_nothing(run: Run, api: ServedApi, words: 
 
 async def test_login_is_remembered_listed_and_forgotten(site: ServedSite, run: Run, owner: NodeClient) -> None:
     ran = await run("login", f"{SERVER}:443/folder/file", *TOKEN, "--remember")
-    assert ran.code == 0 and "Everybody who may add downloads" in ran.out
+    assert ran.code == 0 and "Everybody who may add downloads" in ran.out and "first tried" in ran.out
     assert re.search(f"{SERVER} +header X-Token +in use", (await run("settings")).out)
     await refuse(site)
     assert re.search(f"{SERVER} .*refused", (await run("settings", "logins")).out)
+    listed = (await run("ls", "--status", "attention")).err
+    assert "has refused" in listed and "No matching" not in listed
     [shown] = json.loads((await run("settings", "-o", "json")).out)["logins"].values()
     assert (shown["secret"], shown["refused_link"]) == ("***", f"{SERVER}/file")
     assert json.loads((await run("login", SERVER, "--forget", "-o", "json")).out) == {"logins": {}}
@@ -119,10 +124,39 @@ async def test_named_download_gets_the_login_even_if_it_had_a_wrong_one(
     assert [task.secrets for task in site.tasks()[:2]] == [[], ["header X-Token"]]
 
 
-async def test_folder_that_needs_a_login_names_the_command(run: Run, api: ServedApi) -> None:
+@pytest.mark.parametrize("names_download", [False, True])
+@pytest.mark.parametrize("is_refused", [False, True])
+async def test_remembering_waits_for_the_answer_of_the_server(
+    site: ServedSite,
+    run: Run,
+    owner: NodeClient,
+    monkeypatch: pytest.MonkeyPatch,
+    names_download: bool,
+    is_refused: bool,
+) -> None:
+    task = await without_login(site, f"{SERVER}/file")
+    monkeypatch.setattr(server_logins, "VERDICT_TIMEOUT_S", 30)
+    has_looked, look = asyncio.Event(), server_logins.refusals
+
+    async def look_and_tell(client: NodeClient, server: str) -> list[str]:
+        found = await look(client, server)
+        has_looked.set()
+        return found
+
+    monkeypatch.setattr(server_logins, "refusals", look_and_tell)
+    command = asyncio.ensure_future(run("login", task if names_download else SERVER, *TOKEN, "--remember"))
+    await has_looked.wait()
+    await (refuse(site) if is_refused else site.download(task, 1, 2))
+    ran = await command
+    assert (ran.code, "has refused" in ran.err, "is remembered" in ran.out) == (is_refused, is_refused, not is_refused)
+    assert "not answered" not in ran.out and "first tried" not in ran.out
+
+
+@pytest.mark.parametrize("options", [(), ("--recursive",)])
+async def test_folder_that_needs_a_login_names_the_command(run: Run, api: ServedApi, options: tuple[str, ...]) -> None:
     refusal = message("failure.status", host="a.example", status=401, error="failure.login")
     api.faults_in_reads, api.faults = False, [ListingFailed("listing.failed", error=refusal)]
-    ran = await run("add", "--recursive", f"{SERVER}/photos/")
+    ran = await run("add", *options, f"{SERVER}/photos/")
     assert ran.code == 1 and f"`ariacluster login {SERVER} --user NAME --remember`" in ran.err
 
 

@@ -84,4 +84,18 @@ def test_sudo_is_refused_on_macos_before_root_owns_a_file(
 def test_remove_without_a_service_fails(tmp_path: Path, capsys: pytest.CaptureFixture[str], system: str) -> None:
     with pretending(system, tmp_path):
         assert main(["service", "remove"]) == 1
-    assert "No service is installed" in capsys.readouterr().err
+    error = capsys.readouterr().err
+    assert "No service is installed" in error and "Ctrl-C" in error
+
+
+@pytest.mark.parametrize("has_system_service", [False, True])
+def test_remove_suggests_sudo_only_for_a_system_service(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], has_system_service: bool
+) -> None:
+    for name in ("HOME", "XDG_CONFIG_HOME"):
+        monkeypatch.setenv(name, str(tmp_path))
+    monkeypatch.setattr("os.geteuid", lambda: 1000)
+    monkeypatch.setattr(systemd.SystemService, "unit", tmp_path if has_system_service else tmp_path / "missing")
+    assert main(["service", "remove"]) == 1
+    error = capsys.readouterr().err
+    assert ("use sudo" in error, "Ctrl-C" in error) == (has_system_service, not has_system_service)

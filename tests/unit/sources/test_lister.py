@@ -601,6 +601,11 @@ async def test_detection_does_not_get_a_file(page: Response) -> None:
         await listed(script, detect=True)
 
 
+async def test_detection_reports_a_missing_login() -> None:
+    with pytest.raises(ListingFailed, match="requires a login"):
+        await listed(lambda _: Response(401), detect=True)
+
+
 async def test_web_page_is_a_folder_only_on_request() -> None:
     script = site({"/d/": Response(200, HTML, b'<title>Downloads</title><a href="a.zip">')})
     with pytest.raises(NotAFolder):

@@ -110,6 +110,7 @@ class OneTask(NamedTuple):
             deletable_bytes=task.stored_bytes,
             deletable=self,
             nodes=[] if task.spared_keepers else holders,
+            warnings=_schedule_warnings([task.name] if task.is_synced and action != "cancel" else []),
         )
 
     def _text_variant(self, action: str) -> str:
@@ -194,11 +195,13 @@ class ManyTasks(NamedTuple):
         """Return the question before a removal from the list. A dry run tells which files could be deleted, too."""
         deletable, preview = await store.client.preview_action("delete", self.filters)
         question = self._question("remove", self.number, deletable, preview)
-        if (
-            not preview.freed_bytes
-        ):  # The dialog has no checkbox for deleting files, so a warning about them is useless.
-            return question
-        return question._replace(warnings=_refusal_warnings(preview))
+        removal = preview
+        if preview.refused_count:  # A removal also takes the downloads that a deletion spares.
+            _, removal = await store.client.preview_action("remove", self.filters)
+        warnings = _schedule_warnings(removal.ended_schedules)
+        if preview.freed_bytes:  # Otherwise, the dialog has no checkbox for deleting files.
+            warnings += _refusal_warnings(preview)
+        return question._replace(warnings=warnings)
 
     async def _confirm_deletion(self, store: Store) -> Confirmation | NothingToDelete:
         """Return the question before files are deleted. It counts only the downloads that a dry run has accepted."""
@@ -210,7 +213,7 @@ class ManyTasks(NamedTuple):
         text = question.text
         if preview.freed_on:
             text = f"{t('tasks.ask.delete.nodes', nodes=preview.freed_on)} {text}"
-        return question._replace(text=text, warnings=warnings)
+        return question._replace(text=text, warnings=_schedule_warnings(preview.ended_schedules) + warnings)
 
     def _question(self, action: str, count: int, deletable: Sequence[TaskFilter], preview: BulkResult) -> Confirmation:
         """Return the question about `count` downloads. The last two arguments are the result of `preview_action`."""
@@ -230,6 +233,11 @@ class ManyTasks(NamedTuple):
 def _refusal_warnings(preview: BulkResult) -> list[str]:
     """Return a warning with the number of downloads whose files the node refuses to delete; none if it refuses none."""
     return [t("tasks.ask.spared", n=preview.refused_count)] if preview.refused_count else []
+
+
+def _schedule_warnings(names: list[str]) -> list[str]:
+    """Return the warning that these folders will no longer be synced; none if there are no names."""
+    return [t("tasks.ask.ends_sync", names=names)] if names else []
 
 
 async def _do_nothing() -> None:

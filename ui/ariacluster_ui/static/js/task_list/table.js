@@ -11,6 +11,7 @@ import {
   showToast,
   state,
   t,
+  translate,
   url,
 } from "ariacluster";
 import { ContextMenu } from "ariacluster/controls/context_menu.js";
@@ -188,6 +189,9 @@ export default {
       return shortened(this.itemsOf(this.actionsOf(task), fileActions, task));
     },
     // The ids of the downloads whose target node is missing. A retry doesn't help them, so the list offers "Save to".
+    // A refused login needs attention once, so the downloads that wait for it are not in the list.
+    refusedLogins: () =>
+      (state.summary.problems || []).filter(({ setting }) => setting === "logins").map(({ text }) => translate(text)),
     withoutTarget: ({ rows }) => rows.filter((task) => task.attention === "no_target").map((task) => task.id),
   },
   watch: {
@@ -488,6 +492,7 @@ export default {
       @select="select(task.id, $event)" @action="run($event, [task.id])" @tag="changeView({tag: $event})" @menu="openMenuBelow(task, $event)" @click="onClick(task, $event)" @contextmenu="onContextMenu(task, $event)" @pointerdown="onPointerDown(task, $event)" @focusin="current = task.id"/></template>
   </div>
   <div v-if="error" class="ac-empty" role="alert"><Icon name="circle-alert"/><b>{{ t('tasks.load_failed') }}</b><p>{{ error }}</p><div class="ac-empty-actions"><button type="button" class="ac-button" @click="requestView">{{ t('tasks.try_again') }}</button><button v-if="filtered" type="button" class="ac-button ac-subtle" @click="clearFilter">{{ t('filter.clear') }}</button></div></div>
+  <div v-else-if="loaded && !rows.length && show === 'attention' && refusedLogins.length" class="ac-empty"><Icon name="triangle-alert"/><b>{{ t('tasks.login_refused') }}</b><p v-for="text in refusedLogins" :key="text">{{ text }}</p></div>
   <div v-else-if="loaded && !rows.length && filtered" class="ac-empty"><Icon name="search"/><b>{{ search ? t('tasks.no_match_for', {q: search}) : t('tasks.no_match') }}</b><p>{{ t('tasks.no_match_text') }}</p><button type="button" class="ac-button" @click="clearFilter">{{ t('filter.clear') }}</button></div>
   <div v-else-if="loaded && !rows.length && state.summary.tasks_total" class="ac-empty"><Icon :name="(icons[show] || icons[tabs[show][0]])?.[0] || 'inbox'"/><b>{{ t('tasks.none.' + show) }}</b><p>{{ t('tasks.none.' + show + '.text') }}</p></div>
   <div v-else-if="loaded && !rows.length" class="ac-empty"><Icon name="download"/><b>{{ t('fastest.empty') }}</b><p>{{ t('fastest.empty_text') }}</p><code class="ac-code">{{ t('fastest.command') }}</code></div>
