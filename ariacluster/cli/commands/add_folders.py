@@ -26,7 +26,7 @@ from ariacluster.cli.views.group_view import (
 from ariacluster.client.address import URL_VARIABLE
 from ariacluster.client.client import NodeClient
 from ariacluster.domain import folder_links
-from ariacluster.domain.causes import Cause, cause_of, lacks_login
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotAFolder, NotEnoughSpace
 from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.hub_links import is_hub_link
@@ -165,8 +165,6 @@ class GroupAdder:
             with listing_spinner(self.output):
                 return await client.preview_group(replace(request, detect=True))
         except AriaClusterError as error:
-            if lacks_login(error.message):
-                raise  # With the login, the next `add` can tell whether the link is a folder or a file.
             # After a server error, the link is added as a single file. If it is a folder, that download reports so later.
             if isinstance(error, NotAFolder) or error.status >= 500:
                 return None
