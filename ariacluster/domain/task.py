@@ -373,6 +373,11 @@ class Provenance(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_o
 
     The check happens only once, unless the spec is changed in an open cluster again.
     """
+    plain_link_node: str = ""
+    """For a task with one plain link: the node whose owner has added it while the cluster was open.
+
+    Such a task can do no harm by itself, so it stays trusted if that node is removed. But it then gets no remembered login.
+    """
 
 
 MAX_BITFIELD_BYTES = 4096

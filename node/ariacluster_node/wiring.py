@@ -577,7 +577,14 @@ class Wiring:
             peer_client,
         )
         self.submissions = Submissions(
-            replica, local_node, clock, self.credentials, self.documents, self.task_files.refresh, localhost_permits
+            replica,
+            local_node,
+            clock,
+            self.credentials,
+            self.documents,
+            self.task_files.refresh,
+            localhost_permits,
+            self.logins,
         )
         downloaded = DownloadedFiles(replica, self.listings, self.task_files)
         self.moved_files: MovedFiles = MovedFiles(downloaded, clock)

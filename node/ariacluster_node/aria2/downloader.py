@@ -19,6 +19,7 @@ from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
 from ariacluster_node.aria2.file_lists import adapt_to_disk, prepare_seeding, running_files
+from ariacluster_node.aria2.ftp_logins import judge_ftp_login
 from ariacluster_node.aria2.gateway_jobs import GatewayJob
 from ariacluster_node.aria2.interface import (
     Aria2Limits,
@@ -32,7 +33,6 @@ from ariacluster_node.aria2.interface import (
     Job,
 )
 from ariacluster_node.aria2.linked_documents import Ended, Fault, Verdict, check_completed, fault_of_empty
-from ariacluster_node.aria2.login_refusals import judge_login
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.running_checksum import RunningChecksum
@@ -262,6 +262,7 @@ class Aria2Downloader(Downloader):
             job.options,
             job.local_servers,
             may_use_logins=job.may_use_logins,
+            folder_link=job.folder_spec.urls[0] if job.folder_spec else "",
         )
         if job.folder_spec:
             session.cookies = self._network.group_cookies.of(job.folder_spec)
@@ -426,7 +427,7 @@ class Aria2Downloader(Downloader):
                 downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
         for gid in downloads.keys() & self._running.keys():
             with self._guard(gid):
-                downloads[gid] = judge_login(self._running[gid].job, self._running[gid].gateway, downloads[gid])
+                downloads[gid] = judge_ftp_login(self._running[gid].gateway, downloads[gid])
         return downloads
 
     @contextlib.contextmanager

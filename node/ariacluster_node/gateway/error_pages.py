@@ -254,11 +254,6 @@ def find_obstacle(link: str, address: str, page: str) -> Obstacle | None:
     return _obstacle_in(page) or (Obstacle.CONFIRMATION if is_download and _FORM.search(page) else None)
 
 
-def leads_to_login(link: str, address: str) -> bool:
-    """Return whether `address`, the URL of a page to which `link` has redirected, alone shows that it is a login page."""
-    return find_obstacle(link, address, "") is Obstacle.LOGIN and not _obstacle_at(split(link).path)
-
-
 def _obstacle_after_redirect(asked: Url, reached: Url, page: str, has_little_text: bool) -> Obstacle | None:
     """Return whether the page to which a link has redirected asks for a login or a confirmation; else None.
 

@@ -86,6 +86,8 @@ class GatewayError(Exception):
         """The time that the server asks to wait before the next request, in ms; 0 if it doesn't."""
         self.is_redirected = False
         """Whether the request failed at the target of a redirect, and not at the link itself."""
+        self.is_logged_in = False
+        """Whether the failed request had a remembered login."""
 
 
 class Redirected(GatewayError):

@@ -37,6 +37,9 @@ header."""
 
 _BLOCK_BYTES = 256 * 1024
 
+_READING_COMMANDS = frozenset({b"USER", b"PASS", b"TYPE", b"PWD", b"CWD", b"MDTM", b"SIZE", b"PASV", b"REST", b"RETR"})
+"""The FTP commands that aria2 sends through a proxy."""
+
 QUESTION_TIMEOUT_S = 10.0
 """The time for an SFTP server to name its other keys or its ways to log in. A download waits meanwhile."""
 
@@ -258,6 +261,9 @@ class _ControlConnection:
             self._is_safe_to_end.set_result(is_safe)
 
     async def _answer(self, verb: bytes, argument: bytes, command: bytes) -> FtpReply:
+        # aria2 decodes `%0D%0A` in a path, so a link could otherwise run any command with a login that its author doesn't know.
+        if verb not in _READING_COMMANDS or b"\r" in argument or b"\0" in argument:
+            raise GatewayError(retry.BAD_OPTION, "listing.ftp_line_break")
         if verb == b"PASV":
             return await self._enter_passive_mode()
         # The file's version is checked before REST, which aria2 always sends, because no command may come between REST

@@ -5,9 +5,8 @@ import base64
 import hashlib
 import re
 import zlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from functools import partial
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, aclosing, closing, suppress
 from typing import NamedTuple, Self
 from urllib.parse import quote, unquote_to_bytes
 
@@ -16,9 +15,11 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from ariacluster.credential_detection import is_trusted, public_headers, public_link, secrets_in_link
-from ariacluster.domain.aria2_options import TRUSTED_HOSTS
+from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
+from ariacluster.domain.causes import causes_in
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.pasted_links import clean_link
+from ariacluster.domain.task import FailureKind
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import check_link
 from ariacluster.domain.url_parser import PORTS, Url, server_of, split
@@ -27,7 +28,7 @@ from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
 from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES, Egress, OriginNetwork
 from ariacluster_node.gateway.cookies import Cookies
-from ariacluster_node.gateway.error_pages import HTML, leads_to_login
+from ariacluster_node.gateway.error_pages import HTML, PAGE_BYTES, Obstacle, decode_page, find_obstacle
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
     GatewayError,
@@ -39,7 +40,7 @@ from ariacluster_node.gateway.errors import (
 from ariacluster_node.gateway.lenient_http import LenientResponse
 from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.response_headers import Extent, extent_of, media_type_of, retry_after_of
-from ariacluster_node.logins.remembered import Login, has_cookie
+from ariacluster_node.logins.remembered import TRIAL_VALID_S, Login, has_cookie
 from ariacluster_node.state import retry
 from ariacluster_node.system.clock import Clock
 
@@ -195,7 +196,7 @@ class Response:
             # connection would look like the end of the file.
             self.extent, self._is_size_assumed = Extent(start, known_size - start, known_size), True
 
-    async def blocks(self) -> AsyncIterator[bytes]:
+    async def blocks(self) -> AsyncGenerator[bytes, None]:
         """Yield the body, exactly as long as `extent` says. Raises `GatewayError` if it breaks off."""
         left, block = self.extent.length, self._first
         while left != 0 and (block := block or await self._read()):
@@ -283,8 +284,8 @@ class _Server(NamedTuple):
 class OriginSession:
     """The HTTP client of one download, which keeps its headers, logins and cookies.
 
-    The download's secrets go only to the servers of `links`, and to the hosts that the task trusts. The other arguments
-    are as in `Job`.
+    The download's secrets go only to the servers of `links`, and to the hosts that the task trusts. `folder_link` is
+    that of the folder whose pages or files are requested, if any. The other arguments are as in `Job`.
     """
 
     def __init__(
@@ -297,6 +298,7 @@ class OriginSession:
         local_servers: tuple[str, ...],
         *,
         may_use_logins: bool = False,
+        folder_link: str = "",
     ) -> None:
         self.network, self.clock, self.links = network, clock, links
         self.options, self.local_servers = options, local_servers
@@ -322,6 +324,12 @@ class OriginSession:
         """The state of Digest authentication (RFC 7616), by the server that has asked for it and by login."""
         self._logins = network.logins if may_use_logins else None
         self._links_by_server = {server_of(link): link for link in links} if self._logins else {}
+        self._folder_link = folder_link
+        self._detours: set[str] = set()
+        """The addresses on the server of a remembered login to which another server has redirected."""
+        self._login_check = asyncio.Lock()
+        self._login_works_until = 0.0
+        """The loop time until which the last check of the remembered login counts, if it has passed."""
         self.sent_login: Login | None = None
         """The remembered login that the session has sent last, if any."""
         self.withheld: GatewayError | None = None
@@ -331,7 +339,14 @@ class OriginSession:
     def of(cls, network: OriginNetwork, clock: Clock, spec: TaskSpec, local_servers: tuple[str, ...]) -> Self:
         """Return a new session for a spec whose secrets are decrypted."""
         return cls(
-            network, clock, spec.urls, spec.headers, spec.options, local_servers, may_use_logins=spec.may_use_logins
+            network,
+            clock,
+            spec.urls,
+            spec.headers,
+            spec.options,
+            local_servers,
+            may_use_logins=spec.may_use_logins,
+            folder_link=spec.urls[0] if spec.group and spec.urls else "",
         )
 
     @property
@@ -354,10 +369,13 @@ class OriginSession:
     async def take_turn(self, login: Login) -> None:
         """Wait until the remembered login may be sent. Raises `GatewayError` if it may not. See `RememberedLogins`."""
         assert self._logins is not None
-        if reason := await self._logins.take_turn(login, is_protected=self.network.is_protected(login.server)):
-            self.withheld = GatewayError(retry.LOGIN_WITHHELD, reason)
-            raise self.withheld
+        self._raise_if(await self._logins.take_turn(login, is_protected=self.network.is_protected(login.server)))
         self.sent_login = login
+
+    def _raise_if(self, why_withheld: str) -> None:
+        if why_withheld:
+            self.withheld = GatewayError(retry.LOGIN_WITHHELD, why_withheld)
+            raise self.withheld
 
     def end_trial(self) -> None:
         """Let other requests send the `sent_login`, because its server has not refused it."""
@@ -394,20 +412,42 @@ class OriginSession:
             plain_hops: The number of redirects to follow before `headers` are sent.
             method: The HTTP method.
         """
-        url = address or link
+        url, login = address or link, self.login_for(link)
+        if login is None or server_of(url) != login.server or url in self._detours:
+            return await self._follow_redirects(method, link, url, headers, plain_hops, None)
+        await self.take_turn(login)
+        with ExitStack() as on_error:
+            try:
+                response = await self._follow_redirects(method, link, url, headers, plain_hops, login)
+                on_error.callback(response.close)
+                # A site answers an expired token or cookie with its login page.
+                if not login.user and media_type_of(response.headers) in HTML and self.options.get(KEEP_PAGE) != "true":
+                    await self._check_login(login, link, is_refused=False)
+            except GatewayError as error:
+                # Other methods only test whether the server knows WebDAV, for which it may want another login.
+                if method in ("GET", "HEAD") and error.is_logged_in and _may_ask_for(login, error):
+                    await self._check_login(login, link, is_refused=error.status == 401)
+                raise
+            finally:
+                self.end_trial()
+            on_error.pop_all()
+        return response
+
+    async def _follow_redirects(
+        self, method: str, link: str, url: str, headers: Mapping[str, str], plain_hops: int, login: Login | None
+    ) -> Response:
+        """Do the work of `get`, from `url` on. The remembered `login` is sent until a redirect leaves its server."""
         targets: list[str] = []
-        login = first_login = self.login_for(link)
+        login_server = login and login.server
         try:
             for redirects in range(MAX_REDIRECTS + 1):
-                # Once a redirect has left the server, another one chooses the address, even if it leads back.
-                if login and server_of(url) != login.server:
+                if server_of(url) != login_server:
                     login = None
-                send = partial(self._send_with, login) if login else self._send
-                raw = await send(method, link, url, headers if redirects >= plain_hops else {})
+                elif login is None:
+                    self._detours.add(url)
+                raw = await self._send(method, link, url, headers if redirects >= plain_hops else {}, remembered=login)
                 try:
                     if raw.status in SUCCESSES or (method, raw.status) == ("PROPFIND", 207):
-                        if first_login and media_type_of(raw.headers) in HTML and leads_to_login(link, url):
-                            raise self.refuse_login(first_login, link)
                         return Response(raw, url, targets)
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
                         raise self._refusal(link, url, raw, is_logged_in=login is not None)
@@ -420,12 +460,50 @@ class OriginSession:
                 targets.append(url)
             raise GatewayError(retry.REDIRECT_LOOP, "failure.redirects")
         except GatewayError as error:
-            if error is self.withheld:
-                raise
-            error.is_redirected = url != link
+            error.is_redirected, error.is_logged_in = url != link, login is not None
             if name_of_server(url) != name_of_server(link):
                 error.message = message("failure.redirected", error=error.message, host=name_of_server(link))
             raise
+
+    async def _check_login(self, login: Login, link: str, *, is_refused: bool) -> None:
+        """Raise `GatewayError` if the remembered login has stopped working, as the response for `link` suggests.
+
+        One file or subfolder may be closed to this user, so a folder's own link decides. `is_refused` says that the response
+        had status 401. Then the login counts as refused, unless it is what opens that folder.
+        """
+        assert self._logins is not None
+        root = self._folder_link or link
+        if is_refused:
+            self._logins.begin_trial(login)
+        async with self._login_check:
+            self._raise_if(self._logins.why_withheld(login))
+            if is_refused:
+                has_proof = root != link and await self._asks_for_login(root, login, sends_it=False)
+                works = has_proof and not await self._asks_for_login(root, login, sends_it=True)
+            elif loop_time() < self._login_works_until:
+                return
+            else:
+                works = not await self._asks_for_login(root, login, sends_it=True)
+            if not works:
+                raise self.refuse_login(login, link)
+            self._login_works_until = loop_time() + TRIAL_VALID_S
+
+    async def _asks_for_login(self, link: str, login: Login, *, sends_it: bool) -> bool:
+        """Request a link, and return whether the server answers as it does to a visitor who is not logged in."""
+        page = b""
+        try:
+            with closing(
+                await self._follow_redirects("GET", link, link, {}, 0, login if sends_it else None)
+            ) as response:
+                if media_type_of(response.headers) not in HTML:
+                    return False
+                async with aclosing(response.blocks()) as blocks:
+                    async for block in blocks:
+                        if len(page := page + block) >= PAGE_BYTES:
+                            break
+        except GatewayError as error:
+            return _may_ask_for(login, error)
+        return await asyncio.to_thread(lambda: find_obstacle(link, response.url, decode_page(page)) is Obstacle.LOGIN)
 
     async def send(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> aiohttp.ClientResponse:
         """Send one request for the first link, and return the response whatever its status. Raises `GatewayError`."""
@@ -455,25 +533,10 @@ class OriginSession:
             reason = message("failure.login_host" if can_be_trusted else "failure.login_plain", host=host)
             return GatewayError(retry.LOGIN_FAILED, reason, status=401)
         is_remembered = self.network.logins is not None and self.network.logins.find(url) is not None
-        if raw.status == 401 and is_remembered and not (is_logged_in or has_login):
+        if raw.status == 401 and is_remembered and not is_logged_in:
             return GatewayError(retry.LOGIN_FAILED, message("failure.login_not_sent", host=host), status=401)
         retry_after = retry_after_of(raw.headers, self.clock.now())
         return status_error(raw.status, host, retry_after, raw.headers.get("X-Error-Code", ""))
-
-    async def _send_with(
-        self, login: Login, method: str, link: str, url: str, extra: Mapping[str, str]
-    ) -> aiohttp.ClientResponse:
-        """Send one request with a remembered login. Raises `GatewayError` if that is withheld or refused."""
-        await self.take_turn(login)
-        try:
-            raw = await self._send(method, link, url, extra, remembered=login)
-            # Other methods only test whether the server knows WebDAV, for which it may want another login.
-            if raw.status == 401 and method in ("GET", "HEAD"):
-                raw.release()
-                raise self.refuse_login(login, url)
-            return raw
-        finally:
-            self.end_trial()
 
     async def _send(
         self,
@@ -493,18 +556,16 @@ class OriginSession:
         try:
             start, rest = _cut(url)
             server = self._server_at(start, self._referer(link, url))
-            if remembered:
-                server = server._replace(headers=_with_lines(server.headers, remembered.headers))
             parsed = URL(f"{server.origin}{_escape(rest.partition('#')[0])}", encoded=True)
             egress = self.network.egress_for(server.target, self.options, self.local_servers)
-            headers = self._headers(server, parsed, extra, cookies)
+            headers = self._headers(server, parsed, extra, cookies, remembered)
             raw = await self._request(egress, method, parsed, headers, login, cookies, body)
             is_digest = raw.status == 401 and raw.headers.get("WWW-Authenticate", "").lower().startswith("digest")
             if is_digest and login and not raw.request_info.headers.get("Authorization", "").startswith("Digest"):
                 raw.release()
                 user, _, password = login.decode(errors="replace").partition(":")
                 self._digests[parsed.origin(), login] = aiohttp.DigestAuthMiddleware(user, password)
-                headers = self._headers(server, parsed, extra, cookies)
+                headers = self._headers(server, parsed, extra, cookies, remembered)
                 raw = await self._request(egress, method, parsed, headers, login, cookies, body)
         except LIBRARY_ERRORS as error:
             raise translate(error, name_of_server(url), egress.proxy if egress else None) from None
@@ -585,9 +646,17 @@ class OriginSession:
                 headers.setdefault(name, value)
         return headers
 
-    def _headers(self, server: _Server, url: URL, extra: Mapping[str, str], cookies: Cookies) -> CIMultiDict[str]:
+    def _headers(
+        self, server: _Server, url: URL, extra: Mapping[str, str], cookies: Cookies, remembered: Login | None
+    ) -> CIMultiDict[str]:
         headers = server.headers.copy()
-        if cookies and (received := cookies.pairs_for(url, self.clock.now() / 1000)):
+        received = cookies.pairs_for(url, self.clock.now() / 1000) if cookies else []
+        if remembered:
+            headers.update(_parse_lines(remembered.headers))
+        elif self.sent_login:
+            # The server may have renewed a remembered cookie, and cookies also go to its other ports.
+            received = [pair for pair in received if pair.partition("=")[0] not in self.sent_login.cookie_names]
+        if received:
             names = {pair.partition("=")[0] for pair in received}
             entered = (pair.strip() for value in headers.popall("Cookie", []) for pair in value.split(";"))
             kept = [pair for pair in entered if pair and pair.partition("=")[0] not in names]
@@ -608,11 +677,11 @@ class OriginSession:
             yield OUTGOING, "1"
 
 
-def _with_lines(headers: CIMultiDict[str], lines: Sequence[str]) -> CIMultiDict[str]:
-    """Return a copy of the headers, in which these header lines replace those of the same names."""
-    merged = headers.copy()
-    merged.update(_parse_lines(lines))
-    return merged
+def _may_ask_for(login: Login, error: GatewayError) -> bool:
+    """Return whether an error has a status with which servers refuse this kind of login."""
+    # A rate limit and a gated model have status 403, too, but they come with a reason.
+    is_forbidden = error.status == 403 and error.kind is FailureKind.LINK and not causes_in(error.message)
+    return error.status == 401 or (is_forbidden and not login.user)
 
 
 def _parse_lines(lines: Sequence[str]) -> CIMultiDict[str]:

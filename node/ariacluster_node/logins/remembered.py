@@ -50,6 +50,12 @@ class Login(ServerLogin, frozen=True, kw_only=True):
         """The aria2 options that log in to an FTP or SFTP server."""
         return {"ftp-user": self.user, "ftp-passwd": self.password}
 
+    @property
+    def cookie_names(self) -> set[str]:
+        """The names of the cookies in `headers`."""
+        values = (line.partition(":")[2] for line in self.headers if has_cookie([line]))
+        return {pair.partition("=")[0].strip() for value in values for pair in value.split(";")}
+
     def suits(self, link: str, headers: Sequence[str], options: Mapping[str, str]) -> bool:
         """Return whether a request may get this login, because it brings no login of its own, and no key to trust."""
         names_other_user = decoded(split(link).login or "") not in ("", self.user)
@@ -119,16 +125,22 @@ class RememberedLogins:
         if not is_protected and await self._is_away():
             node = self._replica.state.name_of(self._replica.node_id)
             return message("login.away", server=login.server, node=node)
-        if reason := self._why_withheld(login):
+        if reason := self.why_withheld(login):
             return reason
         trial = self._trials.get(login.server)
         if trial is None or trial.login != login or trial.until <= loop_time():
-            self._trials[login.server] = _Trial(login, loop_time() + TRIAL_TIMEOUT_S)
+            self.begin_trial(login)
             return ""
         with suppress(TimeoutError):
             async with asyncio.timeout_at(trial.until):
                 await trial.has_ended.wait()
-        return self._why_withheld(login)
+        return self.why_withheld(login)
+
+    def begin_trial(self, login: Login) -> None:
+        """Make further requests with this login wait, unless they do already."""
+        trial = self._trials.get(login.server)
+        if trial is None or trial.login != login or trial.until <= loop_time() or trial.has_ended.is_set():
+            self._trials[login.server] = _Trial(login, loop_time() + TRIAL_TIMEOUT_S)
 
     def end_trial(self, login: Login) -> None:
         """Let the waiting requests go on, because one with this login has ended."""
@@ -139,12 +151,12 @@ class RememberedLogins:
 
     def refuse(self, login: Login, link: str) -> str:
         """Note that the server has refused the login for this link, and return the message for users."""
-        if not self._why_withheld(login):
+        if not self.why_withheld(login):
             log.warning("login refused", server=login.server)
             self._refusals[login.server] = RefuseLogin(login.server, login.saved_at, redact_url(link)[:MAX_TEXT_CHARS])
             self._wake()
         self.end_trial(login)
-        return self._why_withheld(login)
+        return self.why_withheld(login)
 
     async def run(self) -> None:
         """Report the refusals that the cluster doesn't know yet."""
@@ -164,7 +176,7 @@ class RememberedLogins:
         stored = self._stored.get(refusal.server)
         return stored is not None and stored.saved_at == refusal.saved_at and not stored.refused_link
 
-    def _why_withheld(self, login: Login) -> str:
+    def why_withheld(self, login: Login) -> str:
         """Return the message that the login was refused, replaced or forgotten; empty if it may still be sent."""
         stored, own = self._stored.get(login.server), self._refusals.get(login.server)
         if stored is None or stored.saved_at != login.saved_at:

@@ -6,7 +6,6 @@ Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides 
 import shlex
 from typing import NamedTuple
 
-from ariacluster.credential_detection import has_own_login
 from ariacluster.domain.causes import (
     Cause,
     cause_of,
@@ -220,8 +219,7 @@ def needs_login(task: Task) -> bool:
 
 def awaited_login(task: Task) -> str:
     """Return the server whose remembered login a pending task waits for; empty if there is none."""
-    server = withheld_server(task.reason) if task.state is TaskState.PENDING else ""
-    return "" if server and has_own_login(task.spec.headers, task.spec.options, counts_cookies=True) else server
+    return withheld_server(task.reason) if task.state is TaskState.PENDING else ""
 
 
 def refusal_message(server: str, login: RememberedLogin | None) -> str:

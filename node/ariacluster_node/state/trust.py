@@ -38,10 +38,8 @@ def with_sender(before: Task | None, task: Task, sender: Sender, *, is_locked: b
         task = _noted(task, has_replaced_links=True)
     if sender.is_anonymous:
         return as_anonymous(task)
-    # A new task with one plain link can do no harm, so the node that has received the request is not recorded. The task
-    # then stays trusted even if that node is later removed from the cluster.
     if before is None and len(task.spec.urls) == 1 and not task.is_group and not is_risky(task):
-        return task
+        return _noted(task, plain_link_node=sender.node)
     nodes = tuple(sorted({*_provenance_of(task).owner_nodes, sender.node}))
     return _noted(task, owner_nodes=nodes, is_reviewed=False)
 
@@ -56,6 +54,7 @@ def with_senders_of(task: Task, other: Task) -> Task:
         has_replaced_links=first.has_replaced_links or second.has_replaced_links,
         had_untrusted_route=first.had_untrusted_route or second.had_untrusted_route,
         is_reviewed=first.is_reviewed and second.is_reviewed,
+        plain_link_node=first.plain_link_node or second.plain_link_node,
     )
 
 
@@ -80,8 +79,9 @@ def is_unowned(task: Task, members: Container[str]) -> bool:
 
 
 def owner_nodes(task: Task) -> tuple[str, ...]:
-    """Return the ids of the nodes that must stay members for the task to count as an owner's; see `is_unowned`."""
-    return _provenance_of(task).owner_nodes
+    """Return the ids of all nodes whose owners have added or changed the task while the cluster was open."""
+    provenance = _provenance_of(task)
+    return tuple(filter(None, (*provenance.owner_nodes, provenance.plain_link_node)))
 
 
 def needs_review(task: Task, members: Container[str]) -> bool:
@@ -91,7 +91,8 @@ def needs_review(task: Task, members: Container[str]) -> bool:
 
 def may_use_logins(task: Task, members: Container[str]) -> bool:
     """Return whether the task gets remembered logins. The hub mirror's groups don't, because it may serve strangers."""
-    return not (is_unowned(task, members) or task.is_for_hub_mirror)
+    is_from_members = all(node in members for node in owner_nodes(task))
+    return is_from_members and not (is_unowned(task, members) or task.is_for_hub_mirror)
 
 
 def may_be_forged(group: Task, members: Container[str], *, is_locked: bool) -> bool:

@@ -25,7 +25,6 @@ from ariacluster.credential_detection import (
     with_trusted_hosts,
 )
 from ariacluster.domain import file_selection, task_validation
-from ariacluster.domain.causes import withheld_server
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
@@ -38,7 +37,7 @@ from ariacluster.domain.errors import (
     by_code,
 )
 from ariacluster.domain.hub_links import to_content_link
-from ariacluster.domain.task import Task, TaskState, name_of
+from ariacluster.domain.task import Task, name_of
 from ariacluster.domain.task_spec import (
     MAX_SYNC_INTERVAL_S,
     MIN_SYNC_INTERVAL_S,
@@ -55,13 +54,16 @@ from ariacluster.protocol.routes import MAX_BATCH
 from ariacluster.protocol.task_resources import BatchItem, BatchResult
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.access import ANONYMOUS
+from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_pin, check_target, resolve_here
 from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES
 from ariacluster_node.state.proposals import CREDENTIAL, IS_TRUSTED
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
+from ariacluster_node.state.retry import awaited_login
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.system.response_budget import ResponseBudget
@@ -116,6 +118,7 @@ class Submissions:
         documents: Documents,
         check_copies: Callable[[Task], Awaitable[None]],
         localhost_permits: LocalhostPermits | None = None,
+        logins: RememberedLogins | None = None,
     ) -> None:
         """Create the service.
 
@@ -123,6 +126,7 @@ class Submissions:
         None if links to this machine need no permission.
         """
         self._localhost_permits = localhost_permits
+        self._logins = logins
         self._replica = replica
         self._local_node = local_node
         self._clock = clock
@@ -297,7 +301,7 @@ class Submissions:
         await self._replica.change_current(command)
 
     async def trust(self, task: Task, request: TrustRequest) -> None:
-        """Give a new login to a task that has failed, or that waits for a remembered login.
+        """Give a new login to a task that has failed or waits for a remembered login, or to a group for its next sync.
 
         It may also be sent to the additional hosts that the request names.
         """
@@ -314,16 +318,28 @@ class Submissions:
 
         def command() -> Retry | Edit:
             current = self._replica.state.tasks.get(task.id, task)
-            spec = with_trusted_hosts(self.request_of(current), request.hosts, entered)
+            own_login = EMPTY_SPEC if self._gets_remembered(current, request) else entered
+            spec = with_trusted_hosts(self.request_of(current), request.hosts, own_login)
             _check_route(self.request_of(current), spec)
             task_validation.check_before_download(
                 task.id, msgspec.structs.replace(spec, urls=spec.urls or (PLACEHOLDER,))
             )
             task_validation.validate_size(spec)
-            change = Edit if current.state is TaskState.PENDING and withheld_server(current.reason) else Retry
+            must_restart = current.state in INACTIVE or not (current.is_group or awaited_login(current))
+            change = Retry if must_restart else Edit
             return change(task.id, self._credentials.encrypt(spec), spec_hash(current.spec))
 
         await self._replica.change_current(command)
+
+    def _gets_remembered(self, task: Task, request: TrustRequest) -> bool:
+        """Return whether the task needs no copy of this login, because it is the one that its requests would get anyway."""
+        # Anybody but an admin could use the answer to guess the remembered password.
+        if not (self._logins and IS_TRUSTED.get() and self._logins.spec_of(task).may_use_logins) or request.hosts:
+            return False
+        entered = request.user, request.password, request.headers
+        logins = [self._logins.find(url) for url in task.spec.urls]
+        is_same = all(login and (login.user, login.password, login.headers) == entered for login in logins)
+        return bool(logins) and is_same and has_same_route(task.spec, EMPTY_SPEC)
 
     # -- inside -------------------------------------------------------------------------------------------------
 

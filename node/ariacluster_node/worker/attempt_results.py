@@ -110,9 +110,8 @@ def waits_for_room(task: Task, error: NoRoom, needed: int, *, discard: bool = Fa
 
 
 def waits_for_login(task: Task, download: Download) -> Withdraw:
-    """Build the command that returns a task to the leader, because a remembered login is withheld. A login page is deleted."""
-    is_page = download.obstacle is Obstacle.LOGIN
-    return Withdraw(task.id, task.attempt, download.error_message, LOGIN_DELAY_MS, discard=is_page)
+    """Build the command that returns a task to the leader, because a remembered login is withheld."""
+    return Withdraw(task.id, task.attempt, download.error_message, LOGIN_DELAY_MS)
 
 
 def download_failed(task: Task, download: Download) -> Fail:

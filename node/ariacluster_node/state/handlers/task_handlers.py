@@ -72,6 +72,7 @@ from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
 from ariacluster_node.state.redownload import without_files
+from ariacluster_node.state.retry import awaited_login
 
 MAX_TASKS = 250_000
 """The most tasks that a cluster accepts, because every node keeps all of them in memory: about 2 KB each."""
@@ -529,6 +530,8 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         fields["not_before"] = _not_before(new.not_before, at)
     if file_handlers.request_of(old) != file_handlers.request_of(new):
         fields["source"] = ""
+        if awaited_login(task):  # The task may have a login of its own now.
+            fields["reason"] = ""
     # The download may have ended since the proposing node estimated its size.
     if command.size is not None and task.result is None:
         fields["size"] = max(0, command.size)
