@@ -555,7 +555,9 @@ async def login(
 
         async def give_login(task_id: str) -> TaskResource:
             # A download that may be a stranger's, or that has a wrong login of its own, doesn't get the remembered one.
-            if remember and (task := await client.task(task_id)).status != TaskState.FAILED:
+            # Such a single download has failed. A folder may be complete, and need the login for its next sync.
+            task = await client.task(task_id)
+            if remember and task.status != TaskState.FAILED and task.group is None:
                 return task
             return await client.trust(task_id, request)
 

@@ -472,19 +472,17 @@ class OriginSession:
         had status 401. Then the login counts as refused, unless it is what opens that folder.
         """
         assert self._logins is not None
+        if not is_refused and loop_time() < self._login_works_until:
+            return
         root = self._folder_link or link
-        if is_refused:
-            self._logins.begin_trial(login)
+        self._logins.begin_trial(login)
         async with self._login_check:
             self._raise_if(self._logins.why_withheld(login))
-            if is_refused:
-                has_proof = root != link and await self._asks_for_login(root, login, sends_it=False)
-                works = has_proof and not await self._asks_for_login(root, login, sends_it=True)
-            elif loop_time() < self._login_works_until:
-                return
-            else:
-                works = not await self._asks_for_login(root, login, sends_it=True)
-            if not works:
+            # The visitor has a session of its own, because this one may have earned a cookie with the login.
+            visitor = OriginSession(self.network, self.clock, [root], (), self.options, self.local_servers)
+            if is_refused and (root == link or not await visitor._asks_for_login(root, login, sends_it=False)):
+                raise self.refuse_login(login, link)
+            if await self._asks_for_login(root, login, sends_it=True):
                 raise self.refuse_login(login, link)
             self._login_works_until = loop_time() + TRIAL_VALID_S
 

@@ -20,6 +20,7 @@ from ariacluster.credential_detection import (
     check_inherited,
     has_same_route,
     restore_headers,
+    secret_fields,
     with_links,
     with_login,
     with_trusted_hosts,
@@ -37,7 +38,7 @@ from ariacluster.domain.errors import (
     by_code,
 )
 from ariacluster.domain.hub_links import to_content_link
-from ariacluster.domain.task import Task, name_of
+from ariacluster.domain.task import Task, TaskState, name_of
 from ariacluster.domain.task_spec import (
     MAX_SYNC_INTERVAL_S,
     MIN_SYNC_INTERVAL_S,
@@ -335,6 +336,9 @@ class Submissions:
         """Return whether the task needs no copy of this login, because it is the one that its requests would get anyway."""
         # Anybody but an admin could use the answer to guess the remembered password.
         if not (self._logins and IS_TRUSTED.get() and self._logins.spec_of(task).may_use_logins) or request.hosts:
+            return False
+        # A task that has failed without a login of its own has not got the remembered one, for example after a redirect.
+        if task.state is TaskState.FAILED and not secret_fields(task.spec):
             return False
         entered = request.user, request.password, request.headers
         logins = [self._logins.find(url) for url in task.spec.urls]

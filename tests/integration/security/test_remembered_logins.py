@@ -122,6 +122,21 @@ async def test_file_server_gets_a_wrong_password_once(cluster: Cluster, tmp_path
         folder = (await ask(node, "POST", "/groups", {"url": f"{server}/{scheme}/"}))["task"]
         for task in (*tasks, folder):
             await completed(node, task)
+        injected = await add(node, f"{server}/{scheme}/x%0d%0aDELE%20file0", max_attempts=1)
+        [ended] = await cluster.finished([injected["id"]])
+        assert ended["status"] == "failed" and (scheme == "sftp" or "line breaks" in ended["error"])
+
+
+async def test_folder_gives_up_its_outdated_login_for_the_remembered_one(cluster: Cluster) -> None:
+    site, node = Site(), cluster.nodes[0]
+    async with scripted(site) as server:
+        link = f"http://ada:{site.password}@{server.address}/tree/"
+        folder = await completed(node, (await ask(node, "POST", "/groups", {"url": link, "name": "own"}))["task"])
+        site.password = secrets.token_hex(8)
+        await remember(node, server.url, login := {"user": "ada", "password": site.password})
+        assert "login_not_sent" in str(await node.post(f"/groups/{folder['id']}/sync", {}))
+        assert (await ask(node, "POST", f"/tasks/{folder['id']}/trust", login))["secrets"] == []
+        await ask(node, "POST", f"/groups/{folder['id']}/sync", {})
 
 
 async def test_expired_cookie_is_noticed_in_each_usual_way_and_no_page_is_kept(cluster: Cluster) -> None:

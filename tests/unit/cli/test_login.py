@@ -121,7 +121,7 @@ async def test_named_download_gets_the_login_even_if_it_had_a_wrong_one(
     assert (await run("login", plain, wrong, *TOKEN, "--remember")).code == 0
     assert list(logins(site)) == [SERVER]
     assert [task.status for task in site.tasks()] == ["pending", "pending", "failed"]
-    assert [task.secrets for task in site.tasks()[:2]] == [[], ["header X-Token"]]
+    assert [task.secrets for task in site.tasks()[:2]] == [[], []], "both use the remembered login"
 
 
 @pytest.mark.parametrize("names_download", [False, True])

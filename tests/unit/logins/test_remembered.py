@@ -35,6 +35,7 @@ from tests.support.servers.scripted import Request, Response, Server, redirect, 
 
 ADA = ServerLogin(user="ada", password="right")
 BASIC = f"Basic {base64.b64encode(b'ada:right').decode()}"
+LOGIN_PAGE = b'<html><title>Log in</title><form method="post"><input type="password"></form></html>'
 
 
 @dataclass
@@ -66,12 +67,11 @@ class Home:
         return OriginSession.of(self.network, FakeClock(), spec, ())
 
     async def cause(self, link: str, session: OriginSession | None = None) -> Cause | None:
-        """Request a link, and return the cause of its error, if any."""
+        """Request a link, and return the cause of its error, if any. Status 403 counts as `NOT_PERMITTED`."""
         try:
             (await (session or self.session(link)).get(link, {})).close()
         except GatewayError as error:
-            [cause] = causes_in(error.message) - {Cause.REDIRECT_FAILED}
-            return cause
+            return next(iter(causes_in(error.message) - {Cause.REDIRECT_FAILED}), Cause.NOT_PERMITTED)
         return None
 
     def logins_seen(self, server: Server) -> list[str]:
@@ -185,6 +185,47 @@ async def test_wrong_login_is_sent_once_for_many_requests_until_it_is_retried(ho
         await home.change({home.server.url: ServerLogin()})
 
 
+@pytest.mark.parametrize(("is_public", "cause"), [(False, Cause.LOGIN_NEEDED), (True, Cause.LOGIN_WITHHELD)])
+async def test_closed_subfolder_spares_a_login_that_opens_its_folder(home: Home, is_public: bool, cause: Cause) -> None:
+    def site(request: Request) -> Response:
+        return Response(401) if "staff" in request.path else Response() if is_public else answer(request)
+
+    home.server.script = site
+    session = home.session(f"{home.server.url}/folder/", group=GroupSpec())
+    assert await home.cause(f"{home.server.url}/folder/staff/", session) is cause
+
+
+@pytest.mark.parametrize("refusal", [Response(403), Response(200, {"Content-Type": "text/html"}, LOGIN_PAGE)])
+async def test_cookie_has_expired_only_if_the_folder_asks_for_a_login_too(home: Home, refusal: Response) -> None:
+    await home.change({home.server.url: ServerLogin(headers=["Cookie: sid=1"])})
+    folder = f"{home.server.url}/folder/"
+    for has_expired in (False, True):
+        home.server.script = lambda request: refusal if has_expired or "file" in request.path else Response()  # noqa: B023
+        cause = await home.cause(f"{folder}file", home.session(folder, group=GroupSpec()))
+        assert (cause is Cause.LOGIN_WITHHELD) == has_expired
+
+
+async def test_login_page_of_another_server_spares_a_password(home: Home) -> None:
+    home.other.script = lambda _: Response(200, {"Content-Type": "text/html"}, LOGIN_PAGE)
+    assert await home.cause(f"{home.server.url}/to?{home.other.url}/login") is None
+
+
+async def test_address_behind_a_detour_gets_no_login_later(home: Home) -> None:
+    server, other = home.server.url, home.other.url
+    session = home.session(link := f"{server}/to?{other}/to?{server}/chosen")
+    await home.cause(link, session)
+    with pytest.raises(GatewayError):
+        await session.get(link, {}, address=f"{server}/chosen")
+    assert home.logins_seen(home.server) == [BASIC, "", ""]
+
+
+async def test_renewed_cookie_stays_on_its_port(home: Home) -> None:
+    await home.change({home.server.url: ServerLogin(headers=["Cookie: sid=1"])})
+    home.server.script = lambda _: redirect(home.other.url, cookie="sid=2")
+    await home.cause(f"{home.server.url}/file")
+    assert [request.cookies for request in home.other.requests] == [set()]
+
+
 async def test_refusal_of_an_old_login_spares_its_successor(home: Home) -> None:
     old = home.node.replica.state.settings.logins[home.server.url]
     await home.change({home.server.url: ADA})
@@ -207,6 +248,7 @@ async def test_forgotten_login_is_not_sent_by_a_running_download_and_stays_a_sec
         ({}, True),
         ({"provenance": Provenance(is_anonymous=True, is_reviewed=True)}, False),
         ({"provenance": Provenance(owner_nodes=("removed",))}, False),
+        ({"provenance": Provenance(plain_link_node="removed")}, False),
         ({"spec": TaskSpec(urls=("http://hub/model",), group=GroupSpec(is_for_hub_mirror=True))}, False),
     ],
 )
