@@ -124,7 +124,7 @@ async def test_file_server_gets_a_wrong_password_once(cluster: Cluster, tmp_path
             await completed(node, task)
         injected = await add(node, f"{server}/{scheme}/x%0d%0aDELE%20file0", max_attempts=1)
         [ended] = await cluster.finished([injected["id"]])
-        assert ended["status"] == "failed" and (scheme == "sftp" or "line breaks" in ended["error"])
+        assert ended["status"] == "failed" and (scheme == "sftp" or "line breaks" in ended["reason"])
 
 
 async def test_folder_gives_up_its_outdated_login_for_the_remembered_one(cluster: Cluster) -> None:
