@@ -57,7 +57,9 @@ def hide_secrets(text: str) -> str:
     """Return an error message without the passwords and tokens of the links in it."""
     from ariacluster.credential_detection import redact_message  # This import would slow down `--help`.
 
-    return redact_message(_TYPED_PASSWORD.sub(r"\1***@", text))
+    hidden = redact_message(_TYPED_PASSWORD.sub(r"\1***@", text))
+    # Our own advice shows the form of a link with this placeholder, which is no secret.
+    return hidden.replace("USER:***@", "USER:PASSWORD@") if "USER:PASSWORD@" in text else hidden
 
 
 def json_safe(encoded: str, *, ascii_only: bool = False) -> str:

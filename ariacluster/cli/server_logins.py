@@ -183,7 +183,8 @@ def folder_advice(link: str, error: AriaClusterError) -> str:
     causes, server = causes_in(error.message), server_of(link)
     if not server or Cause.LOGIN_NEEDED not in causes or Cause.REDIRECT_FAILED in causes:
         return ""
+    or_header = ", or with `--header`" if server.startswith("http") else ""
     return (
-        f"Add the link again as {server.replace('://', '://USER:PASSWORD@')}/…, or with `--header`. "
+        f"Add the link again as {server.replace('://', '://USER:PASSWORD@')}/…{or_header}. "
         f"A locked cluster can remember the login instead: `ariacluster login {quote(server)} --user NAME --remember`."
     )

@@ -344,7 +344,7 @@ class NodeClient:
         return await self._transport.send("PUT", routes.CLIENTS_SEEDING, seeding, ClientSetupResource)
 
     async def accept_server_keys(self, server: str, fingerprints: list[str]) -> ServerKeysResult:
-        """Make these the only keys of an SFTP server, and retry the downloads that they have stopped."""
+        """Replace the old keys of an SFTP server by these, and retry the downloads that they have stopped."""
         body = ServerKeysRequest(server=server, fingerprints=fingerprints)
         return await self._transport.send("PUT", routes.SERVER_KEYS, body, ServerKeysResult, idempotent=True)
 

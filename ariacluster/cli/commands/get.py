@@ -149,14 +149,23 @@ async def _split_reference(client: NodeClient, ref: str) -> tuple[TaskResource, 
     parts = PurePosixPath(ref).parts
     if "/" not in ref or not parts or ref.startswith("/"):
         return await client.task(ref), PurePosixPath()
+    readings = []
+    for depth in range(1, len(parts)):
+        prefix, named = "/".join(parts[:depth]), await client.page(name=parts[depth])
+        if len(found := [task for task in named.tasks if _is_below(prefix, task)]) == 1:
+            readings.append((found[0], PurePosixPath(*parts[depth + 1 :])))
     try:
-        return await find_task(client, parts[0], needs_files=True), PurePosixPath(*parts[1:])
-    except TaskNotFound:
-        for depth in range(1, len(parts)):
-            prefix, named = "/".join(parts[:depth]), await client.page(name=parts[depth])
-            if len(found := [task for task in named.tasks if _is_below(prefix, task)]) == 1:
-                return found[0], PurePosixPath(*parts[depth + 1 :])
-        raise
+        readings.insert(0, (await find_task(client, parts[0], needs_files=True), PurePosixPath(*parts[1:])))
+    except (TaskNotFound, Conflict):
+        if not readings:
+            raise
+    # A `dir` may also be the name of a task, so the first task that has the path is meant.
+    for reading in readings[:-1]:
+        with suppress(NotFound, Conflict, Unavailable):
+            async with aclosing(_pages(client, *reading)) as pages:
+                await anext(pages)
+            return reading
+    return readings[-1]
 
 
 def _is_below(prefix: str, task: TaskResource) -> bool:

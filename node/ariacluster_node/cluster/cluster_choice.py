@@ -17,8 +17,11 @@ from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.peers.path_advice import UNKNOWN_FIREWALL, firewall_advice
 from ariacluster_node.state.cluster_state import ClusterState
 
-MAX_TRIAL_DOWNLOADS = 10
-"""The most downloads that a cluster may have had and still count as only tried out."""
+MAX_TRIAL_USE = 10
+"""The most points of `amount_of_use` with which a cluster counts as only tried out. Two Linux images stay within it."""
+
+EXTRA_POINTS_PER_FOLDER = 2
+BYTES_PER_POINT = 10**9
 
 
 class Join(NamedTuple):
@@ -53,12 +56,14 @@ def decide(own_id: str, cluster_name: str, nodes: Iterable[NodeInfo]) -> Join | 
 
 
 def amount_of_use(state: ClusterState) -> int:
-    """Return the bit length of the number of downloads that a cluster has ever had, or 0 if it has only been tried out.
+    """Return the bit length of a cluster's points for downloads, folders and downloaded bytes; 0 if it was only tried out.
 
-    Removed downloads count, so that tidying the list doesn't change which of two clusters stays.
+    Removed downloads and their bytes count, so that tidying the list rarely changes which of two clusters stays.
     """
     added = state.next_seq - 1
-    return added.bit_length() if added > MAX_TRIAL_DOWNLOADS or state.scheduled else 0
+    downloaded = sum(sum(day.nodes.values()) for day in state.usage.values())
+    points = added + EXTRA_POINTS_PER_FOLDER * len(state.groups) + downloaded // BYTES_PER_POINT
+    return points.bit_length() if points > MAX_TRIAL_USE or state.scheduled else 0
 
 
 def joins_by_itself(state: ClusterState, is_locked: bool) -> bool:

@@ -6,8 +6,9 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from weakref import WeakValueDictionary
 
+from ariacluster.domain.causes import details_of
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
-from ariacluster.domain.task import TaskState
+from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.url_parser import Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.task_resources import ServerKeysResult
@@ -16,7 +17,7 @@ from ariacluster_node.state.commands import AcceptServerKeys, LearnServerKeys, R
 from ariacluster_node.state.commands.cluster_commands import ServerKeys
 from ariacluster_node.state.handlers.server_key_handlers import MAX_FINGERPRINTS, has_room, is_unowned
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.retry import refused_key
+from ariacluster_node.state.retry import key_refusal, refused_key
 from ariacluster_node.system.concurrency import in_turns
 
 HAND_OVER_S = 2.0
@@ -54,6 +55,8 @@ class KnownKeys:
         self._has_unsent = asyncio.Event()
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """A lock for each server, so that many first connections at once fetch its other keys only once."""
+        self._last_refused: dict[str, tuple[str, str]] = {}
+        """For known servers: the fingerprint and type of the key that was refused last. A listing leaves no other trace."""
 
     def knows(self, url: Url) -> bool:
         """Return whether keys are remembered for the server of this link."""
@@ -96,14 +99,18 @@ class KnownKeys:
             if must_learn:
                 await self._learn(name, self._with_sender((fingerprint, *await fetch_others()), task_id))
             # Another node may have been first, so the result in the state counts.
-            if (known := self._keys_of(name)) is None:
+            known = self._keys_of(name)
+            if known and fingerprint in known.fingerprints:
+                return ""
+            if proxy:  # An accepted key counts for the real server, so a proxy must not be able to suggest one.
+                return message("failure.server_key_proxy", server=server, proxy=proxy)
+            if known is None:
                 return message("failure.server_key_unknown", server=server, fingerprint=fingerprint)
-            if fingerprint not in known.fingerprints:
-                return message("failure.server_key_changed", server=server, fingerprint=fingerprint, type=key_type)
-            return ""
+            self._last_refused[server] = fingerprint, key_type
+            return message("failure.server_key_changed", server=server, fingerprint=fingerprint, type=key_type)
 
     async def accept(self, link: str, fingerprints: Sequence[str]) -> ServerKeysResult:
-        """Make these the only keys of a link's server, and restart the tasks that they have stopped."""
+        """Replace the old keys of a link's server by these, and restart the tasks that they have stopped."""
         url = split(link)
         if url.scheme != "sftp" or not _SERVER.fullmatch(key_name_of(url)):
             raise InvalidInput("server_key.address", field="server")
@@ -128,7 +135,8 @@ class KnownKeys:
             : proposals.MAX_COMMANDS
         ]
         keys = self._with_sender(tuple(fingerprints), "")
-        await self._replica.change(AcceptServerKeys(server, keys, tuple(syncs)))
+        key_type = self._type_of(server, fingerprints[0], restarted) if len(fingerprints) == 1 else ""
+        await self._replica.change(AcceptServerKeys(server, keys, tuple(syncs), key_type))
         outcomes = await self._replica.propose([Retry(task_id) for task_id in failed]) if failed else []
         return ServerKeysResult(server, len(syncs) + outcomes.count(None))
 
@@ -147,6 +155,14 @@ class KnownKeys:
         await self._replica.propose([LearnServerKeys(name, keys) for name, keys in sent.items()])
         async with self._saving:
             await self._store({name: keys for name, keys in (self._unsent or {}).items() if name not in sent})
+
+    def _type_of(self, server: str, fingerprint: str, stopped: Iterable[Task | None]) -> str:
+        """Return the type of a key that this node has refused, or that has stopped these tasks; else an empty string."""
+        last_fingerprint, last_type = self._last_refused.get(server, ("", ""))
+        if last_fingerprint == fingerprint:
+            return last_type
+        task = next(filter(None, stopped), None)
+        return str(details_of(key_refusal(task)).get("type", "")) if task else ""
 
     def _keys_of(self, name: str) -> ServerKeys | None:
         state = self._replica.state

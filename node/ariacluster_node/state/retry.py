@@ -240,8 +240,13 @@ def login_host(task: Task) -> str | None:
 
 def refused_key(task: Task) -> tuple[str, str] | None:
     """Return the SFTP server and the fingerprint of its key, if that key has stopped the task or its scheduled sync."""
+    return refused_key_in(key_refusal(task))
+
+
+def key_refusal(task: Task) -> str:
+    """Return the message of a task that may refuse a server's key: its failure, or the problem of its sync."""
     last = final_failure(task)
-    return refused_key_in(last.message if last else task.sync_problem)
+    return last.message if last else task.sync_problem
 
 
 def counts_tries(task: Task, fetched: int = 0) -> bool:

@@ -99,6 +99,8 @@ async def test_get_saves_one_file_or_subfolder_with_its_date(site: Site, tmp_pat
     assert (await site.run("get", f"{task_id[:8]}/x/2020/b", "-O", "-")).out == "2"
     assert "--files all" in (await site.run("get", "album/x/20", "-O", str(tmp_path), code=1)).err
     assert "album/x/2020/in/c?" in (await site.run("get", "album/c", "-O", str(tmp_path), code=1)).err
+    await site.run("add", "-r", site.publish("in", {"own": "5"}), "--dir", "elsewhere", "--watch")
+    assert [(await site.run("get", path, "-O", "-")).out for path in ("in/album/a", "in/own")] == ["1", "5"]
 
 
 @pytest.mark.slow

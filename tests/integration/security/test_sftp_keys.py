@@ -51,8 +51,10 @@ async def test_changed_key_gets_no_password_until_exactly_that_key_is_accepted(s
     await site.post(f"/tasks/{paused['task']['id']}/resume", None)
     failed = [*await site.cluster.finished([paused["task"]["id"]]), await site.download(url=link)]
     async with proxying() as proxy:
-        failed.append(await site.download(url=link, options={"all-proxy": f"http://{proxy.address}"}))
-        assert [(task["refused_key"], task["needs_link"]) for task in failed] == [(key, False)] * 3
+        proxied = await site.download(url=link, options={"all-proxy": f"http://{proxy.address}"})
+        assert "proxy" in proxied["error_message"] and "--accept-key" not in proxied["error_message"]
+        assert (proxied["refused_key"], proxied["needs_login"]) == (None, False)
+        assert [(task["refused_key"], task["needs_link"]) for task in failed] == [(key, False)] * 2
         preview = await site.post("/groups/preview", {"url": folder})
         assert f"ariacluster login {key['server']} --accept-key {fingerprint}" in preview["detail"]
 
@@ -62,7 +64,7 @@ async def test_changed_key_gets_no_password_until_exactly_that_key_is_accepted(s
         assert (await site.download(url=link))["refused_key"] == key
         assert await site.server.password_count() == passwords
 
-        assert (await site.post("/server-keys", other | {"fingerprints": [fingerprint]}, "PUT"))["restarted"] == 4
+        assert (await site.post("/server-keys", other | {"fingerprints": [fingerprint]}, "PUT"))["restarted"] == 3
         finished = await site.cluster.finished([task["id"] for task in failed])
     assert {task["status"] for task in finished} == {"completed"}
 
@@ -73,7 +75,8 @@ async def test_key_from_a_downloads_own_proxy_counts_only_for_that_proxy(site: S
         by_first, by_second = ({"all-proxy": f"http://{proxy.address}"} for proxy in (first, second))
         assert (await site.download(url=link, options=by_first))["status"] == "completed"
         await site.server.change_keys()
-        assert (await site.download(url=link, options=by_first))["refused_key"]
+        refused = await site.download(url=link, options=by_first)
+        assert "shows an unknown key" in refused["error_message"] and not refused["refused_key"]
         assert (await site.download(url=link, options=by_second))["status"] == "completed"
 
 

@@ -12,16 +12,19 @@ from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import to_text
 from ariacluster.node_settings import parse_join_target
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster.protocol.joining import JoinResource
 from ariacluster_node.cluster import manual_join
-from ariacluster_node.cluster.cluster_choice import cluster_to_join, join_advice, moves_into
+from ariacluster_node.cluster.cluster_choice import amount_of_use, cluster_to_join, join_advice, moves_into
 from ariacluster_node.cluster.merge_and_recovery import MERGE_DELAY_S
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.peers.status_report import StatusReport
-from ariacluster_node.state.commands import Cancel, Command, Remove, SetNodeLimits, Submit, UpdateSettings
+from ariacluster_node.state.commands import Cancel, Command, RecordUsage, Remove, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import SPEC, SiteNode, until
 from tests.support.joining import admit
+from tests.support.models.copy_cluster import CopyCluster
+from tests.support.models.group_cluster import GROUP
 
 from .test_join_requests import lock
 from .test_merge_and_recovery import ALONE, GROWN, THIRD, T, World, _quick, belongs  # noqa: F401
@@ -75,19 +78,29 @@ def finished_downloads(count: int) -> list[Command]:
     [
         (finished_downloads(10), True),
         (finished_downloads(11), False),
+        ([*finished_downloads(2), RecordUsage(DayUsage(day="2026-01-01", nodes={"a": 8 * 10**9}))], True),
+        ([*finished_downloads(3), RecordUsage(DayUsage(day="2026-01-01", nodes={"a": 8 * 10**9}))], False),
         ([Submit(T, SPEC)], False),
         ([Submit(T, replace(SPEC, headers=("Cookie: a=1",))), Cancel(T)], False),
         ([Submit(T, replace(SPEC, urls=("https://ann:secret@example.org/f",))), Cancel(T)], False),
         ([UpdateSettings(ClusterSettings(min_free=5))], False),
         ([SetNodeLimits("a" * 8, NodeLimits(slots=1), NodeLimits())], False),
     ],
-    ids=["ten finished", "eleven", "unfinished", "cookie", "login", "setting", "limit"],
+    ids=["ten finished", "eleven", "two large", "three large", "unfinished", "cookie", "login", "setting", "limit"],
 )
 async def test_lone_node_joins_by_itself_only_after_a_trial(world: World, commands: list[Command], joins: bool) -> None:
     node = await world.node("a", ALONE, single_node=True)
     assert not any(await node.replica.propose(commands))
     assert node.local_node.announcement().single_node == joins
     assert not node.local_node.is_unused
+
+
+def test_four_folders_count_as_use() -> None:
+    cluster, amounts = CopyCluster("ab"), []
+    for task_id in "wxyz":
+        cluster.apply(Submit(task_id, replace(GROUP, dir=task_id)))
+        amounts.append(amount_of_use(cluster.state))
+    assert amounts == [0, 0, 0, 4]
 
 
 async def test_younger_of_two_tried_nodes_moves_even_with_more_downloads(world: World) -> None:

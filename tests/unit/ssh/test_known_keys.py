@@ -4,11 +4,13 @@ import asyncio
 
 import pytest
 
+from ariacluster.cli.safe_text import hide_secrets
+from ariacluster.cli.server_logins import folder_advice
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.causes import refused_key_in
 from ariacluster.domain.errors import Forbidden, ListingFailed
 from ariacluster.domain.task_spec import TaskSpec, spec_hash
-from ariacluster.messages import message
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.error_documents import error_from, problem_of
 from ariacluster_node.peers.access import ANONYMOUS, Lock
 from ariacluster_node.ssh import known_keys
@@ -30,13 +32,15 @@ OLD, NEW = ("SHA256:" + letter * 43 for letter in "on")
 OWNERS, STRANGERS = "a" * 16, "b" * 16
 
 
-async def is_refused(node: SiteNode, fingerprint: str, server: str = SERVER, task_id: str = OWNERS) -> bool:
+async def is_refused(
+    node: SiteNode, fingerprint: str, server: str = SERVER, task_id: str = OWNERS, key_type: str = "RSA"
+) -> bool:
     async def no_others() -> list[str]:
         return []
 
     return bool(
         await node.known_keys.objection(
-            server, fingerprint, key_type="RSA", proxy="", task_id=task_id, fetch_others=no_others
+            server, fingerprint, key_type=key_type, proxy="", task_id=task_id, fetch_others=no_others
         )
     )
 
@@ -116,6 +120,12 @@ def test_client_finds_the_key_in_the_error_of_a_listing() -> None:
     assert refused_key_in(received.message) == (SERVER, NEW)
 
 
+def test_advice_after_a_refused_login_shows_a_link_and_no_header() -> None:
+    error = ListingFailed("listing.sftp_login", host="nas")
+    assert "sftp://USER:PASSWORD@HOST" in hide_secrets(to_text(error.message))
+    assert ["--header" in folder_advice(link, error) for link in ("sftp://nas/a/", "https://nas/a/")] == [False, True]
+
+
 def test_merge_adds_keys_but_replaces_none() -> None:
     own, other = CopyCluster("ab"), CopyCluster("cd")
     own.apply(c.LearnServerKeys(SERVER, ServerKeys((OLD,))))
@@ -124,6 +134,34 @@ def test_merge_adds_keys_but_replaces_none() -> None:
     assert list(own.state.server_keys) == [SERVER]
     own.apply(*export_commands(other.state, "other"))
     assert own.state.server_keys == {SERVER: ServerKeys((OLD,)), "other": ServerKeys((NEW,))}
+
+
+def test_merge_replaces_a_strangers_key_by_an_owners() -> None:
+    own, other = CopyCluster("ab"), CopyCluster("cd")
+    own.apply(c.LearnServerKeys(SERVER, ServerKeys((OLD,), is_anonymous=True)))
+    other.apply(c.LearnServerKeys(SERVER, ServerKeys((NEW,))))
+    own.apply(*export_commands(other.state, "other"))
+    assert own.state.server_keys == {SERVER: ServerKeys((NEW,))}
+
+
+async def test_accepting_keeps_only_the_keys_of_the_same_change(
+    cluster: FakeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = cluster.leader()
+    proposals.CLIENT.set("owner")
+
+    async def accept(letter: str, key_type: str) -> set[str]:
+        fingerprint = "SHA256:" + letter * 43
+        assert await is_refused(node, fingerprint, key_type=key_type)
+        await node.known_keys.accept(SERVER, [fingerprint])
+        return {key[-1] for key in node.replica.state.server_keys[SERVER].fingerprints}
+
+    assert not await is_refused(node, OLD)
+    assert await accept("a", "ED25519") == {"a"}
+    assert await accept("b", "RSA") == {"a", "b"}
+    assert await accept("c", "ED25519") == {"c"}
+    monkeypatch.setattr(server_key_handlers, "SAME_CHANGE_MS", 0)
+    assert await accept("d", "RSA") == {"d"}
 
 
 def test_accepting_makes_a_failed_scheduled_sync_due() -> None:
@@ -145,4 +183,5 @@ async def test_only_an_owner_of_an_open_cluster_accepts_a_key(
     monkeypatch.setenv("ARIACLUSTER_TOKEN", api.node.services.owner_token)
     assert "43 characters" in (await run("login", SERVER, "--accept-key", NEW[:-1])).err
     assert "1 download continues" in (await run("login", "sftp://NAS./folder/", "--accept-key", NEW)).out
+    assert api.node.replica.state.server_keys[SERVER].accepted_types == ("RSA",)
     assert [await is_refused(api.node, key) for key in (OLD, NEW)] == [True, False]

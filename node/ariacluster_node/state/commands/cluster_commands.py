@@ -43,6 +43,10 @@ class ServerKeys(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the download or request may have been a stranger's."""
     owner_nodes: tuple[str, ...] = ()
     """The ids of the nodes that have vouched for the keys, as in `Provenance.owner_nodes`."""
+    accepted_types: tuple[str, ...] = ()
+    """The types of the keys, such as `RSA`, if each was accepted by itself after a refusal."""
+    accepted_at: int = 0
+    """The time of the latest acceptance, in ms since the epoch; 0 without `accepted_types`."""
 
 
 class LearnServerKeys(msgspec.Struct, frozen=True, tag="learn_server_keys"):
@@ -56,12 +60,14 @@ class LearnServerKeys(msgspec.Struct, frozen=True, tag="learn_server_keys"):
 
 
 class AcceptServerKeys(msgspec.Struct, frozen=True, tag="accept_server_keys"):
-    """Replace the keys of an SFTP server by those that an owner or `admin` has named."""
+    """Replace the keys of an SFTP server by those that an owner or `admin` has named, except those of the same change."""
 
     server: str
     keys: ServerKeys
     syncs: tuple[str, ...] = ()
     """The ids of the groups whose scheduled sync has failed because of these keys. They become due at once."""
+    key_type: str = ""
+    """The type of the key, if there is only one and it has been refused."""
 
 
 class UpdateSettings(msgspec.Struct, frozen=True, tag="update_settings"):
