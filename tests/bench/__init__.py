@@ -1,1 +1,1 @@
-"""Benchmarks. `scripts/bench` runs them, and `docs/benchmarks.md` has the results."""
+"""Benchmarks. `scripts/bench` runs them, and `README.md` describes them."""

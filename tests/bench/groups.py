@@ -1,4 +1,4 @@
-"""`scripts/bench groups`: folders against rclone, with copies and relays; a model; a million files. See docs/benchmarks.md."""
+"""`scripts/bench groups`: folders, also against rclone; a model; a million files. See tests/bench/README.md."""
 
 import argparse
 import asyncio

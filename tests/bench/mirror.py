@@ -1,4 +1,4 @@
-"""`scripts/bench mirror`: a stored file and a new one through the mirror of Hugging Face. See docs/benchmarks.md."""
+"""`scripts/bench mirror`: a stored file and a new one through the mirror of Hugging Face. See tests/bench/README.md."""
 
 import argparse
 import asyncio

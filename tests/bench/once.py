@@ -1,4 +1,4 @@
-"""`scripts/bench once`: the bytes that the origin sends, against the size of a download. See docs/benchmarks.md."""
+"""`scripts/bench once`: the bytes that the origin sends, against the size of a download. See tests/bench/README.md."""
 
 import asyncio
 import hashlib

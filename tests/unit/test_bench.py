@@ -3,12 +3,15 @@
 import tempfile
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree
 
 import msgspec
 import psutil
 import pytest
 
 from tests.bench.downloads import speed, testbed
+from tests.bench.peers.__main__ import write_documents
+from tests.bench.peers.results import Row
 from tests.bench.raft.load import Load, measured, quantile
 from tests.bench.raft.run import run
 from tests.bench.raft.sizes import SUBJECTS, Sizes
@@ -107,3 +110,23 @@ async def test_signed_link_is_compared_with_plain_aria2c() -> None:
         lines = await speed.redirect(bed, "signed", 100_000, 1)
     assert [line.ratio > 0 for line in lines if line.ratio is not None] == [True] * 3
     assert psutil.Process().children() == []
+
+
+def test_comparison_shows_wins_ties_and_losses_in_both_tables_and_the_chart(tmp_path: Path) -> None:
+    rows = [
+        Row(what="Idle", peer="aria2", ours=80, theirs=20, unit="MB", is_in_readme=True),
+        Row(what="File", peer="rsync", ours=10.5, theirs=10),
+        Row(what="Folder", peer="rclone", ours=5, theirs=10),
+    ]
+    write_documents(rows, "A caption.", tmp_path)
+    lost = "| Idle | 80 MB | aria2: **20 MB** |\n"
+    others = "| File | 10.5 s | rsync: 10.0 s |\n| Folder | **5.0 s** | rclone: 10.0 s |\n"
+    assert f"|---|\n{lost}{others}\nA caption.\n" in (tmp_path / "docs/benchmarks.md").read_text("utf-8")
+    assert f"|---|\n{lost}\n" in (tmp_path / "README.md").read_text("utf-8")
+
+    chart = ElementTree.parse(tmp_path / "docs/assets/benchmarks.svg")
+    notes = [note.text for note in chart.findall("*[@class='note']")]
+    assert notes == ["2.0× faster than rclone", "about equal to rsync", "4.0× more than aria2"]
+    _paper, win, _tie, loss = (bar.attrib for bar in chart.findall("{*}rect"))
+    assert int(loss["x"]) + int(loss["width"]) == int(win["x"])
+    assert int(loss["width"]) == 2 * int(win["width"])

@@ -20,7 +20,7 @@ PAGES = [*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in folder.rgl
 PACKAGES = [file for name in ("ariacluster", "node", "ui") for file in (ROOT / name).rglob("__init__.py")]
 HANDWRITTEN = sorted({page.name for page in DOCS.glob("*.md")} - {*GENERATED, "benchmarks.md"})
 GUIDES = [name for name in HANDWRITTEN if name not in ("README.md", "known-problems.md")]
-MAX_GUIDE_WORDS, MAX_HANDWRITTEN_WORDS, MAX_README_WORDS = 12_500, 14_000, 722
+MAX_GUIDE_WORDS, MAX_HANDWRITTEN_WORDS, MAX_README_WORDS, MAX_BENCHMARK_WORDS = 12_500, 14_000, 722, 1_200
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
 END_AFTER_PARSING = """
@@ -59,6 +59,21 @@ def test_guides_are_short() -> None:
 
 def test_readme_is_short() -> None:
     assert _count_words(ROOT / "README.md") <= MAX_README_WORDS
+
+
+def test_benchmarks_are_one_short_page_with_one_table_and_one_chart() -> None:
+    page = DOCS / "benchmarks.md"
+    assert _count_words(page) <= MAX_BENCHMARK_WORDS
+    assert (_prose(page).count("\n|---"), _prose(page).count("![")) == (1, 1)
+
+
+def test_benchmarks_are_from_a_full_run() -> None:
+    assert "All figures are from one run on" in _prose(DOCS / "benchmarks.md"), "run scripts/bench peers"
+
+
+def test_readme_has_figures_of_the_benchmarks() -> None:
+    in_readme = _measured_rows(ROOT / "README.md")
+    assert in_readme and set(in_readme) <= set(_measured_rows(DOCS / "benchmarks.md")), "run scripts/bench peers"
 
 
 @pytest.mark.parametrize("name", HANDWRITTEN)
@@ -110,6 +125,12 @@ def _count_words(page: Path) -> int:
     return len(page.read_text("utf-8").split())
 
 
+def _measured_rows(page: Path) -> list[str]:
+    """Return the rows of the table that `scripts/bench peers` has written, without its heading."""
+    generated = _prose(page).partition("<!--peers-->")[2].partition("<!--/peers-->")[0]
+    return [line for line in generated.splitlines() if line.startswith("|")][2:]
+
+
 def _prose(page: Path) -> str:
     return re.sub(r"```.*?```", "", page.read_text("utf-8"), flags=re.DOTALL)
 
@@ -128,12 +149,12 @@ def _anchors(page: Path) -> set[str]:
 
 @pytest.mark.skipif(not os.environ.get("TEST_BENCHMARKS"), reason="slow: set TEST_BENCHMARKS=1")
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("command", commands_of("docs/benchmarks.md"))
+@pytest.mark.parametrize("command", commands_of("tests/bench/README.md"))
 def test_benchmark_command_runs_to_its_end(command: str) -> None:
     subprocess.run(shlex.split(command), cwd=ROOT, check=True)
 
 
-@pytest.mark.parametrize("command", commands_of("docs/benchmarks.md"))
+@pytest.mark.parametrize("command", commands_of("tests/bench/README.md"))
 @pytest.mark.slow
 def test_benchmark_command_has_valid_arguments(command: str, tmp_path: Path) -> None:
     """The command runs as it is written, but ends as soon as its arguments are accepted."""

@@ -1,4 +1,4 @@
-"""`scripts/bench api`: API performance of three real nodes on loopback. See docs/benchmarks.md."""
+"""`scripts/bench api`: API performance of three real nodes on loopback. See tests/bench/README.md."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""`scripts/bench aria2_rpc`: the same calls to a node and to a real aria2c. docs/benchmarks.md describes what is measured.
+"""`scripts/bench aria2_rpc`: the same calls to a node and to a real aria2c. tests/bench/README.md describes what is measured.
 
 Measures the CPU time of the server, which other programs on the machine hardly change.
 """

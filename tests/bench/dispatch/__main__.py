@@ -1,4 +1,4 @@
-"""`scripts/bench dispatch`: see docs/benchmarks.md for what is measured."""
+"""`scripts/bench dispatch`: see tests/bench/README.md for what is measured."""
 
 import asyncio
 import sys

@@ -26,7 +26,7 @@ async def measure(size: int, rounds: int, progress: Callable[[str], None]) -> li
     taken = []
     for number in range(rounds):
         progress(f"one file, {number + 1} of {rounds}")
-        taken.append(await _round(size))
+        taken.append(await run_round(size, with_faults=True))
     alone, extra, *times = map(statistics.median, zip(*taken, strict=True))
     part = f"(a) {size / 1e6:.0f} MB, {HOSTS} uplinks of 20 Mbit/s"
     aims = {"against aria2c on one uplink": "≥ 2.8", "a relay slows to 100 kbit/s": "", "a relay is killed": ""}
@@ -39,7 +39,7 @@ async def measure(size: int, rounds: int, progress: Callable[[str], None]) -> li
     ]
 
 
-async def _round(size: int) -> tuple[float, ...]:
+async def run_round(size: int, *, with_faults: bool) -> tuple[float, ...]:
     """Return the seconds of aria2c, the extra bytes in percent, and the seconds of the cluster without and with faults."""
     async with Lab(hosts=HOSTS) as lab:
         origin = await lab.origin()
@@ -49,11 +49,12 @@ async def _round(size: int) -> tuple[float, ...]:
         await single.shape_uplink(origin, "20mbit")
         async with asyncio.TaskGroup() as group:
             alone = group.create_task(_aria2c(single, origin.url(f"/bytes/{size}/alone")))
-            times = [
-                await _download(lab, origin, size, "plain", None),
-                await _download(lab, origin, size, "slow", lambda relay: relay.shape_uplink(origin, "100kbit")),
-                await _download(lab, origin, size, "killed", Host.kill),
-            ]
+            times = [await _download(lab, origin, size, "plain", None)]
+            if with_faults:
+                times += [
+                    await _download(lab, origin, size, "slow", lambda relay: relay.shape_uplink(origin, "100kbit")),
+                    await _download(lab, origin, size, "killed", Host.kill),
+                ]
         return alone.result(), 100 * (origin.served[f"/bytes/{size}/plain"] / size - 1), *times
 
 

@@ -1,4 +1,4 @@
-"""`scripts/bench downloads`: a node compared with plain aria2c, over HTTPS. See docs/benchmarks.md."""
+"""`scripts/bench downloads`: a node compared with plain aria2c, over HTTPS. See tests/bench/README.md."""
 
 import asyncio
 import sys

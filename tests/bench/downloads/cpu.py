@@ -21,15 +21,16 @@ LINE_RATE = 50_000_000 // 8
 
 async def measure(bed: Testbed, size: int, rounds: int) -> list[Line]:
     return [
-        await _line(bed, "an HTTPS download", size, rounds, "≤ 2.3"),
-        await _line(bed, "with a checksum, less one SHA-256", size, rounds, "≤ 2.8", has_checksum=True),
-        await _line(bed, "at 50 Mbit/s", min(size // 3, 150_000_000), rounds, "≤ 2.3", rate=LINE_RATE),
+        await compare(bed, "an HTTPS download", size, rounds, "≤ 2.3"),
+        await compare(bed, "with a checksum, less one SHA-256", size, rounds, "≤ 2.8", has_checksum=True),
+        await compare(bed, "at 50 Mbit/s", min(size // 3, 150_000_000), rounds, "≤ 2.3", rate=LINE_RATE),
     ]
 
 
-async def _line(
+async def compare(
     bed: Testbed, what: str, size: int, rounds: int, aim: str, *, has_checksum: bool = False, rate: int = 0
 ) -> Line:
+    """Return the median CPU seconds per GB of a node and of plain aria2c."""
     taken = []
     for number in range(rounds):
         checksum, hashing_s = await asyncio.to_thread(sha256, bed.new_file(size)) if has_checksum else (None, 0.0)

@@ -21,7 +21,7 @@ async def large(bed: Testbed, size: int, rounds: int) -> list[Line]:
     lines = []
     for what, count in (("one connection", 1), ("eight connections", 8)):
         work = Workload(size=size, options=connections(count))
-        plain, ours = await _medians(bed, what, rounds, work, work)
+        plain, ours = await median_costs(bed, what, rounds, work, work)
         lines += _lines(f"one file of {size / 1e6:,.0f} MB", what, ours, plain)
     return lines
 
@@ -30,7 +30,7 @@ async def small(bed: Testbed, files: int, rounds: int) -> list[Line]:
     lines = []
     for what, on_disk, aim in (("in memory", False, "≥ 0.15"), ("on disk", True, "≥ 0.5")):
         work = Workload(size=SMALL_BYTES, files=files, on_disk=on_disk)
-        plain, ours = await _medians(bed, f"small files {what}", rounds, work, work)
+        plain, ours = await median_costs(bed, f"small files {what}", rounds, work, work)
         lines += _lines(f"{files:,} files of 100 kB", what, ours, plain, aim=aim)
     return lines
 
@@ -38,7 +38,9 @@ async def small(bed: Testbed, files: int, rounds: int) -> list[Line]:
 async def redirect(bed: Testbed, place: Place, size: int, rounds: int) -> list[Line]:
     """Compare a signed link with the direct one, which plain aria2c gets. The node chooses the number of connections."""
     work = Workload(size=size, place="slow", rate=RATE)
-    plain, direct, signed = await _medians(bed, f"direct and {place}", rounds, work, work, replace(work, place=place))
+    plain, direct, signed = await median_costs(
+        bed, f"direct and {place}", rounds, work, work, replace(work, place=place)
+    )
     part = f"{size / 1e6:,.0f} MB, {RATE / 1e6:.0f} MB/s per connection"
     return [
         *_lines(part, "direct link", direct, plain, aim=""),
@@ -47,7 +49,7 @@ async def redirect(bed: Testbed, place: Place, size: int, rounds: int) -> list[L
     ]
 
 
-async def _medians(bed: Testbed, what: str, rounds: int, plain: Workload, *ours: Workload) -> list[Cost]:
+async def median_costs(bed: Testbed, what: str, rounds: int, plain: Workload, *ours: Workload) -> list[Cost]:
     """Return the median costs of plain aria2c, and of a node for each of `ours`."""
     taken = []
     for number in range(rounds):

@@ -1,4 +1,4 @@
-"""`scripts/bench files`: the speed, CPU time and memory of copies, and of reading files. See docs/benchmarks.md."""
+"""`scripts/bench files`: the speed, CPU time and memory of copies, and of reading files. See tests/bench/README.md."""
 
 import asyncio
 import sys

@@ -55,17 +55,17 @@ SYNCTHING_CONFIG = """<configuration version="36">
 
 
 async def measure(program: Path, size: int, rounds: int) -> list[Line]:
-    for name in PACKAGES:
-        _find(name)
+    require_rivals()
     async with two_nodes(program, size) as pair:
         return [
-            await _line(pair, "nginx and aria2c", nginx_and_aria2c, rounds, "≤ 2.1"),
-            await _line(pair, "Syncthing", syncthing, 1, "< 1"),
-            await _line(pair, "rsync over ssh", rsync_over_ssh, rounds, "< 1"),
+            await compare(pair, "nginx and aria2c", nginx_and_aria2c, rounds, "≤ 2.1"),
+            await compare(pair, "Syncthing", syncthing, 1, "< 1"),
+            await compare(pair, "rsync over ssh", rsync_over_ssh, rounds, "< 1"),
         ]
 
 
-async def _line(pair: TwoNodes, name: str, rival: Rival, rounds: int, aim: str) -> Line:
+async def compare(pair: TwoNodes, name: str, rival: Rival, rounds: int, aim: str) -> Line:
+    """Return the median CPU seconds per GB of two nodes and of the rival."""
     size, taken = pair.file.stat().st_size, []
     for number in range(rounds):
         task = await pair.download()
@@ -155,6 +155,12 @@ async def syncthing(pair: TwoNodes, work: Path) -> AsyncIterator[Copy]:
 async def _output(*command: str | Path) -> str:
     done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=True)
     return done.stdout
+
+
+def require_rivals() -> None:
+    """Raise FileNotFoundError, with the package to install, if one of the other programs is missing."""
+    for name in PACKAGES:
+        _find(name)
 
 
 def _find(program: str) -> str:

@@ -1,4 +1,4 @@
-"""`scripts/bench raft`: our Raft compared with stock pysyncobj. See docs/benchmarks.md."""
+"""`scripts/bench raft`: our Raft compared with stock pysyncobj. See tests/bench/README.md."""
 
 import argparse
 import asyncio

@@ -1,0 +1,1 @@
+"""`scripts/bench peers`: one run against other programs, which writes the table and the chart of the documentation."""
