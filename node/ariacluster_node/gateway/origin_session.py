@@ -478,30 +478,35 @@ class OriginSession:
         self._logins.begin_trial(login)
         async with self._login_check:
             self._raise_if(self._logins.why_withheld(login))
-            # The visitor has a session of its own, because this one may have earned a cookie with the login.
-            visitor = OriginSession(self.network, self.clock, [root], (), self.options, self.local_servers)
-            if is_refused and (root == link or not await visitor._asks_for_login(root, login, sends_it=False)):
+            if is_refused and (root == link or not await self._demand_of_visitor(root, login)):
                 raise self.refuse_login(login, link)
-            if await self._asks_for_login(root, login, sends_it=True):
+            demand = await self._login_demand(root, login, sends_it=True)
+            # A server that tells a visitor to log in with status 401 means by 403 that it knows the user.
+            if demand and not (demand == 403 and await self._demand_of_visitor(root, login) == 401):
                 raise self.refuse_login(login, link)
             self._login_works_until = loop_time() + TRIAL_VALID_S
 
-    async def _asks_for_login(self, link: str, login: Login, *, sends_it: bool) -> bool:
-        """Request a link, and return whether the server answers as it does to a visitor who is not logged in."""
+    async def _demand_of_visitor(self, link: str, login: Login) -> int:
+        """Return `_login_demand` for a request without the login, and without the cookies that it has earned."""
+        visitor = OriginSession(self.network, self.clock, [link], (), self.options, self.local_servers)
+        return await visitor._login_demand(link, login, sends_it=False)
+
+    async def _login_demand(self, link: str, login: Login, *, sends_it: bool) -> int:
+        """Request a link, and return the response's status if it asks for such a login, as a login page does; else 0."""
         page = b""
         try:
-            with closing(
-                await self._follow_redirects("GET", link, link, {}, 0, login if sends_it else None)
-            ) as response:
+            response = await self._follow_redirects("GET", link, link, {}, 0, login if sends_it else None)
+            with closing(response):
                 if media_type_of(response.headers) not in HTML:
-                    return False
+                    return 0
                 async with aclosing(response.blocks()) as blocks:
                     async for block in blocks:
                         if len(page := page + block) >= PAGE_BYTES:
                             break
         except GatewayError as error:
-            return _may_ask_for(login, error)
-        return await asyncio.to_thread(lambda: find_obstacle(link, response.url, decode_page(page)) is Obstacle.LOGIN)
+            return error.status if _may_ask_for(login, error) else 0
+        obstacle = await asyncio.to_thread(lambda: find_obstacle(link, response.url, decode_page(page)))
+        return response.status if obstacle is Obstacle.LOGIN else 0
 
     async def send(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> aiohttp.ClientResponse:
         """Send one request for the first link, and return the response whatever its status. Raises `GatewayError`."""

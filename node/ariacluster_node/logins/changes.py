@@ -80,5 +80,10 @@ async def retry_failed(replica: Replica, addresses: Collection[str]) -> None:
 def _lacks_login_of(task: Task, servers: set[str]) -> bool:
     spec = task.spec
     # A download with a wrong login of its own must not send that again.
-    has_own = has_own_login(spec.headers, spec.options) or any(":" in (split(url).login or "") for url in spec.urls)
-    return needs_login(task) and not has_own and not servers.isdisjoint(map(server_of, spec.urls))
+    has_password_in_link = any(":" in (split(url).login or "") for url in spec.urls)
+    has_listed_secrets = any(part and part.has_secrets for part in (task.listing, spec.document))
+    if not needs_login(task) or has_own_login(spec.headers, spec.options) or has_password_in_link or has_listed_secrets:
+        return False
+    # The state doesn't know the servers of a named list or an uploaded Metalink, so those are retried for any server.
+    own_servers = set(filter(None, map(server_of, spec.urls)))
+    return not own_servers or not own_servers.isdisjoint(servers)

@@ -35,7 +35,11 @@ TRIAL_VALID_S = 1.0
 REPORT_INTERVAL_S = 5.0
 """The pause before a refusal is reported again, if the cluster had no leader."""
 
+MIN_REPORT_INTERVAL_S = 0.5
+"""The shortest pause between two reports, because each waiting download asks for one."""
+
 IDLE_S = 3_600.0
+"""The longest sleep while there is nothing to report."""
 
 
 class Login(ServerLogin, frozen=True, kw_only=True):
@@ -154,7 +158,6 @@ class RememberedLogins:
         if not self.why_withheld(login):
             log.warning("login refused", server=login.server)
             self._refusals[login.server] = RefuseLogin(login.server, login.saved_at, redact_url(link)[:MAX_TEXT_CHARS])
-            self._wake()
         self.end_trial(login)
         return self.why_withheld(login)
 
@@ -165,7 +168,7 @@ class RememberedLogins:
             if unreported:
                 with suppress(AriaClusterError):
                     await self._replica.propose(unreported)
-            await self._wake.wait(REPORT_INTERVAL_S if unreported else IDLE_S)
+            await self._wake.wait(REPORT_INTERVAL_S if unreported else IDLE_S, at_least=MIN_REPORT_INTERVAL_S)
 
     @property
     def _stored(self) -> Mapping[str, RememberedLogin]:
@@ -183,4 +186,5 @@ class RememberedLogins:
             return message("login.changed", server=login.server)
         if own and self._is_unreported(own):
             stored = msgspec.structs.replace(stored, refused_link=own.link)
+            self._wake()  # `run` may have looked while the state was still being imported.
         return refusal_message(login.server, stored)

@@ -14,8 +14,8 @@ from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import Forbidden, InvalidInput
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.settings import ClusterSettings, RememberedLogin
-from ariacluster.domain.task import Provenance, Task
-from ariacluster.domain.task_spec import GroupSpec, TaskSpec
+from ariacluster.domain.task import FailureKind, Provenance, Task, TaskState
+from ariacluster.domain.task_spec import GroupSpec, SyncSchedule, TaskSpec, spec_hash
 from ariacluster.protocol.requests import ServerLogin, SettingsPatch
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
@@ -24,9 +24,10 @@ from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state import snapshot
-from ariacluster_node.state.commands import ImportCluster, RefuseLogin, SetLock
+from ariacluster_node.state.commands import Assign, Fail, ImportCluster, RecordSyncCheck, RefuseLogin, SetLock, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.proposals import IS_TRUSTED
+from ariacluster_node.state.retry import LOGIN_FAILED
 from ariacluster_node.tasks.listings import file_spec
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.site import FakeSite, SiteNode
@@ -203,6 +204,30 @@ async def test_cookie_has_expired_only_if_the_folder_asks_for_a_login_too(home: 
         home.server.script = lambda request: refusal if has_expired or "file" in request.path else Response()  # noqa: B023
         cause = await home.cause(f"{folder}file", home.session(folder, group=GroupSpec()))
         assert (cause is Cause.LOGIN_WITHHELD) == has_expired
+
+
+@pytest.mark.parametrize(("for_visitors", "cause"), [(401, Cause.NOT_PERMITTED), (403, Cause.LOGIN_WITHHELD)])
+async def test_forbidden_file_spares_a_token_if_visitors_get_another_answer(
+    home: Home, for_visitors: int, cause: Cause
+) -> None:
+    await home.change({home.server.url: ServerLogin(headers=["X-Token: 1"])})
+    home.server.script = lambda request: Response(403 if "X-Token" in request.headers else for_visitors)
+    assert await home.cause(f"{home.server.url}/file") is cause
+
+
+async def test_new_login_restarts_a_failed_list_and_a_failed_schedule(home: Home) -> None:
+    folder = TaskSpec(urls=(f"{home.server.url}/",), out="folder", group=GroupSpec(), sync_schedule=SyncSchedule(3600))
+    await home.site.commit(
+        Submit("folder", folder),
+        RecordSyncCheck("folder", spec_hash(folder), has_failed=True),
+        Submit("list", TaskSpec(urls=(), out="list", group=GroupSpec())),
+        Assign("list", 1, home.node.me.id, ""),
+        Fail("list", 1, FailureKind.LINK, LOGIN_FAILED, "failure.login", 0.5),
+    )
+    assert home.node.task("list").state is TaskState.FAILED
+    await home.change({home.server.url: ServerLogin()})
+    assert home.node.task("list").state is TaskState.PENDING
+    assert home.node.task("folder").last_sync_check.must_repeat
 
 
 async def test_login_page_of_another_server_spares_a_password(home: Home) -> None:

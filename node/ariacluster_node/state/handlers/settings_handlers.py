@@ -1,6 +1,6 @@
 """Apply changes of the cluster settings."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from typing import Any
 
 import msgspec
@@ -10,10 +10,13 @@ from ariacluster.domain.settings import (
     MAX_TEXT_CHARS,
     SECRET_SETTINGS,
     SETTINGS,
+    RememberedLogin,
     sensitive_values,
     setting_text,
     settings_hash,
 )
+from ariacluster.domain.task_spec import SyncCheck
+from ariacluster.domain.url_parser import server_of
 from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
@@ -40,6 +43,7 @@ def update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> O
     unchanged = {name: node for name, node in state.setting_owners.items() if before.get(name) == after.get(name)}
     state.setting_owners = {name: node for name, node in (unchanged | command.owners).items() if name in after}
     if changed := command.settings.changed_fields(state.settings):
+        _repeat_failed_syncs(state, command.settings.logins.items() - state.settings.logins.items())
         state.settings = command.settings
         # A new target, or a new choice of events, starts with the next event instead of getting the whole history.
         known = {} if "notify_on" in changed else state.notified
@@ -48,6 +52,15 @@ def update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> O
         if "hf_token" in changed and not state.settings.hf_token:
             _delete_copies_of_hub_token(state)
     return None
+
+
+def _repeat_failed_syncs(state: ClusterState, new_logins: Set[tuple[str, RememberedLogin]]) -> None:
+    """Make the scheduled groups of these servers due whose last check has failed, perhaps for lack of a login."""
+    servers = {server for server, _ in new_logins}
+    for group in [state.tasks[task_id] for task_id in state.scheduled]:
+        if group.last_sync_check.failures and not servers.isdisjoint(map(server_of, group.spec.urls)):
+            check = SyncCheck(at=group.last_sync_check.at, must_repeat=True)
+            state.put(msgspec.structs.replace(group, sync_check=check))
 
 
 def _refuse_login(state: ClusterState, command: RefuseLogin, _at: int) -> Outcome:
