@@ -284,7 +284,7 @@ class Groups:
                 is_target_implied=not spec.deliver_to,
                 replaces=request.replace,
                 is_trusted=IS_TRUSTED.get(),
-                may_use_logins=known is None or self._may_use_logins(known),
+                may_use_logins=self._may_use_logins(known),
                 tree=tree,
             )
             if known:
@@ -299,8 +299,11 @@ class Groups:
                 await ListPlanner(plan, self.downloaded).add_links(request.text, request.defaults)
             yield plan
 
-    def _may_use_logins(self, group: Task) -> bool:
-        return trust.may_use_logins(group, self.replica.state.members)
+    def _may_use_logins(self, group: Task | None) -> bool:
+        """Return whether the listing of a group gets remembered logins, as its files do. None stands for a new group."""
+        state = self.replica.state
+        is_locked = state.lock is not None
+        return trust.may_use_logins(group, state.members, is_locked=is_locked) if group else is_locked
 
     def _merge_into_known(self, plan: Plan, known: Task, request: GroupCreate) -> None:
         """Base the plan on the existing group `known`, with the request's edits and file patterns applied to it."""

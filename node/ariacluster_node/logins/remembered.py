@@ -103,7 +103,8 @@ class RememberedLogins:
 
     def spec_of(self, task: Task) -> TaskSpec:
         """Return the task's spec with `may_use_logins` filled in. Its secrets stay encrypted."""
-        may_use = trust.may_use_logins(task, self._replica.state.members)
+        state = self._replica.state
+        may_use = trust.may_use_logins(task, state.members, is_locked=state.lock is not None)
         return msgspec.structs.replace(task.spec, may_use_logins=may_use)
 
     def find(self, link: str) -> Login | None:

@@ -89,10 +89,10 @@ def needs_review(task: Task, members: Container[str]) -> bool:
     return not _provenance_of(task).is_reviewed and is_unowned(task, members)
 
 
-def may_use_logins(task: Task, members: Container[str]) -> bool:
+def may_use_logins(task: Task, members: Container[str], *, is_locked: bool) -> bool:
     """Return whether the task gets remembered logins. The hub mirror's groups don't, because it may serve strangers."""
     is_from_members = all(node in members for node in owner_nodes(task))
-    return is_from_members and not (is_unowned(task, members) or task.is_for_hub_mirror)
+    return is_locked and is_from_members and not (is_unowned(task, members) or task.is_for_hub_mirror)
 
 
 def may_be_forged(group: Task, members: Container[str], *, is_locked: bool) -> bool:

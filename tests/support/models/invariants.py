@@ -701,7 +701,9 @@ def _without_sender(change: Change, proposal: Proposal) -> Change:
         return change
     earlier = before.provenance if before else None
     old, new = earlier or Provenance(), after.provenance or Provenance()
-    assert set(new.owner_nodes) == {*old.owner_nodes, proposal.node} or not (before or new.owner_nodes)
+    is_plain_link = before is None and new == Provenance(plain_link_node=proposal.node)
+    assert is_plain_link or set(new.owner_nodes) == {*old.owner_nodes, proposal.node}
     has_replaced_links = old.has_replaced_links or bool(before and before.spec.urls != after.spec.urls)
-    assert new == msgspec.structs.replace(old, owner_nodes=new.owner_nodes, has_replaced_links=has_replaced_links)
+    expected = msgspec.structs.replace(old, owner_nodes=new.owner_nodes, has_replaced_links=has_replaced_links)
+    assert is_plain_link or new == expected
     return Change(before, msgspec.structs.replace(after, provenance=earlier))
