@@ -49,10 +49,14 @@ PLACEHOLDERS = {
     "btih:…&": f"btih:{'b' * 40}&",
     "btih:…": "btih:" + "a" * 40,
     "sha-256=…": f"sha-256={hashlib.sha256(CONTENT).hexdigest()}",
+    "SHA256:…": "SHA256:" + "A" * 43,
     "session=…": "session=1",
     "Bearer …": "Bearer 1",
     "--user ann": "--user ann <<< password",
 }
+
+ADD_PHOTOS = "ariacluster add --recursive --watch https://example.org/photos/"
+"""Download the example folder."""
 
 ENDLESS = {
     r"ariacluster (up|join \S+/)": "Press Ctrl-C",
@@ -131,7 +135,7 @@ class Home:
         async def send(request: web.Request) -> web.StreamResponse:
             if request.path == "/photos/":
                 return web.Response(
-                    text='<title>Index of /photos/</title><a href="a.jpg">a.jpg</a>', content_type="text/html"
+                    text='<title>Index of /photos/</title><a href="beach.jpg">beach.jpg</a>', content_type="text/html"
                 )
             if request.path.startswith("/api/models/"):
                 lfs = {"oid": hashlib.sha256(CONTENT).hexdigest(), "size": len(CONTENT), "pointerSize": 132}
@@ -348,6 +352,8 @@ async def test_guides(home: Home) -> None:
         if page == "docs/troubleshooting.md":
             await terminal.run("ariacluster add --watch https://example.org/failed.zip", 1)
         for command in commands_of(page):
+            if command.startswith("ariacluster get photos/"):
+                await terminal.run(ADD_PHOTOS)
             if not re.search(f"{CHANGES_THE_SYSTEM}|{OF_OLLAMA}", command):
                 await run_example(terminal, command, page)
 
@@ -379,8 +385,8 @@ async def test_examples_of_the_reference(home: Home) -> None:
             continue
         if re.search(ABOUT_THE_EXAMPLE, command):
             await home.replace_tasks(look_up(TASK_STATES, command) or "downloading")
-        if " photos " in command:
-            await terminal.run("ariacluster add --recursive --watch https://example.org/photos/")
+        if re.search(" photos[ /]", command):
+            await terminal.run(ADD_PHOTOS)
         if "completion zsh" in command:
             command = f"zsh -fc 'autoload compinit && compinit -u && {command}'"
         shell = elsewhere if command.startswith("ariacluster up") else terminal

@@ -67,7 +67,7 @@ def add_to(app: typer.Typer) -> None:
     """Register the command `get`."""
     examples = [
         "ariacluster get debian.iso",
-        "ariacluster get photos/2024/beach.jpg",
+        "ariacluster get photos/beach.jpg",
         "ariacluster get --search debian -O ~/Videos/",
     ]
     command(app, "get", examples=examples)(get)
