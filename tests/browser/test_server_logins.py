@@ -110,6 +110,7 @@ async def test_login_is_remembered_renewed_retried_and_forgotten(tab: Watched, n
         archive.password = "closed for maintenance"
         await add("three.bin")
         await expect(listed).to_contain_text(re.compile("Refused for .*three.bin"))
+        await tab.open("/downloads")
         await page.get_by_role("link", name="Renew or retry").click()
         await expect(listed).to_be_in_viewport()
         assert await tab.violations() == []

@@ -105,7 +105,8 @@ export default {
     },
     linkedField(name) {
       if (!name) return;
-      this.$nextTick(() => this.reveal(name));
+      // After a link, NiceGUI scrolls to the top in the next frame, which would undo an earlier scroll.
+      requestAnimationFrame(() => this.reveal(name));
       setQuery({ focus: null });
     },
     saveCount() {
