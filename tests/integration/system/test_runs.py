@@ -14,6 +14,7 @@ async def selected_by(*arguments: str) -> set[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.serial  # It imports all tests several times, which takes over five minutes beside other tests.
 async def test_every_test_runs_in_ci_or_in_the_slow_run() -> None:
     every_test = await selected_by("tests")
     assert len(every_test) > 9000
