@@ -156,7 +156,8 @@ async def test_gated_model_is_added_with_a_token(watched: Watched, node: Node) -
 
 
 async def test_quantization_becomes_a_folder_and_page_of_a_file_one_file(watched: Watched, node: Node) -> None:
-    files = {"m-Q4_0.gguf": b"4", "m-Q8_0.gguf": b"8", "mmproj-F16.gguf": b"p", "vae.bin": b"v"}
+    # No other test may have the quantization's content, because the shared node would not download it again.
+    files = {"m-Q4_0.gguf": b"vision 4", "m-Q8_0.gguf": b"8", "mmproj-F16.gguf": b"p", "vae.bin": b"v"}
     async with hub("org/vision", files) as served:
         await node.call(
             "PATCH", routes.SETTINGS, {"hf_endpoint": served.site.url}, {"Authorization": f"Bearer {node.token}"}
