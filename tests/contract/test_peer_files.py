@@ -123,6 +123,14 @@ async def test_chain_waits_longer_for_a_large_piece(peer: Peer, monkeypatch: pyt
     assert await source.read(1, 0, PIECE_BYTES) == b"partial"
 
 
+@pytest.mark.parametrize("peer", ["fake"], indirect=True)
+async def test_source_owns_each_error_of_requests_that_fail_together(peer: Peer) -> None:
+    """Otherwise, the death of a sender would count as a fault of the receiver's disk."""
+    source = PeerSource(peer.client, lambda: (PARTIAL, []))
+    failures = await asyncio.gather(source.read(1, 0, 1), source.read(1, 1, 1), return_exceptions=True)
+    assert [failure in source.errors for failure in failures] == [True, True]
+
+
 async def test_partial_download_arrives_with_every_byte(peer: Peer) -> None:
     host, _, port = peer.address.rpartition(":")
     member = replace(peer.node.me, address=host, port=int(port))

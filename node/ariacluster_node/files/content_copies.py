@@ -24,8 +24,8 @@ class HeldFile(Source):
 
     def __init__(self, size: int, open_file: Callable[[], LocalFile]) -> None:
         self.size = size
-        self.error: AriaClusterError | None = None
-        """The last error that this source has raised."""
+        self.errors: list[AriaClusterError] = []
+        """The errors that this source has raised."""
         self._open_file = open_file
 
     async def inventory(self) -> Inventory:
@@ -57,7 +57,7 @@ class HeldFile(Source):
         try:
             return await read_in_thread(run)
         except AriaClusterError as error:
-            self.error = error
+            self.errors.append(error)
             raise
 
 
@@ -83,7 +83,7 @@ async def copy_content(
             await source.with_file(lambda file: incoming.clone(1, file.descriptor))
         files = (await transfer()).files
     except AriaClusterError as error:
-        if error is source.error or isinstance(error, Mismatch):
+        if error in source.errors or isinstance(error, Mismatch):
             return None
         raise
     is_right = len(files) == 1 and await has_checksum(incoming, files[0].size, checksum)

@@ -412,7 +412,7 @@ class CopyFetcher:
             with self._bandwidth.used_by(transfer):
                 inventory = await transfer.run(numbers)
         except AriaClusterError as error:
-            if error is not source.error:
+            if error not in source.errors:
                 raise
             # `NotReady` shows no error, which is right if the download was only paused or is moving to another node.
             kind = Unavailable if self._current(task_id).result and self._has_senders(task_id) else NotReady

@@ -287,7 +287,7 @@ class GroupTransfer:
             with context.bandwidth.used_by(transfer):
                 [arrived] = (await transfer.run()).files
         except AriaClusterError as error:
-            if error is source.error or isinstance(error, Mismatch):
+            if error in source.errors or isinstance(error, Mismatch):
                 return error
             raise
         finally:

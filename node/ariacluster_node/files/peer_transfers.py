@@ -76,8 +76,8 @@ class PeerSource(Source):
     ) -> None:
         self.version = ""
         """The version of the files in the last inventory."""
-        self.error: AriaClusterError | None = None
-        """The last error that this source has raised."""
+        self.errors: list[AriaClusterError] = []
+        """The errors that this source has raised. Several requests may fail together, and a transfer raises any of them."""
         self.generation = ""
         """The id of the generation in the last inventory; empty unless that was one of a running download."""
         self._peers = peers
@@ -160,8 +160,8 @@ class PeerSource(Source):
             if not any(
                 isinstance(error, kind) and waited < limit for error in errors for kind, limit in self._patience.items()
             ):
-                self.error = errors[0] if errors else NotFound("failure.copy")
-                raise self.error
+                self.errors.append(errors[0] if errors else NotFound("failure.copy"))
+                raise self.errors[-1]
             await asyncio.sleep(RETRY_DELAY_S)
 
 

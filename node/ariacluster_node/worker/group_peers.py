@@ -344,7 +344,7 @@ class GroupContent:
             await self._transfer.publish({number: new}, published.update)
         if not published:
             self._failed.add(holder.holding)
-            self._silences[holder.member.id] += isinstance(source.error, Unavailable)
+            self._silences[holder.member.id] += any(isinstance(error, Unavailable) for error in source.errors)
         await files.discard_arrived(folder)
         return published
 
