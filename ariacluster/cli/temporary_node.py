@@ -1,18 +1,19 @@
-"""Start a node for the length of one command."""
+"""Start a node for the length of one command, and stop it also if the command is interrupted."""
 
 import asyncio
 import contextlib
 import os
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import NoReturn, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from typing import Any, NoReturn, TypeVar
 
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.client import local_nodes
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.host import children, processes, signals
 from ariacluster.installed_programs import find_program
+from ariacluster.line_breaks import wrapped_for
 from ariacluster.node_settings import TEMPORARY_NODE
 
 T = TypeVar("T")
@@ -20,12 +21,50 @@ T = TypeVar("T")
 POLL_INTERVAL_S = 0.05
 
 
-class NodeEnded(Exception):
-    """The error when the temporary node exits before the work is done. Its text is the node's output."""
+class Failed(Exception):
+    """An error that ends the program with this exit code. Its text tells the user why."""
 
-    def __init__(self, text: str, exit_code: int) -> None:
+    def __init__(self, text: str, exit_code: int = ExitCode.FAILED) -> None:
         super().__init__(text)
         self.exit_code = exit_code
+
+
+class NodeEnded(Failed):
+    """The error when the temporary node exits before the work is done. Its text is the node's output."""
+
+
+def run_until_signal(work: Coroutine[Any, Any, int], *, when_stopped: str) -> int:
+    """Run a program's work in a new event loop, and return its exit code. If it raises `Failed`, print that.
+
+    Ctrl-C, SIGTERM or a closed terminal cancel the work, and then `when_stopped` is printed.
+    """
+    try:
+        return asyncio.run(_cancel_on_signal(work, when_stopped))
+    except Failed as error:
+        with contextlib.suppress(OSError):  # The terminal may be closed.
+            sys.stderr.write(wrapped_for(sys.stderr, f"{error}\n"))
+        return error.exit_code
+    except KeyboardInterrupt:
+        return ExitCode.INTERRUPTED
+
+
+async def _cancel_on_signal(work: Coroutine[Any, Any, int], when_stopped: str) -> int:
+    """Run the work, and cancel it on a signal. Further signals are ignored, so that its nodes are always stopped."""
+    task = asyncio.create_task(work)
+    exit_codes: list[int] = []
+
+    def stop(exit_code: int) -> None:
+        if not exit_codes:
+            task.cancel()
+        exit_codes.append(exit_code)
+
+    signals.on_interrupt(lambda: stop(ExitCode.INTERRUPTED))
+    signals.on_terminate(lambda: stop(ExitCode.TERMINATED))
+    signals.on_hangup(lambda: stop(ExitCode.TERMINATED))
+    try:
+        return await task
+    except asyncio.CancelledError:
+        raise Failed(when_stopped, exit_codes[0]) from None
 
 
 def own_command(*arguments: str) -> list[str]:

@@ -8,13 +8,20 @@ from collections.abc import Sequence
 
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
-from ariacluster.cli.temporary_node import NodeEnded, own_command, run_instead, stopped_afterwards, with_temporary_node
+from ariacluster.cli.temporary_node import (
+    Failed,
+    own_command,
+    run_instead,
+    run_until_signal,
+    stopped_afterwards,
+    with_temporary_node,
+)
 from ariacluster.cli.typer_setup import LazyCommand
 from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.host import signals, terminal
+from ariacluster.host import terminal
 from ariacluster.line_breaks import wrapped_for
 from ariacluster.node_settings import TEMPORARY_NODE
 
@@ -33,14 +40,6 @@ READY_TIMEOUT_S = 30.0
 """Seconds to wait until a new node accepts downloads. It needs a few to join a cluster, or to start working alone."""
 
 POLL_INTERVAL_S = 0.05
-
-
-class Failed(Exception):
-    """An error that ends the program with this exit code. Its text tells the user why."""
-
-    def __init__(self, text: str, exit_code: int) -> None:
-        super().__init__(text)
-        self.exit_code = exit_code
 
 
 def split_arguments(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -105,25 +104,6 @@ async def _add_arguments(node: RunningNode, for_add: Sequence[str]) -> list[str]
     return ["--url", node.url, "add", "--watch", "--node", node_id, "--deliver-to", node_id, *for_add]
 
 
-async def _until_signal(for_node: Sequence[str], for_add: Sequence[str], output: Output) -> int:
-    """Run `download_once`, and cancel it on a signal. Further signals are ignored, so that the node is always stopped."""
-    work = asyncio.create_task(download_once(for_node, for_add, output))
-    exit_codes: list[int] = []
-
-    def stop(exit_code: int) -> None:
-        if not exit_codes:
-            work.cancel()
-        exit_codes.append(exit_code)
-
-    signals.on_interrupt(lambda: stop(ExitCode.INTERRUPTED))
-    signals.on_terminate(lambda: stop(ExitCode.TERMINATED))
-    signals.on_hangup(lambda: stop(ExitCode.TERMINATED))
-    try:
-        return await work
-    except asyncio.CancelledError:
-        raise Failed("The node has stopped. Run the same command again to continue.", exit_codes[0]) from None
-
-
 def main(arguments: Sequence[str]) -> int:
     """Start a node, or download the links among the arguments, and return the exit code. This may replace the process."""
     if {"-h", "--help"} & set(arguments):
@@ -135,12 +115,13 @@ def main(arguments: Sequence[str]) -> int:
     try:
         if not for_node and (running := local_nodes.running()):
             run_instead(*asyncio.run(_add_arguments(running[0], for_add)))
-        return asyncio.run(_until_signal(for_node, for_add, Output()))
-    except (Failed, NodeEnded) as error:
+    except Failed as error:
         sys.stderr.write(wrapped_for(sys.stderr, f"{error}\n"))
         return error.exit_code
     except KeyboardInterrupt:
         return ExitCode.INTERRUPTED
+    when_stopped = "The node has stopped. Run the same command again to continue."
+    return run_until_signal(download_once(for_node, for_add, Output()), when_stopped=when_stopped)
 
 
 if __name__ == "__main__":

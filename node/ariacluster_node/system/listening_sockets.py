@@ -55,7 +55,7 @@ def local_host(bind: str) -> str:
     return f"[{bind}]" if ":" in bind else bind
 
 
-def _find_free_port(bind: str, candidates: Sequence[int], *, count: int = 1) -> int:
+def find_free_port(bind: str, candidates: Sequence[int], *, count: int = 1) -> int:
     """Return the first candidate that starts a run of `count` free ports. If there is none, return the first candidate."""
     for port in candidates:
         with contextlib.suppress(PortInUse):
@@ -70,14 +70,14 @@ def choose_ports(settings: Settings) -> Settings:
     if not settings.port:
         # Raft uses the port after the API's.
         ports = range(DEFAULT_PORT, DEFAULT_PORT + 100, 10)
-        port = _find_free_port(settings.bind, ports, count=1 if settings.peer_port else 2)
+        port = find_free_port(settings.bind, ports, count=1 if settings.peer_port else 2)
         settings = msgspec.structs.replace(settings, port=port)
     return settings
 
 
 def listen_for_https(settings: Settings) -> socket.socket:
     """Listen on the chosen port of the API over HTTPS, or on the first free default port. Raise `StartFailed`."""
-    port = settings.tls_port or _find_free_port(settings.bind, range(DEFAULT_TLS_PORT, DEFAULT_TLS_PORT + 10))
+    port = settings.tls_port or find_free_port(settings.bind, range(DEFAULT_TLS_PORT, DEFAULT_TLS_PORT + 10))
     return listen(settings.bind, port, "HTTPS", "--tls-port")
 
 

@@ -1,0 +1,164 @@
+"""The program behind `scripts/demo`: set up three nodes apart from any real cluster, show a failover, and clean up."""
+
+import argparse
+import asyncio
+import contextlib
+import os
+import secrets
+import shutil
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.cli.output import Output
+from ariacluster.cli.temporary_node import Failed, run_until_signal
+from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.file_names import STAGING
+from ariacluster.host import terminal
+from ariacluster.node_settings import ENVIRONMENT
+from ariacluster_node.demo import sample_files
+from ariacluster_node.demo.failover import Failover
+from ariacluster_node.demo.local_cluster import LOOPBACK, NO_MULTICAST, NodeProcess, has_multicast, running_nodes
+
+NODE_OPTIONS = (
+    *("--slots", "2"),  # With two slots each, the six sample files keep all nodes busy.
+    *("--node-timeout", "5"),  # The default would be a long wait for a demo.
+    *("--rpc-port", "0"),  # The user's aria2 clients must not reach these nodes.
+    *("--machine", "server"),  # On a laptop, the killed node would otherwise count as asleep.
+)
+
+FIRST_PORTS = range(10_000, 18_000, 100)
+"""The ports from which a demo looks for free ones. It chooses at random, so that two demos can start at the same time.
+
+They are above the ports of a real node, and below those that the system gives to outgoing connections.
+"""
+
+SAMPLES_TIMEOUT_S = 180.0
+"""Seconds after which the demo gives up on its sample files. The user's own links may take any time."""
+
+
+async def run_demo(links: Sequence[str], folder: Path, output: Output) -> int:
+    """Run the demo in a new folder. Afterwards, that has only the files of `links`, or everything if a step has failed."""
+    target, has_failed = None, False
+    try:
+        async with contextlib.AsyncExitStack() as stack:
+            environment = _isolated_environment(stack.enter_context(tempfile.TemporaryDirectory(prefix="aria-demo-")))
+            failover = await _start_cluster(stack, folder, environment, output)
+            target = failover.target
+            if links:
+                await _download_links(failover, links, environment)
+            else:
+                sources = folder / "sources"
+                samples = await stack.enter_async_context(sample_files.serving(sources))
+                await _download_samples(failover, samples, sources, environment)
+            if output.live and terminal.is_terminal(sys.stdin):
+                await _wait_for_enter(failover)
+    except (Failed, AriaClusterError) as error:
+        has_failed = True
+        reason = error.detail if isinstance(error, AriaClusterError) else str(error)
+        raise Failed(f"The demo has failed. {reason} The nodes' logs and files are in {folder}.") from None
+    finally:
+        if not has_failed:
+            _tidy(folder, target if links else None, output)
+    return ExitCode.DONE
+
+
+def _isolated_environment(temporary_folder: str) -> dict[str, str]:
+    """Return the environment for nodes that take no settings of the user, and that the user's commands don't find."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(ENVIRONMENT)}
+    no_proxy = os.environ.get("no_proxy") or os.environ.get("NO_PROXY", "")
+    return environment | {
+        "RUNTIME_DIRECTORY": temporary_folder,  # Nodes register here, instead of where the command line looks for them.
+        "TMPDIR": temporary_folder,  # The killed node can't delete its temporary files.
+        "no_proxy": f"{LOOPBACK},{no_proxy}",
+    }
+
+
+async def _start_cluster(
+    stack: contextlib.AsyncExitStack, folder: Path, environment: Mapping[str, str], output: Output
+) -> Failover:
+    """Start three nodes that run as long as `stack`, and wait until they have a leader."""
+    uses_mdns = await has_multicast()
+    # The folder's name is unique, so the nodes never join another cluster, not even that of a second demo.
+    options = ["--cluster", folder.name, *NODE_OPTIONS]
+    first_port = secrets.choice(FIRST_PORTS)
+    nodes = await stack.enter_async_context(
+        running_nodes(3, folder, options, uses_mdns=uses_mdns, environment=environment, first_port=first_port)
+    )
+    failover = Failover(nodes, await stack.enter_async_context(NodeClient(nodes[0].api_url)), output)
+    failover.say("Starting three nodes on this machine …")
+    if not uses_mdns:
+        failover.say(NO_MULTICAST)
+    await failover.elect_leader("mDNS" if uses_mdns else "address")
+    return failover
+
+
+async def _download_links(failover: Failover, links: Sequence[str], environment: Mapping[str, str]) -> None:
+    await failover.add_downloads(links, environment)
+    await failover.download_half()
+    await failover.kill_leader()
+    await failover.download_rest()
+    await failover.check_files(sources=None)
+    await failover.show_nodes()
+
+
+async def _download_samples(
+    failover: Failover, links: Sequence[str], sources: Path, environment: Mapping[str, str]
+) -> None:
+    try:
+        async with asyncio.timeout(SAMPLES_TIMEOUT_S):
+            await failover.add_downloads([*links, *sample_files.ADD_OPTIONS], environment)
+            await failover.download_half()
+            if not await failover.kill_leader():
+                raise Failed("There was no download to take over.")
+            await failover.download_rest()
+    except TimeoutError:
+        raise Failed(f"The downloads have not finished within {SAMPLES_TIMEOUT_S:g} s.") from None
+    await failover.check_files(sources)
+    await failover.show_nodes()
+
+
+async def _wait_for_enter(failover: Failover) -> None:
+    """Keep the cluster up, so that the user can look at it."""
+    failover.heading("The cluster keeps running. Press Enter to stop it.")
+    failover.say(f"Web app: {failover.target.web_app_url}")
+    failover.say(f"Command line: scripts/client.py --url {failover.target.api_url} tasks")
+    pressed = asyncio.Event()
+
+    def on_keys(keys: bytes) -> None:
+        if b"\n" in keys or b"\r" in keys:
+            pressed.set()
+
+    with terminal.reading_keys(asyncio.get_running_loop(), on_keys):
+        await pressed.wait()
+
+
+def _tidy(folder: Path, target: NodeProcess | None, output: Output) -> None:
+    """Delete the demo's folder, except for the finished downloads of `target`, and say where those are."""
+    if target is None or not {path.name for path in target.download_folder.iterdir()} - {STAGING}:
+        shutil.rmtree(folder, ignore_errors=True)
+        return
+    others = [path for path in folder.iterdir() if path != target.folder]
+    for path in (*others, target.folder / "data", target.download_folder / STAGING):
+        shutil.rmtree(path, ignore_errors=True)
+    output.say(f"Your files stay in {target.download_folder}.")
+
+
+def main() -> int:
+    """Run the demo for the links of the command line, and return the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="scripts/demo",
+        description="Start three nodes on this machine, download files, and kill the leader halfway.",
+    )
+    parser.add_argument("links", metavar="URL", nargs="*", help="download these instead of sample files, and keep them")
+    parser.add_argument("--base", metavar="DIR", type=Path, help="where the demo creates its folder; default: run/")
+    arguments = parser.parse_args()
+    folder = arguments.base.absolute() / f"demo-{secrets.token_hex(4)}"
+    return run_until_signal(run_demo(arguments.links, folder, Output()), when_stopped="The demo has stopped.")
+
+
+if __name__ == "__main__":
+    sys.exit(main())
