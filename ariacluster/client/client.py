@@ -324,7 +324,7 @@ class NodeClient:
         )
 
     async def set_limits(self, ref: str, patch: NodePatch) -> NodeResource:
-        """Set slots and speed limits of a node; omitted fields stay as they are."""
+        """Set slots, speed limits and tags of a node; omitted fields stay as they are."""
         return await self._transport.send("PATCH", fill_path(routes.NODE, ref), patch, NodeResource)
 
     async def settings(self) -> ClusterSettings:

@@ -58,7 +58,7 @@ MachineKind = Literal["server", "desktop", "laptop"]
 
 
 class NodeLimits(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """The limits that users have set on a running node."""
+    """The limits and tags that users have set on a running node. They win over the node's own settings."""
 
     slots: int | None = None
     """The number of simultaneous downloads; None to use the node's own configuration."""
@@ -66,6 +66,8 @@ class NodeLimits(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The download speed of all the node's downloads together, in bytes per second; 0 for no limit."""
     upload_limit: int = 0
     """The upload speed of all the node's downloads together, in bytes per second; 0 for no limit."""
+    tags: dict[str, str | None] = {}
+    """The tags that users have added or changed. None removes a tag that the node has in its own settings."""
 
 
 class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -81,7 +83,8 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The `host:port` at which the node takes Raft connections."""
     slots: int = DEFAULT_SLOTS
     """The simultaneous downloads in the node's own configuration. `ClusterSettings.slots_of` has the effective number."""
-    tags: dict[str, str] = {}
+    own_tags: dict[str, str] = {}
+    """The tags in the node's own settings. `tags` has those that apply."""
     version: str = ""
     command_version: int = 1
     """The newest version of the log's commands that the node understands (`COMMAND_VERSION`)."""
@@ -130,6 +133,14 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Whether the node is a laptop away from home that reaches its cluster through a tunnel."""
     firewall: Annotated[str, msgspec.Meta(max_length=255)] = "linux"
     """The kind of its machine's firewall, which decides the advice to open it: `linux`, `windows` or `macos`."""
+
+    @property
+    def tags(self) -> dict[str, str]:
+        """The tags that apply: those of the node's own settings, with the changes that users have made."""
+        if not self.limits.tags:
+            return self.own_tags
+        merged = self.own_tags | self.limits.tags
+        return {key: value for key, value in merged.items() if value is not None}
 
     @property
     def is_drained_at_start(self) -> bool:

@@ -109,7 +109,7 @@ def validate_task(
         dir, dir_field = _text(given.pop("dir"), "options.dir"), "options."
     preferred = dict(prefer_tags or {})
     if "tags" in given:
-        preferred |= _tags(given.pop("tags"), "options.tags")
+        preferred |= checked_tags(given.pop("tags"), "options.tags")
     if max_attempts is not None and not 1 <= max_attempts <= MAX_ATTEMPTS:
         raise InvalidInput("input.range", least=1, most=MAX_ATTEMPTS, field="max_attempts")
     if not_before < 0:
@@ -130,8 +130,8 @@ def validate_task(
         headers=_headers(headers),
         checksum=None if checksum is None else _checksum(checksum, urls, given, listed),
         priority=_priority(priority),
-        tags=_tags(tags or {}, "tags"),
-        prefer_tags=_tags(preferred, "prefer_tags"),
+        tags=checked_tags(tags or {}, "tags"),
+        prefer_tags=checked_tags(preferred, "prefer_tags"),
         node=node,
         deliver_to=deliver_to,
         copies=copies,
@@ -398,7 +398,8 @@ def _priority(name: str) -> Priority:
         raise InvalidInput("input.priority", name=repr(name), valid=known, field="priority") from None
 
 
-def _tags(tags: Any, field: str) -> dict[str, str]:
+def checked_tags(tags: Any, field: str) -> dict[str, str]:
+    """Return a copy of the tags of a task or a node. Raises `InvalidInput` for `field` if they are not valid."""
     if not isinstance(tags, Mapping) or len(tags) > MAX_TAGS:
         raise InvalidInput("input.tags", most=MAX_TAGS, field=field)
     for key, value in tags.items():

@@ -99,6 +99,7 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     role: str
     """The node's part in Raft: `leader`, `voter` or `learner`."""
     tags: dict[str, str]
+    """The tags that apply: `own_tags`, overridden by `changed_tags`."""
     total_slots: int
     used_slots: int
     download_speed: int
@@ -169,6 +170,24 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """
     disks: list[DiskResource] = []
     """The further disks. `disk_free` and `disk_total` describe only the disk of the download folder itself."""
+    own_tags: dict[str, str] = {}
+    """The tags in the node's own settings."""
+    changed_tags: dict[str, str | None] = {}
+    """The tags that were set with `PATCH /nodes/{id}`. Null stands for a removed one."""
+
+    @property
+    def tag_origins(self) -> list[tuple[str, str]]:
+        """Each tag as `KEY=VALUE`, with a message that says where it comes from. Removed tags of the node come last."""
+        origins = [(f"{key}={value}", self._origin_of_tag(key)) for key, value in sorted(self.tags.items())]
+        removed = (f"{key}={value}" for key, value in sorted(self.own_tags.items()) if key not in self.tags)
+        return [*origins, *((tag, "node_tag.removed") for tag in removed)]
+
+    def _origin_of_tag(self, key: str) -> str:
+        if key not in self.changed_tags:
+            return "node_tag.own"
+        if key not in self.own_tags:
+            return "node_tag.added"
+        return message("node_tag.changed", tag=f"{key}={self.own_tags[key]}")
 
     @property
     def stays_drained(self) -> bool:

@@ -233,7 +233,7 @@ class DrainRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 
 class NodePatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Changes to the limits of a node: the body of `PATCH /nodes/{id}`. Only the named fields change."""
+    """Changes to the limits and tags of a node: the body of `PATCH /nodes/{id}`. Only the named fields change."""
 
     slots: Annotated[int, msgspec.Meta(ge=1, le=MAX_SLOTS)] | msgspec.UnsetType | None = msgspec.UNSET
     """The number of parallel downloads; null to use the node's own configuration."""
@@ -241,6 +241,11 @@ class NodePatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """The node's download speed limit in bytes per second; 0 for none."""
     upload_limit: Limit | msgspec.UnsetType = msgspec.UNSET
     """The node's upload speed limit in bytes per second; 0 for none."""
+    tags: dict[str, str | None] | msgspec.UnsetType | None = msgspec.UNSET
+    """The tags to add or change; a tag with the value null is removed. These changes win over the node's own settings.
+
+    Null instead of an object drops all changes, so that only the node's own tags apply.
+    """
 
 
 class ServerLogin(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):

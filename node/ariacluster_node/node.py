@@ -264,7 +264,7 @@ class Node:
             slots=settings.slots,
             node_timeout=settings.node_timeout,
             forget_after=settings.forget_after,
-            tags=settings.tags,
+            own_tags=settings.tags,
             version=__version__,
             drain_until=DRAINED_AT_START if settings.drained else None,
             has_password=bool(settings.password),

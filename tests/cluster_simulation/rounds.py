@@ -53,7 +53,7 @@ class Round:
                 port=8000,
                 raft_address="192.0.2.1:8002",
                 slots=3,
-                tags={"rack": "one" if id in "abc" else "two"},
+                own_tags={"rack": "one" if id in "abc" else "two"},
             )
             for id in NODES
         ]

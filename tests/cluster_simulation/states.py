@@ -36,7 +36,7 @@ class Stage:
                 port=8000,
                 raft_address="192.0.2.1:8002",
                 slots=2,
-                tags=tags.get(id, {}),
+                own_tags=tags.get(id, {}),
             )
             for id in "abcde"
         ]

@@ -175,7 +175,7 @@ class Node(Wiring):
             port=8000,
             raft_address=f"{machine.address}:8001",
             slots=2,
-            tags=machine.tags,
+            own_tags=machine.tags,
             version="0.1.0",
             command_version=COMMAND_VERSION,
             folder_marker=self.storage.files.folder,

@@ -108,7 +108,7 @@ SPECS = (
 
 MEMBERS = tuple(
     Member(
-        id=node, name=f"name-{node}", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=slots, tags=tags,
+        id=node, name=f"name-{node}", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=slots, own_tags=tags,
         joined_at=7,
     )
     for slots, tags in zip([2, 1, 3, 1, 0, -1], (*TAGS, {}), strict=True)

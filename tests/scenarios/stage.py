@@ -96,7 +96,7 @@ class Stage:
         tags = pairs(named.get("tags", ""))
         slots = int(named.get("slots", "2"))
         member = Member(
-            id=name, name=name, address=address, port=8000, raft_address=f"{address}:8002", slots=slots, tags=tags
+            id=name, name=name, address=address, port=8000, raft_address=f"{address}:8002", slots=slots, own_tags=tags
         )
         self._nodes.setdefault(name, NodeModel(name, self.state))
         self._reconnect([name], {})

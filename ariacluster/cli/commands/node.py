@@ -1,4 +1,4 @@
-"""`node`: show, limit, drain and remove nodes."""
+"""`node`: show, tag, limit, drain and remove nodes."""
 
 import asyncio
 from datetime import UTC, datetime
@@ -10,10 +10,11 @@ from rich.text import Text
 
 from ariacluster import units
 from ariacluster.cli.commands import node_removal
-from ariacluster.cli.completion import complete_nodes
+from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import node_state
+from ariacluster.cli.task_options import parse_pairs
 from ariacluster.cli.typer_setup import Invocation, command, group
 from ariacluster.cli.views.cluster_view import drain_sentence, drain_warning_lines, node_details, node_table
 from ariacluster.client.client import NodeClient
@@ -37,7 +38,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster node drain nas --wait             # before you switch it off",
         "ariacluster node rm nas                       # its machine has died",
     ]
-    nodes = group("node", "Show, limit, drain and remove nodes.", examples)
+    nodes = group("node", "Show, tag, limit, drain and remove nodes.", examples)
     app.add_typer(nodes)
     command(nodes, "status", examples=["ariacluster node status", "ariacluster node status nas"])(status)
     drain_examples = ["ariacluster node drain nas --finish-within 10m --wait", "ariacluster node drain nas --undo"]
@@ -45,6 +46,8 @@ def add_to(app: typer.Typer) -> None:
     set_examples = [
         "ariacluster node set nas --slots 8 --download-limit 5M",
         "ariacluster node set nas --slots own --download-limit 0 --upload-limit 500k",
+        "ariacluster node set nas --tag disk=big --tag vpn=",
+        "ariacluster node set nas --tag own",
     ]
     command(nodes, "set", examples=set_examples)(set_)
     rm_examples = ["ariacluster node rm nas", "ariacluster node rm nas --deliver-to workstation --yes"]
@@ -124,15 +127,29 @@ async def set_(
         str | None,
         typer.Option("--upload-limit", metavar="SPEED", help="Total for all downloads, e.g. 500k; 0: unlimited."),
     ] = None,
+    tags: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--tag",
+            metavar="KEY=VALUE",
+            help="Add or change a tag; KEY= removes it; 'own' for only the tags in the node's own settings.",
+            autocompletion=complete_tags,
+        ),
+    ] = None,
 ) -> None:
-    """Set slots and speed limits of a node. They apply at once and survive restarts."""
+    """Set slots, speed limits and tags of a node.
+
+    They apply at once, survive restarts, and win over the node's own settings.
+    """
     patch = NodePatch(
         slots=msgspec.UNSET if slots is None else _parse_slots(slots),
         download_limit=msgspec.UNSET if download_limit is None else _parse_speed(download_limit, "--download-limit"),
         upload_limit=msgspec.UNSET if upload_limit is None else _parse_speed(upload_limit, "--upload-limit"),
+        tags=_parse_tags(tags) if tags else msgspec.UNSET,
     )
     if patch == NodePatch():
-        raise typer.BadParameter("Nothing to set.", param_hint="--slots, --download-limit or --upload-limit")
+        raise typer.BadParameter("Nothing to set.", param_hint="--slots, --download-limit, --upload-limit or --tag")
+    invocation.output.arguments = {"tags": "--tag"}
     async with invocation.client() as client:
         _show(invocation, await client.set_limits(node, patch))
 
@@ -195,6 +212,14 @@ def _parse_slots(text: str) -> int | None:
     if not (text.isascii() and text.isdigit() and len(text) < 10):
         raise typer.BadParameter(f"{text!r} is not a whole number or 'own'.", param_hint="--slots")
     return int(text)
+
+
+def _parse_tags(pairs: list[str]) -> dict[str, str | None] | None:
+    if pairs == ["own"]:
+        return None
+    if "own" in pairs:
+        raise typer.BadParameter("Give 'own' alone, and set other tags with a second command.", param_hint="--tag")
+    return {key: value or None for key, value in parse_pairs(pairs, "--tag").items()}
 
 
 def _parse_speed(text: str, hint: str) -> int:

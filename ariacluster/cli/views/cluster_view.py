@@ -52,7 +52,7 @@ _LIST_COLUMNS = [
     Column("DISK FREE", right=True, priority=8),
     Column("CPU", right=True, priority=3),
     Column("ADDRESS", min_width=21, priority=7),
-    Column("TAGS", min_width=12, priority=2),
+    Column("TAGS", min_width=12, priority=7),
     Column("VERSION", priority=1),
     Column("SEEN", right=True, priority=6),
 ]
@@ -111,7 +111,8 @@ def node_table(nodes: Sequence[NodeResource], width: int, now: datetime) -> list
         ]
         for node in nodes
     ]
-    shown = [i for i, column in enumerate(_LIST_COLUMNS) if column.title != "LIMITS" or any(map(_limits, nodes))]
+    is_needed = {"LIMITS": any(map(_limits, nodes)), "TAGS": any(node.tags for node in nodes)}
+    shown = [i for i, column in enumerate(_LIST_COLUMNS) if is_needed.get(column.title, True)]
     lines = table([_LIST_COLUMNS[i] for i in shown], [[row[i] for i in shown] for row in rows], width)
     return [*lines, *drain_lines(nodes, width), *node_problem_lines(nodes, width)]
 
@@ -143,7 +144,7 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("hf cache", Text(plain(node.hf_cache))),
         ("cpu", Text(units.format_percent(node.cpu_usage))),
         ("memory", Text(units.format_percent(node.memory_usage))),
-        ("tags", Text(plain(format_pairs(node.tags)))),
+        *(("" if row else "tags", _tag(tag, origin)) for row, (tag, origin) in enumerate(node.tag_origins)),
         ("version", Text(plain(node.version))),
         ("aria2", Text(plain(node.aria2_version))),
         ("uptime", Text(units.format_duration(node.uptime) if node.uptime else "")),
@@ -309,6 +310,10 @@ def drain_lines(nodes: Sequence[NodeResource], width: int) -> list[Text]:
 def _route(route: RouteResource) -> Text:
     text = f"{to_text(route.origin)}: {to_text(route.description)}"
     return Text(plain(text), style="yellow" if route.network == "none" else "")
+
+
+def _tag(tag: str, origin: str) -> Text:
+    return Text.assemble(plain(tag), (f"  {plain(to_text(origin))}", "dim"))
 
 
 def _limits(node: NodeResource) -> str:

@@ -78,13 +78,13 @@ async def node(request: web.Request) -> web.Response:
 @routes.operation(
     "patch",
     paths.NODE,
-    "Change the slots and speed limits of a node",
+    "Change the slots, speed limits and tags of a node",
     cluster_resources.NodeResource,
     body=NodePatch,
-    example={"slots": 8, "download_limit": 5_000_000},
+    example={"slots": 8, "download_limit": 5_000_000, "tags": {"gpu": "yes"}},
 )
 async def set_limits(request: web.Request) -> web.Response:
-    """Change the slots and speed limits that the body names, and return the node."""
+    """Change the slots, speed limits and tags that the body names, and return the node."""
     patch = await parse_body(request, NodePatch)
     services = await write_services(request)
     member = await services.node_actions.set_limits(request.match_info["id"], patch)

@@ -1,9 +1,10 @@
-"""Find a node by its name, drain it, and set its limits. `node_removal.py` removes nodes."""
+"""Find a node by its name, drain it, and set its limits and tags. `node_removal.py` removes nodes."""
 
 import msgspec
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
 from ariacluster.domain.member import Member, RemovedMember
+from ariacluster.domain.task_validation import checked_tags
 from ariacluster.protocol.requests import NodePatch
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.commands import Drain, SetNodeLimits, Undrain
@@ -77,15 +78,31 @@ class NodeActions:
         return member
 
     async def set_limits(self, name_or_id: str, patch: NodePatch) -> Member:
-        """Change the limits of a node. Fields missing in the patch stay as they are."""
+        """Change the limits and tags of a node. Fields missing in the patch stay as they are. Raises `InvalidInput`."""
         member = self.find(name_or_id)
         given = {name: getattr(patch, name) for name in patch.__struct_fields__}
         changes = {name: value for name, value in given.items() if value is not msgspec.UNSET}
 
         def command() -> SetNodeLimits | None:
-            current = self.find(member.id).limits
-            changed = msgspec.structs.replace(current, **changes)
-            return None if changed == current else SetNodeLimits(member.id, changed, current)
+            current = self.find(member.id)
+            changes["tags"] = _changed_tags(current, patch)
+            changed = msgspec.structs.replace(current.limits, **changes)
+            return None if changed == current.limits else SetNodeLimits(member.id, changed, current.limits)
 
         await self._replica.change_current(command)
         return member
+
+
+def _changed_tags(member: Member, patch: NodePatch) -> dict[str, str | None]:
+    """Return the member's `NodeLimits.tags` after the patch. Raises `InvalidInput` for invalid or too many tags."""
+    if patch.tags is msgspec.UNSET:
+        return member.limits.tags
+    if patch.tags is None:
+        return {}
+    changed = member.limits.tags | patch.tags
+    for key, value in patch.tags.items():
+        # A removal is stored only to hide a tag of the node's own settings. Any other tag is simply gone.
+        if value is None and key not in member.own_tags:
+            del changed[key]
+    checked_tags({key: value for key, value in changed.items() if value is not None}, "tags")
+    return changed

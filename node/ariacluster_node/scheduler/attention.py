@@ -19,7 +19,7 @@ from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, 
 from ariacluster.messages import message
 from ariacluster_node.peers.status_report import disk_problem
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
-from ariacluster_node.scheduler.placement import Candidate
+from ariacluster_node.scheduler.placement import Candidate, missing_tags_reason
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.delivery_rules import parse_rules, targets
 from ariacluster_node.state.file_locations import HAS_FILES, folders_of, folders_with_files
@@ -282,6 +282,10 @@ def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
     if trouble is Trouble.NO_NODE:
         tags = (f"--set-tag {shlex.quote(f'{key}=')}" for key in task.spec.tags)
         values["options"] = " ".join(["--set-node any", *tags])
+        if reason := missing_tags_reason(task, state.members.values()):
+            return message(
+                "attention.advice.no_tags", reason=reason, id=task.id, name=name_of(task), options=values["options"]
+            )
     if trouble is Trouble.LOGIN:
         host = login_host(task)
         values["arguments"] = shlex.join([task.id, "--host", host] if host else [task.id])

@@ -4,6 +4,7 @@ The same state and reports always give the same answer.
 """
 
 import hashlib
+import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -511,6 +512,22 @@ def hold_for(state: ClusterState, task: Task, origin: str, at: int) -> Hold | No
     return hold if hold and hold.until > at and (hold.is_requested or not counts_tries(task)) else None
 
 
+def missing_tags_reason(task: Task, members: Iterable[Member]) -> str:
+    """Return the message that a task waits for its tags, with the command that gives them to a node.
+
+    It is empty if tags can't help, because the task needs none, or is pinned to a node that is not in the cluster.
+    """
+    tags = [f"{key}={value}" for key, value in sorted(task.spec.tags.items())]
+    allowed = [member for member in members if member.may_run(task.spec.node, ())]
+    if not tags or not allowed:
+        return ""
+    name = allowed[0].name if len(allowed) == 1 else "NODE"
+    arguments = shlex.join([name, *(word for tag in tags for word in ("--tag", tag))])
+    if task.spec.node is None:
+        return message("waiting.tags", n=len(tags), tags=tags, arguments=arguments)
+    return message("waiting.pinned_tags", node=allowed[0].name, tags=tags, arguments=arguments)
+
+
 def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], now: int) -> str:
     """Return why a pending task has no node yet."""
     server = awaited_login(task)
@@ -524,11 +541,9 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
     matching = [candidate for candidate in candidates if candidate.matches(requirements)]
     if not candidates:
         return "waiting.no_nodes"
-    if requirements.node is not None and not matching:
-        return message("waiting.pinned", node=state.name_of(requirements.node))
     if not matching:
-        tags = [f"{key}={value}" for key, value in requirements.tags]
-        return message("waiting.tags", n=len(tags), tags=tags)
+        members = (candidate.view.member for candidate in candidates)
+        return missing_tags_reason(task, members) or message("waiting.pinned", node=state.name_of(task.spec.node or ""))
     reasons = {candidate.id: candidate.obstacle(requirements) or candidate.unavailable_reason for candidate in matching}
     usable = [candidate for candidate in matching if not reasons[candidate.id]]
     if not usable:

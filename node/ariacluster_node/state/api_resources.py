@@ -178,6 +178,8 @@ def node_resource(
         status=_node_status(view, is_busy=used >= slots > 0),
         role=role,
         tags=member.tags,
+        own_tags=member.own_tags,
+        changed_tags=member.limits.tags,
         total_slots=slots,
         used_slots=used,
         download_speed=report.download_speed if report and view.online else 0,

@@ -119,7 +119,8 @@ class RelayServer:
 
     def _allowed_task(self, node: str, task_id: str) -> Task:
         """Return the task that `node` runs. Raises `NotReady` unless this node may relay for it now."""
-        state, me = self._replica.state, self._me
+        state = self._replica.state
+        me = state.record_of(self._me)
         task = state.tasks.get(task_id)
         is_idle = me.id in state.members and idle_nodes(state, [self._node_status.view(me.id)])
         if not (is_idle and task and task.assigned_to == node and may_relay(state, task, me, self._clock.now())):

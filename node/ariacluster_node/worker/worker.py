@@ -492,7 +492,7 @@ class Worker:
         again.
         """
         member = self._replica.state.members.get(self._me.id)
-        if member is None or (member.name, member.tags) != (self._me.name, self._me.tags):
+        if member is None or (member.name, member.own_tags) != (self._me.name, self._me.own_tags):
             return
         stopped = [task for task in misplaced if not self.writes(task.id)]
         if stopped:
@@ -517,7 +517,7 @@ class Worker:
             await self._propose([*commands])
 
     def _misplaced_reason(self, task: Task) -> str:
-        tags = task.spec.tags.items() - self._me.tags.items()
+        tags = task.spec.tags.items() - self._replica.state.record_of(self._me).tags.items()
         if tags:
             return message("released.tags", node=self._me.name, tags=sorted(f"{key}={value}" for key, value in tags))
         return message("released.pinned", node=self._replica.state.name_of(task.spec.node or ""))

@@ -47,7 +47,7 @@ def _state(tasks: int) -> tuple[ClusterState, list[NodeView]]:
     members = [
         Member(
             id=f"n{number:02}", name=f"node{number}", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8001", slots=20,
-            tags={"place": f"rack{number % 4}"},
+            own_tags={"place": f"rack{number % 4}"},
         )
         for number in range(NODES)
     ]  # fmt: skip

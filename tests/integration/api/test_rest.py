@@ -89,7 +89,7 @@ async def test_task_lifecycle(node: Node) -> None:
     assert task["aria2_gid"] == task["id"]
 
     async def known() -> bool:
-        return bool((await node.get(f"/tasks/{task['id']}"))[1]["reason"] == "No online node has the tag gpu=yes.")
+        return bool((await node.get(f"/tasks/{task['id']}"))[1]["reason"].startswith("No node has the tag gpu=yes."))
 
     await processes.until(known, "it says why it waits")
     assert "pa55word" not in str(task)

@@ -13,6 +13,32 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 SIZE = 6_000_000
 
 
+async def test_download_follows_its_tag_from_node_to_node_without_a_restart(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path / "nodes", 2) as cluster, serving() as origin:
+        one, two = cluster.nodes
+        path = f"/bytes/{SIZE}/a"
+        request = {"url": origin.url(path, rate=600_000), "tags": {"vpn": "yes"}, "options": {"split": "1"}}
+        _, added = await one.post("/tasks", request)
+
+        async def task_is(status: str, progress: float = 0) -> bool:
+            [task] = await cluster.tasks([added["id"]])
+            return bool(task["status"] == status and task["progress"] >= progress)
+
+        [waiting] = await cluster.tasks([added["id"]])
+        assert "`ariacluster node set NODE --tag vpn=yes`" in waiting["reason"]
+        await one.call("PATCH", f"/nodes/{two.name}", {"tags": {"vpn": "yes"}})
+        await until(lambda: task_is("downloading", progress=40), "it runs on the node with the tag", timeout=30)
+
+        await one.call("PATCH", f"/nodes/{two.name}", {"tags": {"vpn": None}})
+        await until(lambda: task_is("pending"), "it has left the node without the tag", timeout=20)
+
+        origin.throttle(path, None)
+        await two.call("PATCH", f"/nodes/{one.name}", {"tags": {"vpn": "yes"}})
+        [done] = await cluster.finished([added["id"]])
+        assert (done["status"], done["node_name"]) == ("completed", one.name)
+        assert origin.served[path] < 1.3 * SIZE, "the data was handed off"
+
+
 @pytest.mark.slow
 async def test_download_leaves_a_node_that_restarts_without_its_tag(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path / "nodes", 2) as cluster, serving() as origin:
@@ -42,7 +68,7 @@ async def test_download_leaves_a_node_that_restarts_without_its_tag(tmp_path: Pa
 
         await until(taken_back, "no node is eligible", timeout=20)
         for task in await cluster.tasks(ids):
-            assert task["reason"] == "No online node has the tag vpn=yes."
+            assert task["reason"].startswith("No node has the tag vpn=yes.")
         assert origin.requests == before, "the node without the tag asked the server"
 
         for path in paths:

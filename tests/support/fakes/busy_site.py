@@ -85,8 +85,8 @@ class BusySite:
     async def download(self, name: str, **tags: str) -> Task:
         """Start a download on the first node, in place of a running one and of those that wait for its slot."""
         node, task = self.nodes[0], task_id(self.state.next_seq + 1)
-        node.me.tags.update(tags)
-        await self.site.update(node.me.name, tags=node.me.tags)
+        node.me.own_tags.update(tags)
+        await self.site.update(node.me.name, own_tags=node.me.tags)
         urls = (f"https://example.org/{quote(name, safe='')}",)
         spec = TaskSpec(urls=urls, tags=tags, node=node.me.id)
         others = [other for other in self.state.assigned_to(node.me.id) if not other.spec.node]
@@ -144,11 +144,11 @@ class BusySite:
         """Give the nodes their differences, add the tasks, and wait until the downloads have started."""
         del self.site.consensus.voters[5:]
         for number, node in enumerate(self.nodes):
-            node.me.tags.update(
+            node.me.own_tags.update(
                 {"kind": "media" if number % 2 else "linux"}, **{"uplink": "lte"} if number == 2 else {}
             )
             await self.site.update(
-                node.me.name, slots=4 + number % 3, tags=node.me.tags, download_folder="/srv/downloads"
+                node.me.name, slots=4 + number % 3, own_tags=node.me.tags, download_folder="/srv/downloads"
             )
             disk = self._random.choice([2000, 4000, 8000]) * GB
             free, cpu, memory = (self._random.uniform(20, 70) for _ in range(3))

@@ -96,7 +96,7 @@ async def test_nodes_with_the_same_name_are_listed_with_their_ids(site: ServedSi
 
 async def test_node_commands_show_nodes(site: ServedSite, run: Run) -> None:
     await add_offline(site, "pi")
-    await site.update("pi", address="fd00::12", tags={"disk": "small"})
+    await site.update("pi", address="fd00::12", own_tags={"disk": "small"})
     pi, leader = site.nodes["pi"].me.id, site.leader()
     leader.node_status.update(
         StatusReport(
@@ -209,6 +209,33 @@ async def test_drain_stops_waiting_when_the_node_is_removed(site: ServedSite, ap
     await site.commit(Unregister(beta.me.id))
     ran = await waiting
     assert ran.code == 0 and "Its downloads run on other nodes" in ran.err
+
+
+async def test_node_set_changes_tags_and_shows_where_each_comes_from(site: ServedSite, run: Run) -> None:
+    await add_offline(site, "pi")
+    await site.update("pi", own_tags={"disk": "small", "place": "attic", "vpn": "yes"})
+
+    async def tags_after(*pairs: str) -> dict[str, str]:
+        ran = await run("node", "set", "pi", "-o", "json", *(f"--tag={pair}" for pair in pairs))
+        return msgspec.json.decode(ran.out, type=NodeResource).tags
+
+    assert await tags_after("disk=big", "gpu=yes", "vpn=") == {"disk": "big", "gpu": "yes", "place": "attic"}
+    assert (await run("node", "set", "pi", "--slots", "3")).out.partition("  tags")[2].splitlines()[:4] == [
+        "         disk=big  set in the cluster; wins over disk=small in the node’s own settings",
+        "               gpu=yes  set in the cluster",
+        "               place=attic  from the node’s own settings",
+        "               vpn=yes  removed in the cluster; wins over the node’s own settings",
+    ]
+    await site.update("pi", own_tags={"place": "cellar", "vpn": "yes"})  # The node restarts with other settings.
+    assert await tags_after("gpu=") == {"disk": "big", "place": "cellar"}
+    assert site.leader().node_actions.find("pi").limits.tags == {"disk": "big", "vpn": None}
+
+    too_many = [f"--tag={number}=x" for number in range(40)]
+    for wrong, code in ((["--tag=gpu"], 2), (["--tag=own", "--tag=a=b"], 2), (["--tag=a=\n"], 1), (too_many, 1)):
+        ran = await run("node", "set", "pi", "--slots", "9", *wrong)
+        assert (ran.code, ran.out, "--tag" in ran.err) == (code, "", True)
+    assert await tags_after("own") == {"place": "cellar", "vpn": "yes"}
+    assert site.leader().node_actions.find("pi").limits == NodeLimits(slots=3)
 
 
 async def test_node_set_changes_slots_and_limits(site: ServedSite, api: ServedApi, run: Run) -> None:
@@ -507,7 +534,7 @@ async def test_ls_filters_by_state(site: ServedSite, run: Run) -> None:
 
 async def test_show_prints_all_details_of_a_task(site: ServedSite, run: Run) -> None:
     beta = (await site.add("beta")).me.id
-    await site.update("alpha", tags={"disk": "big"})
+    await site.update("alpha", own_tags={"disk": "big"})
     await site.update("beta", download_folder="/srv")
     spec = {"urls": ("http://a/x", "http://b/x"), "options": {"split": "4"}, "tags": {"disk": "big"}}
     [one] = await site.put("pending", **spec, node="alpha", priority=Priority.HIGH)
@@ -631,7 +658,7 @@ async def test_invalid_url_does_not_stop_the_others(site: ServedSite, run: Run) 
         ("two.iso", "isos", {"disk": "big"}),
     ]
     first, second = ran.out.splitlines()
-    assert "one.iso" in first and site.tasks()[0].id in first and "No online node has the tag disk=big." in first
+    assert "one.iso" in first and site.tasks()[0].id in first and "No node has the tag disk=big." in first
     assert "two.iso" in second
     assert ran.err.splitlines() == [
         "error: gopher://o/x: This URL has the scheme 'gopher'; Aria Cluster downloads http, https, ftp, sftp, magnet, hf, s3.",
@@ -763,7 +790,7 @@ async def test_untrusted_names_cannot_control_the_terminal(
     site: ServedSite, api: ServedApi, run: Run, arguments: list[str], kind: str
 ) -> None:
     await site.stop_services("alpha")  # its worker would refuse the task
-    await site.update("alpha", name=HOSTILE, tags={HOSTILE: "x"})
+    await site.update("alpha", name=HOSTILE, own_tags={HOSTILE: "x"})
     site.report_from("alpha", problem=HOSTILE)
     api.node.local_node.cluster_name = HOSTILE
     [one] = await site.put("pending", out=HOSTILE, tags={HOSTILE: HOSTILE})

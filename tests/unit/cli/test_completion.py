@@ -28,7 +28,7 @@ async def site(site: ServedSite) -> ServedSite:
     await site.add("pi")
     await site.add("two words", node_id="2" * 16)
     await site.put("downloading", "failed", "completed")
-    await site.update("alpha", tags={"place": "attic"})
+    await site.update("alpha", own_tags={"place": "attic"})
     return site
 
 

@@ -29,7 +29,7 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.delivery_rules import parse_rules, with_defaults
 from tests.support.models.copy_cluster import LINK, CopyCluster
 
-BIG = {"tags": {"disk": "big"}}
+BIG = {"own_tags": {"disk": "big"}}
 SHARED = {"folder_marker": "a"}
 
 

@@ -384,16 +384,16 @@ def test_started_task_is_not_balanced() -> None:
 
 def test_balancing_respects_task_preferences() -> None:
     likes = TaskSpec(urls=PLAIN.urls, prefer_tags={"gpu": "yes"})
-    gpu = msgspec.structs.replace(ANN, tags={"gpu": "yes"})
+    gpu = msgspec.structs.replace(ANN, own_tags={"gpu": "yes"})
     pinned = TaskSpec(urls=PLAIN.urls, node="ann")
     bound = TaskSpec(urls=PLAIN.urls, tags={"gpu": "yes"})
     for spec in (likes, pinned, bound):
         assert balance(queued_on_ann(*[spec] * 4), [view(gpu), view(BOB)]) == []
-    better = msgspec.structs.replace(BOB, tags={"gpu": "yes"})
+    better = msgspec.structs.replace(BOB, own_tags={"gpu": "yes"})
     assert len(moves(balance(queued_on_ann(*[likes] * 4), [view(ANN), view(better)]))) == 2
 
 
-LAPTOP = msgspec.structs.replace(BOB, machine="laptop", tags={"gpu": "yes"})
+LAPTOP = msgspec.structs.replace(BOB, machine="laptop", own_tags={"gpu": "yes"})
 
 
 @pytest.mark.parametrize("strategy", Strategy)

@@ -19,7 +19,7 @@ from tests.support.missing_paths import missing_path
 
 from .test_decisions import ANN, BOB, CAT, PLAIN, commit, settle, state_with, view
 
-LAPTOP = replace(CAT, machine="laptop", away=True, tags={"owner": "cat"})
+LAPTOP = replace(CAT, machine="laptop", away=True, own_tags={"owner": "cat"})
 
 
 def views(state: ClusterState, *pairs: str) -> list[NodeView]:
@@ -117,7 +117,7 @@ def test_away_laptop_without_leader_runs_its_queue() -> None:
 @pytest.mark.parametrize(("owner", "relays"), [("a", ["b"]), ("c", [])])
 def test_away_laptop_takes_no_part_in_relays(owner: str, relays: list[str]) -> None:
     state = state_with(PLAIN)
-    commit(state, *(Register(replace(node, tags={"uplink": node.name})) for node in (ANN, BOB, LAPTOP)))
+    commit(state, *(Register(replace(node, own_tags={"uplink": node.name})) for node in (ANN, BOB, LAPTOP)))
     commit(state, Assign("t0", 1, owner, ""))
     assert choose_relays(state, state.tasks["t0"], idle_nodes(state, views(state)), 1) == relays
 

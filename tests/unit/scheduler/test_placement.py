@@ -57,7 +57,7 @@ def node(
         port=8000,
         raft_address="192.0.2.1:8002",
         slots=slots,
-        tags=tags or {},
+        own_tags=tags or {},
         drain_until=drain_until,
     )
     report = StatusReport(
@@ -326,8 +326,17 @@ def test_choice_has_a_reason(wanted: Task, there: Candidate, reason: str) -> Non
         (task(not_before=NOW + 5_400, reason="It broke.", last="a"), [node("a")], "It broke. Next attempt in 5 s."),
         (task(not_before=NOW + 1, last="a"), [node("a")], "Next attempt in 1 s."),
         (task(not_before=NOW), [node("a")], "Waiting to be assigned to a node."),
-        (task(tags=GPU), [node("a")], "No online node has the tag gpu=yes."),
-        (task(tags=GPU | {"disk": "ssd"}), [node("a", tags=GPU)], "No online node has the tags disk=ssd and gpu=yes."),
+        (
+            task(tags=GPU),
+            [node("a")],
+            "No node has the tag gpu=yes. Give it to one with `ariacluster node set name-a --tag gpu=yes`.",
+        ),
+        (
+            task(tags=GPU | {"disk": "my ssd"}),
+            [node("a", tags=GPU), node("b")],
+            "No node has the tags disk=my ssd and gpu=yes."
+            " Give them to one with `ariacluster node set NODE --tag 'disk=my ssd' --tag gpu=yes`.",
+        ),
         (task(pin="a"), [], "No node is in the cluster yet."),
         (task(not_before=NOW + 90_000, begin=NOW + 90_000), [node("a")], "Starts in 90 s."),
         (task(not_before=NOW + 90_000, begin=NOW + 90_000, last="a"), [node("a")], "Starts in 90 s."),
@@ -349,12 +358,12 @@ def test_choice_has_a_reason(wanted: Task, there: Candidate, reason: str) -> Non
         (
             task(pin="z"),
             [node("a")],
-            "The download is pinned to the node z, which is not in the cluster or lacks a required tag.",
+            "The download is pinned to the node z, which is not in the cluster.",
         ),
         (
             task(pin="a", tags=GPU),
-            [node("a")],
-            "The download is pinned to the node a, which is not in the cluster or lacks a required tag.",
+            [node("a"), node("b", tags=GPU)],
+            "The download is pinned to name-a, and needs gpu=yes there. Run `ariacluster node set name-a --tag gpu=yes`.",
         ),
         (
             task(),

@@ -24,7 +24,7 @@ from .test_decisions import ANN, BOB, CAT, PLAIN, commit, state_with, view
 def test_relays_of_a_task_on_the_first_node(uplinks: str, busy: str, relays: str) -> None:
     state = state_with(PLAIN, PLAIN)
     tagged = ((node, name) for node, name in zip((ANN, BOB, CAT), uplinks, strict=True) if name != "-")
-    commit(state, *(Register(replace(node, tags={"uplink": name})) for node, name in tagged))
+    commit(state, *(Register(replace(node, own_tags={"uplink": name})) for node, name in tagged))
     commit(state, *(Assign(f"t{number}", 1, node, "") for number, node in enumerate(busy)))
     idle = idle_nodes(state, map(view, state.members.values()))
     assert choose_relays(state, state.tasks["t0"], idle, 1) == list(relays)

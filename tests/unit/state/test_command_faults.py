@@ -62,7 +62,7 @@ from tests.support.models.invariants import check, derived
 
 PACKAGES = tuple(str(Path(str(module.__file__)).parent) for module in (cluster_state, domain))
 ANN, BOB = (
-    Member(id=name[0], name=name, address="192.0.2.1", port=8000, raft_address=f"{name}:8001", tags={"a": "b"})
+    Member(id=name[0], name=name, address="192.0.2.1", port=8000, raft_address=f"{name}:8001", own_tags={"a": "b"})
     for name in ("ann", "bob")
 )
 ONE = TaskSpec(urls=("http://one/f", "HTTP://me:x@two:81/f"), tags={"a": "b"})

@@ -35,7 +35,7 @@ from ariacluster_node.storage.interface import Receipt
 from ariacluster_node.worker.attempt_results import MAX_LISTED_BYTES, attempt_completed
 from tests.support.models.copy_cluster import LINK, RESULT, CopyCluster, report
 
-BIG = {"tags": {"disk": "big"}}
+BIG = {"own_tags": {"disk": "big"}}
 
 
 def downloaded(**fields: Any) -> CopyCluster:
@@ -202,7 +202,7 @@ def test_completed_task_can_be_retried_once_its_node_is_removed() -> None:
         ({"node": "a"}, "duplicate"),
         ({"node": "b"}, "t"),
         ({"deliver_to": "b"}, "t"),
-        (BIG, "t"),
+        ({"tags": {"disk": "big"}}, "t"),
         ({"node": "b", "options": {"split": "1"}}, "t"),
         ({"node": "b", "options": {"user-agent": "other"}}, ""),
         ({"node": "b", "headers": ("Accept-Language: de",)}, ""),

@@ -103,7 +103,7 @@ def test_membership_changes_are_recorded() -> None:
         "bob is back.",
         "bob is draining.",
         "bob accepts downloads again.",
-        "bob has new limits.",
+        "bob has new limits or tags.",
     ]
     assert known(ReleaseVote("b"), Register(BOB), Unregister("b")) == [
         "bob stopped.",

@@ -24,9 +24,9 @@ def member(node: str, name: str, **fields: Any) -> Member:
 
 def with_nas() -> CopyCluster:
     """Return the nodes `a` and `b`, and `nas` with the id `n` and the former name `box`."""
-    cluster = CopyCluster("ab", b={"tags": {"vpn": "yes"}})
+    cluster = CopyCluster("ab", b={"own_tags": {"vpn": "yes"}})
     tags = {"disk": "big", "vpn": "yes"}
-    cluster.apply(c.Register(member("n", "box", tags=tags)), c.Register(member("n", "nas", tags=tags)))
+    cluster.apply(c.Register(member("n", "box", own_tags=tags)), c.Register(member("n", "nas", own_tags=tags)))
     return cluster
 
 
@@ -59,7 +59,7 @@ def test_new_node_with_the_old_name_gets_the_waiting_file(reference: str) -> Non
     cluster.download(deliver_to=reference)
     remove(cluster, "n", "nas")
     assert (cluster.settle(), cluster.task.state) == ("a", TaskState.DELIVERING)
-    cluster.apply(c.Register(member("x", "nas", tags={"disk": "big"})))
+    cluster.apply(c.Register(member("x", "nas", own_tags={"disk": "big"})))
     assert (cluster.settle(), cluster.task.state) == ("x", TaskState.COMPLETED)
 
 

@@ -53,7 +53,9 @@ SPEC = TaskSpec(urls=("http://one/f",), options={"split": "4"}, headers=("A: b",
 
 def sample(*, more: int = 0) -> ClusterState:
     state = ClusterState()
-    ann = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", tags={"gpu": "yes"})
+    ann = Member(
+        id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", own_tags={"gpu": "yes"}
+    )
     result = Result(total_bytes=7, file_count=1, files=(FileEntry("d/f", 7),))
     apply(state, Proposal(id="1", at=5, node="a", commands=(Register(ann), Submit("t", SPEC), Submit("u", SPEC))))
     apply(state, Proposal(id="2", at=6, node="a", commands=(Assign("t", 1, "a", "why"), Complete("t", 1, result))))

@@ -83,7 +83,7 @@ class Home:
 async def home() -> Home:
     site = FakeSite()
     [node] = await site.up("a")
-    await site.commit(Register(replace(node.me, id=NAS, name="nas", folder_marker="", tags={"disk": "big"})))
+    await site.commit(Register(replace(node.me, id=NAS, name="nas", folder_marker="", own_tags={"disk": "big"})))
     return Home(site)
 
 

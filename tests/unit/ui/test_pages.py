@@ -145,7 +145,7 @@ class TestNodes:
         await visitor.emit(Dialog, "confirm", values | {"download_limit": "quick"})
         await until(lambda: visitor.one(Dialog).props["errorField"] == "download_limit", "the field is marked")
         await visitor.emit(Dialog, "confirm", values | {"download_limit": "20 MB/s"})
-        await visitor.toast(f"Limits of {node.name} saved")
+        await visitor.toast(f"Limits and tags of {node.name} saved")
         assert cluster.state.members[node.id].limits == NodeLimits(download_limit=20_000_000)
 
     async def test_error_of_the_node_is_shown_in_the_dialog(self, cluster: BusySite, visitor: Visitor) -> None:

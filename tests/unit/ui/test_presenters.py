@@ -223,7 +223,15 @@ class TestNodeLimits:
         assert parse_limits(values, before) == NodePatch(download_limit=0, upload_limit=2_000_000)
         assert parse_limits({"slots": "", "download_limit": "5M"}, before) == NodePatch(slots=None)
 
-    @pytest.mark.parametrize(("field", "text"), [("slots", "many"), ("slots", "0"), ("upload_limit", "quick")])
+    def test_only_changed_tags_are_sent(self) -> None:
+        before = node("a", total_slots=5, tags={"disk": "small", "place": "attic", "vpn": "yes"})
+        values = {"slots": "5", "tags": "disk=big, place=attic, gpu=yes"}
+        assert parse_limits(values, before) == NodePatch(tags={"disk": "big", "gpu": "yes", "vpn": None})
+        assert parse_limits(values | {"own_tags": True}, before) == NodePatch(tags=None)
+
+    @pytest.mark.parametrize(
+        ("field", "text"), [("slots", "many"), ("slots", "0"), ("upload_limit", "quick"), ("tags", "gpu")]
+    )
     def test_invalid_limit_is_reported_with_its_field(self, field: str, text: str) -> None:
         with pytest.raises(InvalidInput) as rejected:
             parse_limits({"slots": "5", field: text}, node("a"))

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Conflict, InvalidInput, NotReady
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
+from ariacluster.protocol.requests import NodePatch
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.interface import SmallFile
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest
@@ -33,7 +34,8 @@ class Cluster:
 
     async def run(self, spec: TaskSpec) -> None:
         self.owner, self.relay = nodes = await self._site.up("mn")
-        members = [replace(node.me, tags={"uplink": node.me.name}) for node in nodes]
+        members = [replace(node.me, own_tags={"uplink": node.me.name}) for node in nodes]
+        members[0].own_tags.update(spec.tags)
         await self._site.commit(*map(Register, members), Submit(TASK, spec), Assign(TASK, 1, self.owner.me.id, ""))
         self._site.report_from("m", "n")
         node = self.relay
@@ -102,6 +104,15 @@ async def test_relay_of_a_single_download_refuses_other_links(cluster: Cluster, 
         with pytest.raises(InvalidInput):
             await cluster.ask(request)
     assert not server.requests
+
+
+async def test_relay_needs_the_required_tags_as_the_cluster_has_them_now(cluster: Cluster, server: Server) -> None:
+    await cluster.run(replace(folder_at(server), tags={"vpn": "yes"}))
+    request = whole(f"{server.url}/folder/a.bin")
+    with pytest.raises(NotReady):
+        await cluster.ask(request)
+    await cluster.relay.node_actions.set_limits("n", NodePatch(tags={"vpn": "yes"}))
+    assert await cluster.ask(request)
 
 
 async def test_named_list_has_no_relays(cluster: Cluster, server: Server) -> None:

@@ -38,7 +38,7 @@ async def test_cap_stops_the_nodes_of_one_uplink_until_the_next_month() -> None:
     site = FakeSite()
     m, n, o = nodes = await site.up("mno")
     await site.commit(
-        Register(replace(o.me, tags={"uplink": "lte"})), UpdateSettings(ClusterSettings(data_cap="900, lte=900"))
+        Register(replace(o.me, own_tags={"uplink": "lte"})), UpdateSettings(ClusterSettings(data_cap="900, lte=900"))
     )
     await download(m, 500)
     await download(o, 500)

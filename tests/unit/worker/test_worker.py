@@ -154,7 +154,7 @@ async def test_events_wake_worker(site: FakeSite, monkeypatch: pytest.MonkeyPatc
 async def test_task_leaves_a_node_that_lost_its_required_tag(site: FakeSite) -> None:
     """The node makes no request, even though the cluster state still lists the tag."""
     [node] = await site.up("a")
-    before = msgspec.structs.replace(node.me, tags={"vpn": "yes"})
+    before = msgspec.structs.replace(node.me, own_tags={"vpn": "yes"})
     spec = msgspec.structs.replace(SPEC, tags=before.tags)
     await site.commit(Register(before))
     node.me = before
@@ -168,7 +168,7 @@ async def test_task_leaves_a_node_that_lost_its_required_tag(site: FakeSite) -> 
     node.downloader.restart()
     node.downloader.added.clear()
     node.origin_probe.asked.clear()
-    node.me = msgspec.structs.replace(before, tags={})
+    node.me = msgspec.structs.replace(before, own_tags={})
     node.renewed_worker()
     async with working(node):
         await rounds(node)

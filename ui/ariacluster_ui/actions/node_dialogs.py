@@ -1,4 +1,4 @@
-"""Actions on nodes: invite, drain, set limits, make leader, remove."""
+"""Actions on nodes: invite, drain, set limits and tags, make leader, remove."""
 
 from typing import Any
 
@@ -12,6 +12,7 @@ from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import NodePatch
 from ariacluster_ui.actions.access_dialogs import require_owner
+from ariacluster_ui.actions.task_dialogs import format_tags, parse_tags
 from ariacluster_ui.form_dialog import checkbox_field, copy_field, open_dialog, radio_field, text_field
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
@@ -81,7 +82,7 @@ class NodeActions:
             self._layout.toast(t("undrain.done", node=node.name), tone="ok")
 
     def edit_limits(self, node: NodeResource) -> None:
-        """Open the dialog for the node's number of download slots and its speed limits."""
+        """Open the dialog for the node's number of download slots, its speed limits and its tags."""
 
         async def submit(values: dict[str, Any]) -> None:
             await self._layout.store.client.set_limits(node.id, parse_limits(values, node))
@@ -93,7 +94,12 @@ class NodeActions:
             text_field("slots", t("limits.slots"), str(node.total_slots), help=t("limits.slots_help")),
             text_field("download_limit", t("limits.down"), down, help=help, placeholder=none),
             text_field("upload_limit", t("limits.up"), up, help=help, placeholder=none),
+            text_field(
+                "tags", t("limits.tags"), format_tags(node.tags), help=t("limits.tags_help"), placeholder="gpu=yes"
+            ),
         ]
+        if node.changed_tags:
+            fields.append(checkbox_field("own_tags", t("limits.own_tags"), help=format_tags(node.own_tags)))
         open_dialog(t("limits.title", node=node.name), action=t("save"), submit=submit, fields=fields)
 
     async def make_leader(self, node: NodeResource) -> None:
@@ -161,7 +167,24 @@ def parse_limits(values: dict[str, Any], node: NodeResource) -> NodePatch:
             raise InvalidInput("limits.speed_invalid", text=text, field=name)
         if limit != before:
             changes[name] = limit
+    if values.get("own_tags"):
+        changes["tags"] = None
+    elif changed_tags := _changed_tags(values, node):
+        changes["tags"] = changed_tags
     return msgspec.convert(changes, NodePatch)
+
+
+def _changed_tags(values: dict[str, Any], node: NodeResource) -> dict[str, str | None]:
+    """Return the tags that the user has added or changed in the dialog, and None for each removed one.
+
+    The others are left out, so that they keep following the node's own settings.
+    """
+    shown = format_tags(node.tags)
+    entered = str(values.get("tags", shown))
+    if entered == shown:
+        return {}
+    tags = parse_tags(entered, "tags")
+    return {key: tags.get(key) for key in node.tags | tags if tags.get(key) != node.tags.get(key)}
 
 
 def _format_speed(limit: int) -> str:

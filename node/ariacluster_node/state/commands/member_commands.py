@@ -65,7 +65,7 @@ class Undrain(msgspec.Struct, frozen=True, tag="undrain"):
 
 
 class SetNodeLimits(msgspec.Struct, frozen=True, tag="set_node_limits"):
-    """Set the number of slots and the speed limits of a node, overriding its own configuration."""
+    """Set the number of slots, the speed limits and the tags of a node, overriding its own configuration."""
 
     node: str
     limits: NodeLimits

@@ -57,7 +57,7 @@ export default {
     <div class="ac-node-header-actions">
       <button v-if="view.status === 'draining'" type="button" class="ac-button" @click="run('undrain')"><Icon name="play"/>{{ t('node.undrain') }}</button>
       <button v-else type="button" class="ac-button" :disabled="view.offline" :title="t('node.drain_help')" @click="run('drain')"><Icon name="inbox"/>{{ t('node.drain') }}</button>
-      <button type="button" class="ac-button" :disabled="view.offline" @click="run('limits')"><Icon name="sliders-horizontal"/>{{ t('node.limits') }}</button>
+      <button type="button" class="ac-button" @click="run('limits')"><Icon name="sliders-horizontal"/>{{ t('node.limits') }}</button>
       <Menu :items="menu" :label="t('node.menu', {name: view.name})" @pick="run"/>
     </div>
   </div>
@@ -65,7 +65,9 @@ export default {
   <p v-if="draining" class="ac-warning">{{ [draining, ...view.stop_warnings.map(translate)].join(' ') }}</p>
   <div class="ac-node-header-body"><LoadBars :node="view"/>
     <dl class="ac-facts"><div v-for="fact in facts" :key="fact.name" :class="fact.wide && 'ac-wide-field'"><dt>{{ fact.name }}</dt><dd :class="['ac-truncate', fact.mono && 'ac-mono']" :title="fact.text">{{ fact.text }}</dd></div></dl></div>
-  <section v-if="view.routes.length" class="ac-routes"><h2>{{ t('route.title') }}</h2>
+  <section v-if="view.tag_origins.length" class="ac-node-section"><h2>{{ t('node_tag.title') }}</h2>
+    <p v-for="[tag, origin] in view.tag_origins" :key="tag"><Icon name="tag"/><span><b><bdi>{{ tag }}</bdi>:</b> {{ translate(origin) }}</span></p></section>
+  <section v-if="view.routes.length" class="ac-node-section"><h2>{{ t('route.title') }}</h2>
     <p v-for="route in view.routes" :key="route.text" :class="route.network === 'none' && 'ac-no-path'"><Icon :name="ROUTE_ICONS[route.network]"/><span><b>{{ translate(route.from) }}:</b> {{ translate(route.text) }}</span></p></section>
 </div>
 <div v-else-if="state.ready" class="ac-card ac-empty"><Icon name="server"/><b>{{ t('node.not_found') }}</b><p>{{ t('node.not_found_text') }}</p><a class="ac-button" :href="url('/nodes')">{{ t('nodes.back') }}</a></div>`,

@@ -26,7 +26,7 @@ export function nodeActions(node, ownPage) {
   if (!ownPage) items.push({ id: "open", icon: "arrow-right", text: t("node.open") });
   if (node.status === "draining") items.push({ id: "undrain", icon: "play", text: t("node.undrain") });
   else items.push({ id: "drain", icon: "inbox", text: t("node.drain"), help: t("node.drain_help"), disabled });
-  items.push({ id: "limits", icon: "sliders-horizontal", text: t("node.limits"), disabled });
+  items.push({ id: "limits", icon: "sliders-horizontal", text: t("node.limits") });
   if (node.role === "voter" && !node.leader)
     items.push({ id: "make_leader", icon: "crown", text: t("node.make_leader"), disabled });
   if (node.ui_port && !disabled)
