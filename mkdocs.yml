@@ -27,7 +27,6 @@ markdown_extensions:
 nav:
   - Overview: README.md
   - getting-started.md
-  - tutorial.md
   - Download:
       - web-ui.md
       - downloads.md
@@ -35,6 +34,7 @@ nav:
       - folders.md
       - models.md
       - clients.md
+      - tags.md
       - limits.md
       - monitoring.md
   - Run a cluster:

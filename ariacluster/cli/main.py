@@ -76,7 +76,7 @@ SECTIONS = {
         "status": Entry("status", "Show the nodes, what they do, and any problems."),
         "events": Entry("events", "Show the history of the cluster, and new events."),
         "doctor": Entry("up_doctor", "Find problems with this machine and its network."),
-        "node": Entry("node", "Show, limit, drain and remove nodes."),
+        "node": Entry("node", "Show, tag, limit, drain and remove nodes."),
         "settings": Entry("settings", "Show or change settings, such as the speed limit."),
         "cluster": Entry("cluster", "Set a password, invite a node, or recover the cluster."),
         "token": Entry("token", "Create and revoke the tokens of a locked cluster."),
@@ -92,7 +92,7 @@ FIRST_PAGE = frozenset(
 """The commands that `--help` lists."""
 
 ALIASES = {"create": ["add"], "tasks": ["ls"], "workers": ["node", "status"]}
-"""Other names of commands, with the words that they stand for. No help, advice or completion shows them."""
+"""Other names of commands, with the words that they stand for. `help --all` lists them."""
 
 
 class Program(GroupWithSuggestions):
@@ -109,6 +109,9 @@ class Program(GroupWithSuggestions):
         for title, entries in SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl([row for name in entries for row in self._rows(name)])
+        if self.lists_all:
+            with formatter.section("Aliases"):
+                formatter.write_dl([(alias, f"The same as `{' '.join(words)}`.") for alias, words in ALIASES.items()])
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
         super().format_epilog(ctx, formatter)

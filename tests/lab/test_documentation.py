@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from aiohttp import web
 
-from tests.support.documentation.commands import ROOT, commands_of, missing_lines, outputs_of
+from tests.support.documentation.commands import ROOT, blocks_of, commands_of, missing_lines, outputs_of
 from tests.support.locked import PASSWORD
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.torrent import make_torrent
@@ -41,6 +41,7 @@ GUIDES = [
         "troubleshooting",
         "limits",
         "monitoring",
+        "tags",
     )
 ]
 """The guides that work on any cluster of three. Each of the others has its own test."""
@@ -54,6 +55,9 @@ PLACEHOLDERS = {
     "Bearer …": "Bearer 1",
     "--user ann": "--user ann <<< password",
 }
+
+SINGLE_DOWNLOAD = "scripts/run https://www.apache.org/licenses/LICENSE-2.0.txt"
+"""Start a node, download a file with it, and stop it."""
 
 ADD_PHOTOS = "ariacluster add --recursive --watch https://example.org/photos/"
 """Download the example folder."""
@@ -166,6 +170,15 @@ class Home:
         await terminal.shows("Press Ctrl-C")
         return terminal
 
+    async def wait_for_three_nodes(self) -> None:
+        """A node says that it is ready before its first status report has reached the others."""
+
+        async def all_are_online() -> bool:
+            views = [await host.get("/nodes") for host in (self.nas, self.workstation)]
+            return all([node["status"] for node in nodes] == ["online"] * 3 for nodes in views)
+
+        await self.lab.until(all_are_online, "three nodes are online", within=30)
+
     async def replace_tasks(self, state: str) -> None:
         """Leave only the task `debian.iso` of the examples, with the id `1f2e3d4c…`, in this state. `photos` stays, too."""
         host, gid = self.workstation, "1f2e3d4c" + secrets.token_hex(4)
@@ -258,10 +271,11 @@ async def _run(terminal: Terminal, command: str) -> str:
 
 @pytest.mark.slow
 async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home) -> None:
-    download, run_tests, *commands = commands_of("README.md")
-    assert run_tests == "scripts/test"
-    installation = commands_of("README.md", "Install it for good")
+    demo, run_tests, *commands = commands_of("README.md")
+    assert (demo, run_tests) == ("scripts/demo", "scripts/test"), ".ci/run runs these"
+    installation = commands_of("README.md", "Install on a LAN")
     assert installation[:2] == commands_of("docs/installation.md")[:2], "test_service.py runs these"
+    assert installation[-1] == commands_of("docs/installation.md", "Docker demo")[0], "test_docker.py runs it"
     commands = [command for command in commands if command not in installation]
     with await home.pi.socket() as api, await home.pi.socket() as web_app:
         for listener, port in ((api, 8000), (web_app, 8080)):
@@ -269,8 +283,8 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
             listener.listen()
         terminal = await home.terminal(home.pi)
         file = home.pi.facts.files / "Downloads/aria-cluster/LICENSE-2.0.txt"
-        await run_example(terminal, download, "README.md")
-        assert f"pi:{file}" in await terminal.run(download), "the second run finds the existing download"
+        assert f"pi:{file}" in await terminal.run(SINGLE_DOWNLOAD)
+        assert f"pi:{file}" in await terminal.run(SINGLE_DOWNLOAD), "the second run finds the existing download"
         assert file.read_bytes() == CONTENT
 
         terminal.enter("scripts/run https://example.org/slow.bin --option max-download-limit=1K")
@@ -282,16 +296,23 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
         node = await home.start_node(home.pi)
         assert ":8010" in node.output and ":8081" in node.output
         assert "=" not in node.output, "no structured log in a terminal"
+        await terminal.run("scripts/client.py rm slow.bin")  # The README shows idle nodes.
         await asyncio.gather(home.start_node(home.nas), home.start_node(home.workstation))
+        await home.wait_for_three_nodes()
+        terminal = await home.terminal(home.nas)  # The examples with curl need the usual port.
         await terminal.run("source .venv/bin/activate")
-        await terminal.run(commands.pop(2))  # It sets `HF_ENDPOINT` to this cluster, which `add` must ignore.
-        for command, holders in zip(commands, (1, 3, 2), strict=True):
+        assert "LICENSE-2.0.txt" in await terminal.run("ariacluster ls")
+        for command in commands[:-3]:
+            if "1f2e3d4c" in command:
+                await home.replace_tasks("downloading")
+            await run_example(terminal, command.replace("curl ", "curl --fail "), "README.md")
+        await terminal.run("export HF_ENDPOINT=http://nas:8000/hf")  # `add` must ignore that this is its own cluster.
+        for command, holders in zip(commands[-3:], (1, 2, 3), strict=True):
             output = await run_example(terminal, f"{command} --watch")
             assert len(set(re.findall(r"  (\w+):/", output))) >= holders, output
         await terminal.run("ariacluster ls")
-        assert "LICENSE-2.0.txt" in terminal.output and "film.mp4" in terminal.output
+        assert "private.zip" in terminal.output and "film.mp4" in terminal.output
         assert "Aria Cluster" in await terminal.run("curl -fsSL -H 'Accept: text/html' http://nas:8000/")
-        assert len(await home.nas.get("/nodes")) == 3
         await node.interrupt()
 
 
@@ -315,20 +336,58 @@ async def test_getting_started(home: Home) -> None:
 
 
 @pytest.mark.slow
-async def test_tutorial(home: Home) -> None:
-    start, *commands = commands_of("docs/tutorial.md")
-    cluster, terminal = await home.terminal(home.nas), await home.terminal(home.nas)
-    cluster.enter(start)
+async def test_demo_in_a_terminal_leaves_the_real_node_alone(home: Home) -> None:
+    real_node = await home.start_node(home.nas)
+    terminal, second = await home.terminal(home.nas), await home.terminal(home.nas)
+    base = "--base run"  # The scripts are linked from the checkout, whose folder `run` is the developer's.
 
+    terminal.enter(f"scripts/demo {base}")
+    web_app = (await terminal.shows(r"Web app: (\S+)\n"))[1]
+    client = (await terminal.shows(r"Command line: (.+)\n"))[1]
+    # Any of the files may be on the node that is killed.
+    sample, screen = (
+        re.sub(r"\S+ continues", "", text) for text in (blocks_of("README.md", "text")[0], terminal.screen)
+    )
+    assert missing_lines(sample, screen) == [], screen
+    assert terminal.output.count("film.mkv") > 20, "the progress was redrawn"
+    assert "Aria Cluster" in await second.run(f"curl -fsSL -H 'Accept: text/html' {web_app}")
+    assert (await second.run(client)).count("completed") == 6
+    assert "1 node " in await second.run("scripts/client.py status")
+    terminal.answer("")
+    await terminal.ends(0)
+
+    terminal.enter(f"scripts/demo https://example.org/a.iso {base}")
+    await terminal.shows("Press Enter")
+    terminal.answer("")
+    await terminal.ends(0)
+    [file] = home.nas.facts.files.glob("run/*/*/downloads/*")
+    assert file.read_bytes() == CONTENT and str(file) in terminal.screen
+    assert await home.nas.get("/tasks") == []
+    await real_node.interrupt()
+    await second.run("pgrep 'aria2c|ariacluster'", 1)
+
+
+@pytest.mark.slow
+async def test_cluster_script_runs_three_nodes_until_ctrl_c(home: Home) -> None:
     async def has_formed() -> bool:
         status = await home.nas.status()
         return bool(status and status["cluster"]["voters"] == 3)
 
+    terminal = await home.terminal(home.nas)
+    terminal.enter("scripts/cluster 3 --base run")
     await home.lab.until(has_formed, "three nodes vote", within=60)
-    for command in commands:
-        await run_example(terminal, command)
-    assert len(await home.nas.get("/tasks")) == 12
-    assert missing_lines(outputs_of("docs/tutorial.md")[start], await cluster.interrupt()) == [], cluster.output
+    assert "127.0.0.1:8080" in await terminal.interrupt()
+    await terminal.run("pgrep 'aria2c|ariacluster'", 1)
+
+
+@pytest.mark.slow
+@available.networks_needed
+async def test_demo_says_that_a_firewall_blocks_multicast_and_goes_on(home: Home) -> None:
+    rules = "add table inet t; add chain inet t c { type filter hook input priority 0; }; add rule inet t c udp dport 5353 drop"
+    assert await home.nas.exec("nft", rules) == (0, "")
+    terminal = await home.terminal(home.nas)
+    output = await terminal.run("scripts/demo --base run | cat")
+    assert "can't use mDNS" in output and "found each other by address" in output
 
 
 @pytest.mark.slow
@@ -336,12 +395,7 @@ async def test_guides(home: Home) -> None:
     """Each guide starts with an empty list. The lab has no systemd, so `up` stands in for `service install`."""
     await home.start_node(home.nas)
     pi_node, _ = await asyncio.gather(home.start_node(home.pi), home.start_node(home.workstation))
-
-    async def all_are_online() -> bool:
-        return [node["status"] for node in await home.workstation.get("/nodes")] == ["online"] * 3
-
-    # A node says that it is ready before its first status report has reached the others.
-    await home.lab.until(all_are_online, "the workstation sees three nodes online", within=30)
+    await home.wait_for_three_nodes()
     terminal = await home.terminal(home.workstation)
     await terminal.run("source .venv/bin/activate; echo https://example.org/a.iso > list.txt")
     await terminal.run("echo --compat-options no-certifi > yt-dlp.conf")  # trust SSL_CERT_FILE
@@ -390,7 +444,7 @@ async def test_examples_of_the_reference(home: Home) -> None:
         if "completion zsh" in command:
             command = f"zsh -fc 'autoload compinit && compinit -u && {command}'"
         shell = elsewhere if command.startswith("ariacluster up") else terminal
-        await run_example(shell, command)
+        await run_example(shell, command, "docs/api.md")
 
 
 @pytest.mark.slow
@@ -468,6 +522,6 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
 
 def test_every_page_with_commands_is_covered() -> None:
     pages = {f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md")}
-    others = ("getting-started", "tutorial", "security", "installation", "benchmarks", "replace-a-machine")
+    others = ("getting-started", "security", "installation", "benchmarks", "replace-a-machine")
     covered = {*REFERENCE_PAGES, *GUIDES, *(f"docs/{name}.md" for name in others)}
     assert {page for page in pages if commands_of(page)} == covered

@@ -6,12 +6,10 @@ import shutil
 
 import pytest
 
-from tests.support.documentation.commands import commands_of
-
 from . import available
 from .host import Host
 from .terminal import Terminal
-from .test_documentation import CONTENT, Home, home, run_example  # noqa: F401
+from .test_documentation import CONTENT, SINGLE_DOWNLOAD, Home, home, run_example  # noqa: F401
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(600), available.needed]
 
@@ -43,9 +41,9 @@ def printed_command(output: str, start: str) -> str:
 async def test_machines_join_die_and_are_replaced(home: Home) -> None:  # noqa: F811
     nas, laptop, pi = [await shell_on(home, host) for host in (home.nas, home.workstation, home.pi)]
 
-    # The README on two machines in turn gives one cluster.
+    # Single downloads on two machines in turn give one cluster.
     for terminal in (nas, laptop):
-        await terminal.run(commands_of("README.md")[0])
+        await terminal.run(SINGLE_DOWNLOAD)
     await home.start_node(home.nas)
     laptop_node = await home.start_node(home.workstation)
     await status_shows(laptop, "2 nodes .* 2 completed")

@@ -14,13 +14,13 @@ from tests.support.documentation.generate import DOCS, GENERATED, MEANING, task_
 from tests.support.documentation.screenshots import SIMULATED
 
 ROOT = DOCS.parent
-FOLDERS = [ROOT / name for name in ("ariacluster", "config", "docs", "node", "tests", "ui")]
+FOLDERS = [ROOT / name for name in ("ariacluster", "config", "docs", "node", "scripts", "tests", "ui")]
 FILES = [file.as_posix() for file in (*ROOT.iterdir(), *(file for folder in FOLDERS for file in folder.rglob("*")))]
 PAGES = [*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in folder.rglob("*.md"))]
 PACKAGES = [file for name in ("ariacluster", "node", "ui") for file in (ROOT / name).rglob("__init__.py")]
 HANDWRITTEN = sorted({page.name for page in DOCS.glob("*.md")} - {*GENERATED, "benchmarks.md"})
 GUIDES = [name for name in HANDWRITTEN if name not in ("README.md", "known-problems.md")]
-MAX_GUIDE_WORDS, MAX_HANDWRITTEN_WORDS, MAX_README_WORDS, MAX_BENCHMARK_WORDS = 12_500, 14_000, 722, 1_200
+MAX_GUIDE_WORDS, MAX_HANDWRITTEN_WORDS, MAX_README_WORDS, MAX_BENCHMARK_WORDS = 12_500, 14_000, 1_000, 1_200
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
 END_AFTER_PARSING = """
@@ -58,7 +58,15 @@ def test_guides_are_short() -> None:
 
 
 def test_readme_is_short() -> None:
-    assert _count_words(ROOT / "README.md") <= MAX_README_WORDS
+    assert len(_prose(ROOT / "README.md").split()) <= MAX_README_WORDS
+
+
+def test_readme_names_what_the_cluster_is_made_of() -> None:
+    opening, _, rest = (ROOT / "README.md").read_text("utf-8").partition("\n## ")
+    in_opening = ("peer-to-peer", "mDNS", "Raft", "leader", "aria2", "failover.webp", "scripts/demo", "scripts/test")
+    assert [word for word in in_opening if word not in opening] == []
+    further = ("dispatcher", "worker", "tags", "REST API", "NiceGUI", "dashboard", "node status", "Docker Compose")
+    assert [word for word in further if word not in rest] == []
 
 
 def test_benchmarks_are_one_short_page_with_one_table_and_one_chart() -> None:
@@ -80,7 +88,7 @@ def test_readme_has_figures_of_the_benchmarks() -> None:
 def test_guide_says_download_folder_and_node(name: str) -> None:
     text = re.sub(r"\]\(.*?\)|/tasks|/groups|Unix group", "", (DOCS / name).read_text("utf-8"))
     assert re.findall(r"(?i)\b(?:task|job|group|member|worker|witness|keeper)(?:e?s)?\b", text) == []
-    if name != "clustering.md":
+    if name not in ("clustering.md", "tags.md"):
         assert re.findall(r"(?i)\b(?:vote|voter|quorum|majority|leader)s?\b", text) == []
 
 

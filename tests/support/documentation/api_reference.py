@@ -6,6 +6,119 @@ from ariacluster_node.api.events import HEARTBEAT_S, STALL_TIMEOUT_S
 from ariacluster_node.api.openapi import document
 from ariacluster_node.tasks.query import SNAPSHOT_S
 
+FIRST_REQUESTS = """\
+## The six everyday requests
+
+The responses are shortened: `…` stands for further fields.
+
+**`GET /status`** describes the cluster.
+
+```sh
+curl -s localhost:8000/status
+```
+```text
+{
+  "node": {"id": "39b6e7a69ec1ba03", "name": "workstation"},
+  "cluster": {
+    "leader": {"id": "04fe5a4f3f0597dd", "name": "nas"},
+    "members": 3,
+    "has_quorum": true,
+    …
+  },
+  "active_workers": 3,
+  "total_tasks": 2,
+  "system_load": 6.7,
+  "download_speed": 395951,
+  …
+}
+```
+
+**`POST /tasks`** adds a download, and answers with 201. It takes [further fields](#add-a-task).
+
+```sh
+curl -s localhost:8000/tasks -H 'Content-Type: application/json' \\
+     -d '{"url": "https://example.com/file.zip", "out": "myfile.zip"}'
+```
+```text
+{
+  "id": "a0eb0180d221d79d",
+  "url": "https://example.com/file.zip",
+  "name": "myfile.zip",
+  "priority": "normal",
+  …
+}
+```
+
+**`GET /tasks/{id}`** shows one download. The first characters of its id are enough.
+
+```sh
+curl -s localhost:8000/tasks/1f2e3d4c
+```
+```text
+{
+  "id": "1f2e3d4c9b7a6e05",
+  "name": "debian.iso",
+  "status": "downloading",
+  "node_name": "nas",
+  "progress": 41.7,
+  "completed_bytes": 333600000,
+  "total_bytes": 800000000,
+  "download_speed": 5700000,
+  …
+}
+```
+
+**`GET /tasks`** lists the downloads, with the same fields. You can [filter and sort](#list-tasks) them.
+
+```sh
+curl -s localhost:8000/tasks
+```
+```text
+[
+  {
+    "id": "1f2e3d4c9b7a6e05",
+    "name": "debian.iso",
+    "status": "downloading",
+    …
+  }
+]
+```
+
+**`DELETE /tasks/{id}`** stops a download, and removes it from the list. Finished files stay, unless you add `?data=true`.
+
+```sh
+curl -s -X DELETE localhost:8000/tasks/1f2e3d4c
+```
+```text
+{"message": "Removed debian.iso from the list. Its partial download is deleted."}
+```
+
+**`GET /workers`** lists the nodes. It is the same as `GET /nodes`.
+
+```sh
+curl -s localhost:8000/workers
+```
+```text
+[
+  {
+    "id": "04fe5a4f3f0597dd",
+    "name": "nas",
+    "status": "online",
+    "role": "leader",
+    "tags": {},
+    "total_slots": 5,
+    "used_slots": 0,
+    "disk_free": 81145737216,
+    "cpu_usage": 31.2,
+    "memory_usage": 2.4,
+    …
+  },
+  …
+]
+```
+"""
+"""The start of the page. `tests/lab/test_documentation.py` compares these responses with real ones."""
+
 HEAD = f"""\
 # REST API
 
@@ -14,11 +127,7 @@ HEAD = f"""\
 JSON over HTTP. Every node answers for the whole cluster. `/docs` on any node shows all details; `/openapi.json` has them
 for programs (OpenAPI 3.1). In paths and fields, a *task* is a download, and a *group* is a folder.
 
-```sh
-curl -s localhost:8000/tasks -H 'Content-Type: application/json' \\
-     -d '{{"url": "https://example.com/file.iso", "dir": "iso", "priority": "high"}}'
-```
-
+{FIRST_REQUESTS}
 ## Basics
 
 - **Writes.** With a leader, a 2xx response means that a majority of the voting nodes has the change on disk. 503 means that
@@ -72,7 +181,7 @@ In a [locked cluster](security.md), send `Authorization: Bearer TOKEN` with a to
 | `checksum` | for example `sha-256=…` |
 | `headers`, `options` | HTTP headers; options of aria2 |
 | `priority` | `low`, `normal`, `high` or `urgent` |
-| `tags`, `prefer_tags`, `node` | [where it may run](downloads.md#choose-when-and-where-it-runs) |
+| `tags`, `prefer_tags`, `node` | [where it may run](tags.md) |
 | `deliver_to`, `copies` | [which nodes get the finished files](copies.md) |
 | `max_attempts`, `not_before`, `paused` | when to give up; earliest start (RFC 3339); wait until you resume it |
 | `force` | add it even if another task downloads the same file; otherwise you get an error with the id of that task |

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from ariacluster.cli.main import build
+from ariacluster.cli.main import ALIASES, build
 from ariacluster.cli.typer_setup import FILTER_SECTION
 
 HEAD = """# Command line
@@ -67,10 +67,19 @@ def reference() -> str:
     root = build()
     commands: dict[str, Any] = dict(root.commands)
     lines = [HEAD, *_table(parameter for parameter in root.params if _name(parameter) in GLOBAL_OPTIONS)]
-    lines += [NAMES, *_table(filter(_is_filter, commands["pause"].command.params)), AFTER]
+    lines += [NAMES, *_table(filter(_is_filter, commands["pause"].command.params)), *_aliases(), AFTER]
     for name, lazy in commands.items():
         lines += _group(f"ariacluster {name}", lazy.command)
     return "\n".join(lines)
+
+
+def _aliases() -> Iterator[str]:
+    yield "\n## Aliases\n"
+    yield "In a clone, `scripts/client.py` is the same program as `ariacluster`. Some commands have a second name:\n"
+    yield "| alias | the same as |"
+    yield "|---|---|"
+    for alias, words in ALIASES.items():
+        yield f"| `{alias}` | [`{' '.join(words)}`](#ariacluster-{'-'.join(words)}) |"
 
 
 def _group(path: str, command: Any) -> Iterator[str]:

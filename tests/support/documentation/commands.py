@@ -8,7 +8,7 @@ ROOT = Path(__file__).parents[3]
 EXAMPLE = re.compile(r"```sh\n([^`]*)```\s+```text\n(.*?)```", re.DOTALL)
 
 VARYING = re.compile(
-    r"/home/you|/[\w/.-]+/hosts/\w+|\b(nas|laptop|workstation|pi|[0-9a-f]{8,})\b|\*\*\*[\w-]+|just now|\d+ s ago"
+    r"/home/you|/[\w/.-]+/hosts/\w+|\b(nas|laptop|workstation|pi|node\d|[0-9a-f]{8,})\b|\*\*\*[\w-]+|just now|\d+ s ago"
     r"|\d[\d.]*( [kMGT]?B)?"
 )
 """The parts of an output that differ between runs: home folders, names of nodes, ids, secrets, ages, numbers and sizes."""
@@ -35,7 +35,7 @@ def outputs_of(page: str) -> dict[str, str]:
 def missing_lines(sample: str, output: str) -> list[str]:
     """Return the lines of a sample that the real output lacks. A line with only `…` stands for any others."""
     output = _normalize(output)
-    return [line for line in sample.splitlines() if line != "…" and _normalize(line) not in output]
+    return [line for line in sample.splitlines() if line.strip() != "…" and _normalize(line) not in output]
 
 
 def _normalize(text: str) -> str:

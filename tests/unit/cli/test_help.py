@@ -49,6 +49,7 @@ def test_first_page_has_15_commands_and_there_are_40(capsys: pytest.CaptureFixtu
     assert len(listed(first, "Downloads") + listed(first, "Nodes and cluster")) <= 15
     assert listed(whole, "Downloads") + listed(whole, "Nodes and cluster") == list(COMMANDS)
     assert len(COMMANDS) <= 40
+    assert listed(whole, "Aliases") == ["create", "tasks", "workers"]
 
 
 def test_add_begins_with_eight_options(capsys: pytest.CaptureFixture[str]) -> None:
