@@ -14,6 +14,7 @@ from ariacluster.credential_detection import redact_message
 from ariacluster.domain import task_validation
 from ariacluster.domain.aria2_options import start_options
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.member import Member
 from ariacluster.domain.seeding import MAX_INTERRUPTION_S, has_seeded_enough
 from ariacluster.domain.task import Task
 from ariacluster.messages import message, shorten, to_text
@@ -84,10 +85,10 @@ class Seeder:
         self._recorded_at = -math.inf
         self._checks_left = 0
 
-    async def reconcile(self, cap_problem: str) -> list[Command]:
+    async def reconcile(self, me: Member, cap_problem: str) -> list[Command]:
         """Start and check the torrents that should seed here, and return the commands that record or end their seeding.
 
-        `cap_problem` is a message if the data cap is reached, which ends all seeding.
+        `me` is this node with its current tags. `cap_problem` is a message if the data cap is reached, which ends all seeding.
         """
         state, now = self._replica.state, loop_time()
         wanted = {task_id: state.tasks[task_id] for task_id in state.seeders.get(self._replica.node_id, ())}
@@ -104,7 +105,8 @@ class Seeder:
             seed = self._seeds.setdefault(task.id, _Seed(task, task.uploaded, task.seeded_s))
             with self._errors.guard(task.id, "seed"):
                 self._count(seed, now)
-                if (reason := cap_problem or await self._continue(seed, task, now)) is not None:
+                obstacle = cap_problem or lacking_tags(me, task)
+                if (reason := obstacle or await self._continue(seed, task, now)) is not None:
                     log.info("seeding ends", task=task.id, uploaded=seed.uploaded, reason=to_text(reason))
                     commands += [_record(seed), StopSeeding(task.id, task.attempt, _ended_early(reason))]
                 elif is_record_due and _is_worth_recording(seed):
@@ -164,6 +166,12 @@ class Seeder:
         [refusal] = await self._aria2.add_all([prepared])
         if refusal:
             raise refusal
+
+
+def lacking_tags(node: Member, task: Task) -> str:
+    """Return a message that names the task's required tags which the node lacks; empty if it has them all."""
+    lacking = sorted(f"{key}={value}" for key, value in task.spec.tags.items() - node.tags.items())
+    return message("released.tags", node=node.name, tags=lacking) if lacking else ""
 
 
 def _is_worth_recording(seed: _Seed) -> bool:

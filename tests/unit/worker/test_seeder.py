@@ -4,12 +4,15 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidTransition
+from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.seeding import MAX_INTERRUPTION_S, has_seeded_enough
 from ariacluster.domain.task import Result
 from ariacluster.domain.task_spec import Document, TaskSpec, spec_hash
+from ariacluster.messages import to_text
+from ariacluster.protocol.requests import NodePatch
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler.decisions import decide
-from ariacluster_node.state.commands import Assign, Complete, Edit, StopSeeding, Submit
+from ariacluster_node.state.commands import Assign, Complete, Edit, SetNodeLimits, StopSeeding, Submit
 from ariacluster_node.worker import seeder, worker
 from ariacluster_node.worker.reconcile import content_hash
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
@@ -19,11 +22,14 @@ TORRENT = Document(kind="torrent", digest="d" * 64, name="n", info_hash="1" * 40
 SEED = TaskSpec(urls=(TORRENT.link,), document=TORRENT, options={"seed-ratio": "1.0"})
 
 
-async def seeding_node() -> SiteNode:
+async def seeding_node(spec: TaskSpec = SEED) -> SiteNode:
     site = FakeSite()
     [node] = await site.up("a")
     await site.commit(
-        Submit(A, SEED), Assign(A, 1, node.me.id, ""), Complete(A, 1, Result(total_bytes=9, file_count=1))
+        SetNodeLimits(node.me.id, NodeLimits(tags=dict(spec.tags))),
+        Submit(A, spec),
+        Assign(A, 1, node.me.id, ""),
+        Complete(A, 1, Result(total_bytes=9, file_count=1)),
     )
     assert node.task(A).seeder == node.me.id
     return node
@@ -53,6 +59,14 @@ async def test_leader_ends_seeding_of_a_node_that_is_removed_or_stays_away() -> 
 
     assert decided(60, lost) == []
     assert decided(MAX_INTERRUPTION_S + 1, lost) == decided(60) == [StopSeeding]
+
+
+async def test_seeding_ends_on_a_node_that_has_lost_the_required_tag() -> None:
+    node = await seeding_node(replace(SEED, tags={"vpn": "yes"}))
+    await node.node_actions.set_limits("a", NodePatch(tags={"vpn": None}))
+    async with working(node):
+        await until(lambda: not node.task(A).seeding)
+    assert to_text(node.task(A).reason) == "Seeding ended early. a lacks vpn=yes."
 
 
 async def test_torrent_that_cannot_start_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -184,7 +184,8 @@ def _changed_tags(values: dict[str, Any], node: NodeResource) -> dict[str, str |
     if entered == shown:
         return {}
     tags = parse_tags(entered, "tags")
-    return {key: tags.get(key) for key in node.tags | tags if tags.get(key) != node.tags.get(key)}
+    # As on the command line, `vpn=` removes that tag.
+    return {key: tags.get(key) or None for key in node.tags | tags if tags.get(key) != node.tags.get(key)}
 
 
 def _format_speed(limit: int) -> str:
