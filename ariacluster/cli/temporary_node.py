@@ -64,6 +64,8 @@ async def _cancel_on_signal(work: Coroutine[Any, Any, int], when_stopped: str) -
     try:
         return await task
     except asyncio.CancelledError:
+        if not exit_codes:  # The work has called `sys.exit`, as rich does when its pipe is closed.
+            raise
         raise Failed(when_stopped, exit_codes[0]) from None
 
 

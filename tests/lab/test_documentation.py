@@ -8,6 +8,7 @@ import re
 import secrets
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from aiohttp import web
@@ -353,15 +354,19 @@ async def test_demo_in_a_terminal_leaves_the_real_node_alone(home: Home) -> None
     assert "Aria Cluster" in await second.run(f"curl -fsSL -H 'Accept: text/html' {web_app}")
     assert (await second.run(client)).count("completed") == 6
     assert "1 node " in await second.run("scripts/client.py status")
+    await second.run(client.replace(" tasks", " add --watch https://example.org/mine.iso"))
     terminal.answer("")
     await terminal.ends(0)
+    kept = list(home.nas.facts.files.glob("run/*/*/downloads/*"))
+    assert [file.name for file in kept] == ["mine.iso"] and str(kept[0].parent) in terminal.screen
+    await second.run("rm -r run")
 
     terminal.enter(f"scripts/demo https://example.org/a.iso {base}")
     await terminal.shows("Press Enter")
     terminal.answer("")
     await terminal.ends(0)
-    [file] = home.nas.facts.files.glob("run/*/*/downloads/*")
-    assert file.read_bytes() == CONTENT and str(file) in terminal.screen
+    [path] = re.findall(r"✓ a.iso: .+, (/.+)", terminal.screen)
+    assert Path(path).read_bytes() == CONTENT
     assert await home.nas.get("/tasks") == []
     await real_node.interrupt()
     await second.run("pgrep 'aria2c|ariacluster'", 1)

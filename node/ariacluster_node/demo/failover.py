@@ -24,6 +24,7 @@ from ariacluster.client.transport import NotReached
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import DEFAULT_NODE_TIMEOUT_S
 from ariacluster.protocol.cluster_resources import ClusterResource
+from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster.timing import loop_time
 from ariacluster_node.demo.local_cluster import NodeProcess
@@ -35,6 +36,12 @@ ELECTION_POLL_S = 0.01
 """Seconds between two questions about the leader. The time of an election is measured about this precisely."""
 
 POLL_INTERVAL_S = 0.25
+
+STALL_TIMEOUT_S = 60.0
+"""Seconds without a new byte after which the demo gives up. A real cluster would keep trying for hours."""
+
+MIN_FREE_BYTES = 100_000_000
+"""The disk space that stays free. The default would keep the demo from running on a small machine."""
 
 MAX_WIDTH = 110
 """The most cells of a progress line. A pipe has no width of its own."""
@@ -57,6 +64,9 @@ class Failover:
         self._task_ids: list[str] = []
         self._stranded: set[str] = set()
         """The ids of the killed node's downloads that have not gone on yet."""
+        self._counted_bytes = 0
+        self._counted_at = loop_time()
+        """When the downloads' bytes were last seen to change, in loop time."""
 
     async def elect_leader(self, found_by: str) -> None:
         """Wait until all nodes vote and have a leader. `found_by` says how they find each other, such as `mDNS`."""
@@ -71,33 +81,30 @@ class Failover:
 
     async def add_downloads(self, arguments: Sequence[str], environment: Mapping[str, str]) -> None:
         """Run `ariacluster add` with these links and options, for delivery to the target."""
+        await self._client.update_settings(SettingsPatch(min_free=MIN_FREE_BYTES))
         self.heading(f"Adding downloads, for delivery to {self.target.name}")
         command = own_command("--url", self.target.api_url, "add", "--deliver-to", self.target.name, *arguments)
         async with stopped_afterwards(await asyncio.create_subprocess_exec(*command, env=environment)) as add:
             exit_code = await add.wait()
+        self._counted_at = loop_time()
         self._task_ids = [task.id async for task in self._client.each_task()]
         if exit_code or not self._task_ids:
             raise Failed("The demo can't go on without these downloads.")
 
     async def download_half(self) -> None:
-        """Wait until the downloads are half done on average, and show which node has which."""
-
-        def is_half_done(tasks: Sequence[TaskResource]) -> bool:
-            return sum(100 if _has_ended(task) else task.progress for task in tasks) >= 50 * len(tasks)
-
-        self.heading("The leader has spread them over the nodes")
+        """Wait until the running downloads have half of their bytes, and show which node has which."""
+        self.heading("The leader spreads them over the nodes")
         async with self._watching() as updates:
             async for tasks in updates:
-                if is_half_done(tasks):
+                running = [task for task in tasks if not _has_ended(task)]
+                total_bytes = sum(task.total_bytes for task in running)
+                if 0 < total_bytes <= 2 * sum(task.completed_bytes for task in running):
                     break
         self._output.lines(self._progress_lines(tasks, frame=0))
 
     async def kill_leader(self) -> int:
         """Kill the leader, and measure the time until there is a new one. Return how many downloads it was running."""
-        before = await self._wait_for_leader(lambda _: True)
-        if _leader_of(before) == self.target.name:  # On a busy machine, an election may have happened meanwhile.
-            before = await self._client.transfer()
-        leader = self._killed = self._nodes[_leader_of(before)]
+        leader = self._killed = await self._choose_leader()
         self.heading(f"Killing the leader {leader.name} with SIGKILL (process {leader.pid})")
         self._killed_at = loop_time()
         await leader.kill()
@@ -105,8 +112,7 @@ class Failover:
         took = loop_time() - self._killed_at
         self.say(f"{_leader_of(after)} is the new leader. The election took {took:.2f} s.")
 
-        running = [task for task in await self._read_tasks() if task.status in ("queued", "downloading")]
-        self._stranded = {task.id for task in running if task.node_name == leader.name}
+        self._stranded = {task.id for task in await self._read_tasks() if _runs_on(task, leader.name)}
         if self._stranded:
             downloads = units.plural(len(self._stranded), "download")
             timeout = f"{(await self._client.node(leader.name)).node_timeout:g} s"
@@ -116,6 +122,18 @@ class Failover:
             self.say(f"{leader.name} had no running download, so none has to move.")
         return len(self._stranded)
 
+    async def _choose_leader(self) -> NodeProcess:
+        """Return the leader. If it is idle or the target, first hand the lead to a node whose death shows more."""
+        tasks = await self._read_tasks()
+        others = [name for name in self._nodes if name != self.target.name]
+        suitable = [name for name in others if any(_runs_on(task, name) for task in tasks)] or others
+        leader = _leader_of(await self._wait_for_leader(lambda _: True))
+        if leader not in suitable:
+            self.say(f"{leader} hands the lead to {suitable[0]}, so that the failover has something to show.")
+            await self._client.transfer(suitable[0])
+            leader = _leader_of(await self._wait_for_leader(lambda cluster: _leader_of(cluster) in suitable))
+        return self._nodes[leader]
+
     async def download_rest(self) -> None:
         """Wait until all downloads have ended, and show how those of the killed node go on."""
         assert self._killed is not None
@@ -124,8 +142,6 @@ class Failover:
                 for task in tasks:
                     self._report_takeover(task, self._killed)
                     await self._restart_for_delivery(task, self._killed)
-                if all(map(_has_ended, tasks)):
-                    break
 
     def _report_takeover(self, task: TaskResource, killed: NodeProcess) -> None:
         """Print a line when a download of the killed node gets bytes again, on another node."""
@@ -197,7 +213,7 @@ class Failover:
 
     @contextlib.asynccontextmanager
     async def _watching(self) -> AsyncIterator[AsyncIterator[list[TaskResource]]]:
-        """Yield an endless series of the downloads' current values. A terminal shows their progress during the block."""
+        """Yield a series of the downloads' current values, until all have ended or stalled. A terminal shows their progress."""
         live = Live(console=self._output.console, auto_refresh=False, transient=True)
 
         async def updates() -> AsyncGenerator[list[TaskResource], None]:
@@ -205,11 +221,21 @@ class Failover:
                 tasks = await self._read_tasks()
                 live.update(Text("\n").join(self._progress_lines(tasks, frame)), refresh=True)
                 yield tasks
+                if all(map(_has_ended, tasks)) or self._have_stalled(tasks):
+                    return
                 await asyncio.sleep(POLL_INTERVAL_S)
 
         with live if self._output.live else contextlib.nullcontext():
             async with contextlib.aclosing(updates()) as series:
                 yield series
+
+    def _have_stalled(self, tasks: Sequence[TaskResource]) -> bool:
+        """Return whether no byte has been downloaded, verified or delivered for `STALL_TIMEOUT_S`."""
+        works = [work for task in tasks for work in (task, *task.transfers)]
+        counted = sum(work.completed_bytes + work.verified_bytes for work in works)
+        if counted != self._counted_bytes:
+            self._counted_bytes, self._counted_at = counted, loop_time()
+        return loop_time() - self._counted_at > STALL_TIMEOUT_S
 
     async def _read_tasks(self) -> list[TaskResource]:
         self._check_processes()
@@ -229,6 +255,10 @@ class Failover:
 
 def _leader_of(cluster: ClusterResource) -> str:
     return cluster.leader.name if cluster.leader else ""
+
+
+def _runs_on(task: TaskResource, node: str) -> bool:
+    return task.status in ("queued", "downloading") and task.node_name == node
 
 
 def _has_ended(task: TaskResource) -> bool:

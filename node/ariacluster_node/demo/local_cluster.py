@@ -35,7 +35,6 @@ class NodeProcess(asyncio.SubprocessProtocol):
     ) -> None:
         self.name = folder.name
         self.folder = folder
-        self.download_folder = folder / "downloads"
         self.api_url = f"http://{LOOPBACK}:{port}"
         self.web_app_url = f"http://{LOOPBACK}:{ui_port}"
         self.pid = 0
@@ -45,7 +44,7 @@ class NodeProcess(asyncio.SubprocessProtocol):
         self._command = own_command(
             *("up", "--name", self.name, "--bind", LOOPBACK, "--allow-local"),
             *("--port", str(port), "--ui-port", str(ui_port)),
-            *("--data", str(folder / "data"), "--dir", str(self.download_folder)),
+            *("--data", str(folder / "data"), "--dir", str(folder / "downloads")),
             *options,
         )
         # The user's settings file is meant for their real node.

@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import contextlib
+import filecmp
 import os
 import secrets
 import shutil
@@ -21,7 +22,7 @@ from ariacluster.host import terminal
 from ariacluster.node_settings import ENVIRONMENT
 from ariacluster_node.demo import sample_files
 from ariacluster_node.demo.failover import Failover
-from ariacluster_node.demo.local_cluster import LOOPBACK, NO_MULTICAST, NodeProcess, has_multicast, running_nodes
+from ariacluster_node.demo.local_cluster import LOOPBACK, NO_MULTICAST, has_multicast, running_nodes
 
 NODE_OPTIONS = (
     *("--slots", "2"),  # With two slots each, the six sample files keep all nodes busy.
@@ -30,39 +31,45 @@ NODE_OPTIONS = (
     *("--machine", "server"),  # On a laptop, the killed node would otherwise count as asleep.
 )
 
-FIRST_PORTS = range(10_000, 18_000, 100)
+FIRST_PORTS = range(10_100, 18_000, 100)
 """The ports from which a demo looks for free ones. It chooses at random, so that two demos can start at the same time.
 
-They are above the ports of a real node, and below those that the system gives to outgoing connections.
+They are above the ports of a real node, and below those that the system gives to outgoing connections. Browsers refuse
+the port 10080.
 """
 
-SAMPLES_TIMEOUT_S = 180.0
-"""Seconds after which the demo gives up on its sample files. The user's own links may take any time."""
 
+async def run_demo(for_add: Sequence[str], folder: Path, output: Output) -> int:
+    """Run the demo in a new folder. `for_add` has the user's links and options; without any, it downloads sample files.
 
-async def run_demo(links: Sequence[str], folder: Path, output: Output) -> int:
-    """Run the demo in a new folder. Afterwards, that has only the files of `links`, or everything if a step has failed."""
-    target, has_failed = None, False
+    Afterwards, the folder has only the user's finished downloads. If a step has failed, it keeps everything.
+    """
+    sources = None if for_add else folder / "sources"
+    has_failed = False
     try:
         async with contextlib.AsyncExitStack() as stack:
             environment = _isolated_environment(stack.enter_context(tempfile.TemporaryDirectory(prefix="aria-demo-")))
             failover = await _start_cluster(stack, folder, environment, output)
-            target = failover.target
-            if links:
-                await _download_links(failover, links, environment)
-            else:
-                sources = folder / "sources"
-                samples = await stack.enter_async_context(sample_files.serving(sources))
-                await _download_samples(failover, samples, sources, environment)
+            if sources:
+                links = await stack.enter_async_context(sample_files.serving(sources))
+                for_add = [*links, *sample_files.ADD_OPTIONS]
+            await failover.add_downloads(for_add, environment)
+            await failover.download_half()
+            stranded = await failover.kill_leader()
+            await failover.download_rest()
+            await failover.check_files(sources)
+            await failover.show_nodes()
+            if sources and not stranded:
+                raise Failed("There was no download to take over.")
             if output.live and terminal.is_terminal(sys.stdin):
                 await _wait_for_enter(failover)
-    except (Failed, AriaClusterError) as error:
+    except (Failed, AriaClusterError, OSError) as error:
         has_failed = True
-        reason = error.detail if isinstance(error, AriaClusterError) else str(error)
-        raise Failed(f"The demo has failed. {reason} The nodes' logs and files are in {folder}.") from None
+        reason = error.detail if isinstance(error, AriaClusterError) else error
+        raise Failed(f"The demo has failed in {folder}, which keeps the nodes' logs and files. {reason}") from None
     finally:
         if not has_failed:
-            _tidy(folder, target if links else None, output)
+            _tidy(folder, output)
     return ExitCode.DONE
 
 
@@ -96,34 +103,10 @@ async def _start_cluster(
     return failover
 
 
-async def _download_links(failover: Failover, links: Sequence[str], environment: Mapping[str, str]) -> None:
-    await failover.add_downloads(links, environment)
-    await failover.download_half()
-    await failover.kill_leader()
-    await failover.download_rest()
-    await failover.check_files(sources=None)
-    await failover.show_nodes()
-
-
-async def _download_samples(
-    failover: Failover, links: Sequence[str], sources: Path, environment: Mapping[str, str]
-) -> None:
-    try:
-        async with asyncio.timeout(SAMPLES_TIMEOUT_S):
-            await failover.add_downloads([*links, *sample_files.ADD_OPTIONS], environment)
-            await failover.download_half()
-            if not await failover.kill_leader():
-                raise Failed("There was no download to take over.")
-            await failover.download_rest()
-    except TimeoutError:
-        raise Failed(f"The downloads have not finished within {SAMPLES_TIMEOUT_S:g} s.") from None
-    await failover.check_files(sources)
-    await failover.show_nodes()
-
-
 async def _wait_for_enter(failover: Failover) -> None:
     """Keep the cluster up, so that the user can look at it."""
     failover.heading("The cluster keeps running. Press Enter to stop it.")
+    failover.say("Downloads that you add are kept if they finish before that.")
     failover.say(f"Web app: {failover.target.web_app_url}")
     failover.say(f"Command line: scripts/client.py --url {failover.target.api_url} tasks")
     pressed = asyncio.Event()
@@ -136,15 +119,23 @@ async def _wait_for_enter(failover: Failover) -> None:
         await pressed.wait()
 
 
-def _tidy(folder: Path, target: NodeProcess | None, output: Output) -> None:
-    """Delete the demo's folder, except for the finished downloads of `target`, and say where those are."""
-    if target is None or not {path.name for path in target.download_folder.iterdir()} - {STAGING}:
+def _tidy(folder: Path, output: Output) -> None:
+    """Delete the demo's folder, except for the user's finished downloads, and say where those are.
+
+    Any node may have some, because the user can add downloads while the cluster runs.
+    """
+    for source in folder.glob("sources/*"):
+        for file in folder.glob(f"node*/downloads/{source.name}"):
+            if filecmp.cmp(file, source, shallow=False):
+                file.unlink()
+    for pattern in ("sources", "node*/data", f"node*/downloads/{STAGING}"):
+        for path in folder.glob(pattern):
+            shutil.rmtree(path, ignore_errors=True)
+    with_files = [path for path in sorted(folder.glob("node*/downloads")) if any(path.iterdir())]
+    for path in with_files:
+        output.say(f"Your files stay in {path}")
+    if not with_files:
         shutil.rmtree(folder, ignore_errors=True)
-        return
-    others = [path for path in folder.iterdir() if path != target.folder]
-    for path in (*others, target.folder / "data", target.download_folder / STAGING):
-        shutil.rmtree(path, ignore_errors=True)
-    output.say(f"Your files stay in {target.download_folder}.")
 
 
 def main() -> int:
@@ -152,12 +143,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/demo",
         description="Start three nodes on this machine, download files, and kill the leader halfway.",
+        usage="%(prog)s [--base DIR] [URL ...]",
+        epilog="With URLs, it downloads these instead of sample files, and keeps them. Other options go to `ariacluster add`.",
+        allow_abbrev=False,
     )
-    parser.add_argument("links", metavar="URL", nargs="*", help="download these instead of sample files, and keep them")
     parser.add_argument("--base", metavar="DIR", type=Path, help="where the demo creates its folder; default: run/")
-    arguments = parser.parse_args()
+    arguments, for_add = parser.parse_known_args()
     folder = arguments.base.absolute() / f"demo-{secrets.token_hex(4)}"
-    return run_until_signal(run_demo(arguments.links, folder, Output()), when_stopped="The demo has stopped.")
+    when_stopped = "The demo has stopped, and its unfinished downloads are deleted."
+    return run_until_signal(run_demo(for_add, folder, Output()), when_stopped=when_stopped)
 
 
 if __name__ == "__main__":

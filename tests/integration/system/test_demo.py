@@ -38,6 +38,13 @@ async def test_demo_keeps_the_good_link_and_fails_for_the_dead_one(tmp_path: Pat
 
 
 @pytest.mark.slow
+async def test_demo_gives_up_on_a_download_that_gets_no_bytes_and_says_why(tmp_path: Path) -> None:
+    async with serving() as origin, demo(tmp_path, origin.url("/bytes/10/busy.iso", fail=503)) as script:
+        assert await script.wait(timeout=TIMEOUT_S) == 1
+        assert re.search(r"✗ busy.iso: \S+ \S+", await script.text())
+
+
+@pytest.mark.slow
 async def test_demo_fails_if_a_file_differs_from_its_source(tmp_path: Path) -> None:
     async with demo(tmp_path) as script:
         await script.wait_for_text("Killing the leader", timeout=TIMEOUT_S)
