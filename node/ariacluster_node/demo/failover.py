@@ -158,13 +158,15 @@ class Failover:
             await killed.start()
 
     async def check_files(self, sources: Path | None) -> None:
-        """Check that all downloads are completed on the target, and compare them with the files in `sources`, if given."""
+        """Check that all downloads are completed and on the disk, and compare them with the files in `sources`, if given."""
         self.heading("Comparing the files with their sources" if sources else "Your files")
         intact = 0
         for task in await self._read_tasks():
-            paths = [Path(copy.path) for copy in task.locations if copy.node.name == self.target.name]
-            if task.status != "completed" or not paths:
+            paths = [Path(copy.path) for copy in task.locations]
+            if task.status != "completed":
                 self._print_result(task, reason_text(task) or task.status, is_intact=False)
+            elif not (paths and await asyncio.to_thread(paths[0].exists)):
+                self._print_result(task, "It was moved or deleted after its download.", is_intact=False)
             elif sources and not await asyncio.to_thread(filecmp.cmp, paths[0], sources / task.name, shallow=False):
                 self._print_result(task, f"{paths[0]} differs from its source", is_intact=False)
             else:

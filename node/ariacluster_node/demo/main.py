@@ -42,7 +42,7 @@ the port 10080.
 async def run_demo(for_add: Sequence[str], folder: Path, output: Output) -> int:
     """Run the demo in a new folder. `for_add` has the user's links and options; without any, it downloads sample files.
 
-    Afterwards, the folder has only the user's finished downloads. If a step has failed, it keeps everything.
+    Afterwards, the folder has only the user's finished downloads, and the nodes' logs if a step has failed.
     """
     sources = None if for_add else folder / "sources"
     has_failed = False
@@ -66,10 +66,9 @@ async def run_demo(for_add: Sequence[str], folder: Path, output: Output) -> int:
     except (Failed, AriaClusterError, OSError) as error:
         has_failed = True
         reason = error.detail if isinstance(error, AriaClusterError) else error
-        raise Failed(f"The demo has failed in {folder}, which keeps the nodes' logs and files. {reason}") from None
+        raise Failed(f"The demo has failed: {reason}\nThe logs of its nodes are in {folder}") from None
     finally:
-        if not has_failed:
-            _tidy(folder, output)
+        _tidy(folder, output, keeps_logs=has_failed)
     return ExitCode.DONE
 
 
@@ -119,8 +118,8 @@ async def _wait_for_enter(failover: Failover) -> None:
         await pressed.wait()
 
 
-def _tidy(folder: Path, output: Output) -> None:
-    """Delete the demo's folder, except for the user's finished downloads, and say where those are.
+def _tidy(folder: Path, output: Output, *, keeps_logs: bool) -> None:
+    """Delete what the demo has put into its folder, and say where the user's finished downloads are.
 
     Any node may have some, because the user can add downloads while the cluster runs.
     """
@@ -131,11 +130,14 @@ def _tidy(folder: Path, output: Output) -> None:
     for pattern in ("sources", "node*/data", f"node*/downloads/{STAGING}"):
         for path in folder.glob(pattern):
             shutil.rmtree(path, ignore_errors=True)
-    with_files = [path for path in sorted(folder.glob("node*/downloads")) if any(path.iterdir())]
-    for path in with_files:
+    if not keeps_logs:
+        for log in folder.glob("node*/log"):
+            log.unlink()
+    for path in (*folder.glob("node*/downloads"), *folder.glob("node*"), folder):
+        with contextlib.suppress(OSError):  # A folder stays if it is not empty.
+            path.rmdir()
+    for path in sorted(folder.glob("node*/downloads")):
         output.say(f"Your files stay in {path}")
-    if not with_files:
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 def main() -> int:
@@ -149,6 +151,8 @@ def main() -> int:
     )
     parser.add_argument("--base", metavar="DIR", type=Path, help="where the demo creates its folder; default: run/")
     arguments, for_add = parser.parse_known_args()
+    if any(argument.partition("=")[0] == "--node" for argument in for_add):
+        parser.error("A download with --node can't move to another node when its own is killed. Leave that option out.")
     folder = arguments.base.absolute() / f"demo-{secrets.token_hex(4)}"
     when_stopped = "The demo has stopped, and its unfinished downloads are deleted."
     return run_until_signal(run_demo(for_add, folder, Output()), when_stopped=when_stopped)

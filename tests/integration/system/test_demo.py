@@ -45,6 +45,19 @@ async def test_demo_gives_up_on_a_download_that_gets_no_bytes_and_says_why(tmp_p
 
 
 @pytest.mark.slow
+async def test_demo_keeps_a_file_that_the_user_has_moved_and_does_not_claim_its_old_place(tmp_path: Path) -> None:
+    async with serving() as origin:
+        links = origin.url("/bytes/1000/quick.iso"), origin.url("/bytes/9000000/slow.iso", rate=500_000)
+        async with demo(tmp_path, *links, "--option", "split=1") as script:
+            target = re.findall(r"delivery to (\w+)", await script.wait_for_text("Killing", timeout=TIMEOUT_S))[0]
+            [file] = tmp_path.glob(f"run/*/{target}/downloads/quick.iso")
+            moved = file.rename(file.parents[2] / "mine.iso")
+            assert await script.wait(timeout=TIMEOUT_S) == 1
+            assert "✗ quick.iso" in await script.text() and "✓ slow.iso" in await script.text()
+    assert moved.exists()
+
+
+@pytest.mark.slow
 async def test_demo_fails_if_a_file_differs_from_its_source(tmp_path: Path) -> None:
     async with demo(tmp_path) as script:
         await script.wait_for_text("Killing the leader", timeout=TIMEOUT_S)
