@@ -123,13 +123,13 @@ class Failover:
         return len(self._stranded)
 
     async def _choose_leader(self) -> NodeProcess:
-        """Return the leader. If it is idle or the target, first hand the lead to a node whose death shows more."""
+        """Return the leader. If it is idle or the target, first hand the lead to another node, preferably a busy one."""
         tasks = await self._read_tasks()
         others = [name for name in self._nodes if name != self.target.name]
         suitable = [name for name in others if any(_runs_on(task, name) for task in tasks)] or others
         leader = _leader_of(await self._wait_for_leader(lambda _: True))
         if leader not in suitable:
-            self.say(f"{leader} hands the lead to {suitable[0]}, so that the failover has something to show.")
+            self.say(f"{leader} hands the lead to {suitable[0]}, which the demo is going to kill.")
             await self._client.transfer(suitable[0])
             leader = _leader_of(await self._wait_for_leader(lambda cluster: _leader_of(cluster) in suitable))
         return self._nodes[leader]
@@ -162,15 +162,15 @@ class Failover:
         self.heading("Comparing the files with their sources" if sources else "Your files")
         intact = 0
         for task in await self._read_tasks():
-            paths = [Path(copy.path) for copy in task.locations]
+            path = Path(task.locations[0].path) if task.locations else None
             if task.status != "completed":
                 self._print_result(task, reason_text(task) or task.status, is_intact=False)
-            elif not (paths and await asyncio.to_thread(paths[0].exists)):
+            elif path is None or not await asyncio.to_thread(path.exists):
                 self._print_result(task, "It was moved or deleted after its download.", is_intact=False)
-            elif sources and not await asyncio.to_thread(filecmp.cmp, paths[0], sources / task.name, shallow=False):
-                self._print_result(task, f"{paths[0]} differs from its source", is_intact=False)
+            elif sources and not await asyncio.to_thread(filecmp.cmp, path, sources / task.name, shallow=False):
+                self._print_result(task, f"{path} differs from its source", is_intact=False)
             else:
-                verdict = "identical" if sources else str(paths[0])
+                verdict = "identical" if sources else str(path)
                 self._print_result(task, f"{units.format_size(task.total_bytes)}, {verdict}", is_intact=True)
                 intact += 1
         if faults := len(self._task_ids) - intact:
@@ -233,8 +233,8 @@ class Failover:
 
     def _have_stalled(self, tasks: Sequence[TaskResource]) -> bool:
         """Return whether no byte has been downloaded, verified or delivered for `STALL_TIMEOUT_S`."""
-        works = [work for task in tasks for work in (task, *task.transfers)]
-        counted = sum(work.completed_bytes + work.verified_bytes for work in works)
+        counted = sum(task.completed_bytes + task.verified_bytes for task in tasks)
+        counted += sum(copy.completed_bytes + copy.verified_bytes for task in tasks for copy in task.transfers)
         if counted != self._counted_bytes:
             self._counted_bytes, self._counted_at = counted, loop_time()
         return loop_time() - self._counted_at > STALL_TIMEOUT_S
