@@ -34,9 +34,10 @@ from ariacluster_node.storage.interface import (
     ContentAnswer,
     ContentRequest,
     Holding,
+    ManifestFile,
     Source,
 )
-from ariacluster_node.storage.manifests import Fate, Manifests
+from ariacluster_node.storage.manifests import Fate, Manifests, retired_id
 from ariacluster_node.storage.open_files import LocalFile
 from ariacluster_node.storage.safe_paths import fingerprint_of
 from ariacluster_node.storage.stored_files import StoredFiles
@@ -245,13 +246,17 @@ class ContentLookup:
     async def _stored(self, checksums: Collection[str]) -> list[Holding]:
         """Return the files with these checksums in the download folder that may be offered, and don't look changed."""
 
-        def query(manifests: Manifests) -> list[tuple[str, Fate, list[int]]]:
-            rows = manifests.with_checksums(checksums)
-            return [(manifest_id, manifests.fate_of_manifest(manifest_id), rows[manifest_id]) for manifest_id in rows]
+        def query(manifests: Manifests) -> list[tuple[str, Fate, dict[int, ManifestFile]]]:
+            # The rows are read at one moment, because a removal moves them to a retired manifest with another id.
+            with manifests.current():
+                return [
+                    (manifest_id, manifests.fate_of_manifest(manifest_id), manifests.files_of(manifest_id, numbers))
+                    for manifest_id, numbers in manifests.with_checksums(checksums).items()
+                ]
 
         by_checksum: dict[str, list[Holding]] = {}
-        for manifest_id, fate, numbers in await self._files.from_manifests(query):
-            files, faults, unsure = await self._files.look(manifest_id, numbers)
+        for manifest_id, fate, rows in await self._files.from_manifests(query):
+            files, faults, unsure = await self._files.look_at(rows)
             is_trusted, touched = self._is_trusted_group(manifest_id), set(unsure)
             async for number, file in in_turns(files.items()):
                 is_allowed = fate is Fate.LISTED or (fate is Fate.GONE and file.is_public)
@@ -302,7 +307,11 @@ class ContentLookup:
             return self._blobs.open(holding)
         if holding.path:
             return if_unchanged(self._files.open_unlisted(holding.path), holding)
-        file = self._files.open_now(holding.manifest, holding.number)
+        try:
+            file = self._files.open_now(holding.manifest, holding.number)
+        except NotFound:
+            # The file's download may have been removed since the offer.
+            file = self._files.open_now(retired_id(holding.manifest), holding.number)
         if (file.entry.checksum, file.entry.size) != (holding.checksum, holding.size):
             file.close()
             raise NotFound("peer.no_file")

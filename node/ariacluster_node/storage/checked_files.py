@@ -105,6 +105,10 @@ class CheckedFiles:
         """Check files by their fingerprints, without reading them. The findings are empty if the manifest is unknown."""
         return await read_in_thread(self._look, manifest_id, Depth.QUICK, numbers)
 
+    async def look_at(self, files: dict[int, ManifestFile]) -> Findings:
+        """Check files like `look`, but with their rows at hand."""
+        return await read_in_thread(self._look_at, files, Depth.QUICK)
+
     async def intact_among(self, manifest_ids: Iterable[str]) -> dict[str, Findings]:
         """Return the findings by manifest id, for those manifests whose files all exist and have their fingerprints."""
 
@@ -251,7 +255,10 @@ class CheckedFiles:
 
     def _look(self, manifest_id: str, depth: Depth = Depth.QUICK, numbers: Collection[int] = ALL_NUMBERS) -> Findings:
         """Check files without reading them. Those that `depth` doesn't allow to trust go into `Findings.unsure`. Blocking."""
-        findings, opened = Findings(self._manifests.files_of(manifest_id, numbers), {}, []), None
+        return self._look_at(self._manifests.files_of(manifest_id, numbers), depth)
+
+    def _look_at(self, files: dict[int, ManifestFile], depth: Depth) -> Findings:
+        findings, opened = Findings(files, {}, []), None
         for number, entry in findings.files.items():
             folder, _, name = entry.path.rpartition("/")
             # Opening one file has shown that no symlink leads its folder out of the download folder. So a quicker `lstat`

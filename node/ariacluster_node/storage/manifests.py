@@ -468,7 +468,7 @@ class Manifests:
 
     def _retired(self, manifest: Manifest) -> Manifest:
         return Manifest(
-            id=manifest.id + _RETIRED,
+            id=retired_id(manifest.id),
             task="",
             files=tuple(
                 file for file in self.files_of(manifest.id, range(1, MAX_RETIRED_FILES + 1)).values() if file.claim
@@ -703,6 +703,11 @@ def _after_hand_over(head: Manifest, owners: list[Owner], claim: int, is_deleted
             file = replace(file, is_borrowed=False, written_by=writer.file.written_by or head.id)
         changed.append(owner._replace(file=file))
     return changed
+
+
+def retired_id(manifest_id: str) -> str:
+    """Return the id that a manifest gets when its task is removed without its files."""
+    return manifest_id + _RETIRED
 
 
 def _as_json(ids: Iterable[str | int]) -> str:

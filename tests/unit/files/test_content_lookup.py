@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 from contextlib import aclosing, nullcontext
+from typing import Any
 
 import pytest
 
@@ -54,6 +55,21 @@ async def test_removed_download_is_offered_only_if_it_is_public(is_public: bool)
     assert await read(site.nodes["n"], holder, range(10, 20)) == CONTENT[10:20]
     await site.commit(Remove(OLD))
     assert bool(await holders(site.nodes["n"])) == is_public
+
+
+async def test_file_is_found_and_read_although_its_download_is_removed_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+    site = await site_with_file(is_public=True)
+    files = site.nodes["m"].adapters.stored_files
+    run_query = files.from_manifests
+
+    async def remove_after(query: Any) -> Any:
+        result = await run_query(query)
+        await run_query(lambda manifests: manifests.forget(["c" * 16], retire=[OLD]))
+        return result
+
+    monkeypatch.setattr(files, "from_manifests", remove_after)
+    [holder] = await holders(site.nodes["n"])
+    assert await read(site.nodes["n"], holder, range(100)) == CONTENT
 
 
 @pytest.mark.parametrize("span", [range(100), range(10, 20)])
