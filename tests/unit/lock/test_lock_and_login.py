@@ -17,8 +17,9 @@ from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import Conflict, Forbidden, TooManyGuesses, Unauthorized, UnknownOutcome
 from ariacluster.protocol.requests import SettingsPatch, ShareRequest, TaskCreate
 from ariacluster_node.lock import lock_and_login
-from ariacluster_node.lock.authentication import SESSION_LIFETIME_S
+from ariacluster_node.lock.authentication import MEMBER, SESSION_LIFETIME_S, STRANGER
 from ariacluster_node.lock.guess_limit import FREE_GUESSES
+from ariacluster_node.peers.access import Lock
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.support.fakes.site import until
@@ -166,6 +167,17 @@ async def test_session_expires_and_cannot_be_extended(site: ServedSite, api: Ser
     assert not any(identify(forged).scope for forged in (f"9{session}", session[:-1], ".", "ä.\udc80"))
     site.clock.advance(SESSION_LIFETIME_S)
     assert identify(session).scope is None
+
+
+async def test_placeholder_lock_accepts_no_session(api: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    authenticator, placeholder = api.node.services.authenticator, Lock(password_hash="", signing_key=bytes(32))
+    monkeypatch.setattr(type(authenticator), "lock", placeholder)
+    assert authenticator.identify(authenticator.create_session(placeholder).session) is STRANGER
+
+
+def test_member_is_not_trusted_because_any_machine_can_join() -> None:
+    with pytest.raises(Forbidden):
+        MEMBER.require_trust()
 
 
 async def test_only_the_web_app_names_its_visitor(client: NodeClient, owner: NodeClient) -> None:

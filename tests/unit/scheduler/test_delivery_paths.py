@@ -9,11 +9,11 @@ from ariacluster.domain.task import FailureKind
 from ariacluster.messages import to_text
 from ariacluster_node.peers.network_paths import other_ends
 from ariacluster_node.peers.status_report import NodeView
-from ariacluster_node.scheduler.decisions import candidates, decide_alone
+from ariacluster_node.scheduler.decisions import candidates, decide, decide_alone
 from ariacluster_node.scheduler.placement import explain
 from ariacluster_node.scheduler.relay_choice import choose_relays, idle_nodes
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Assign, Drain, Fail, Move, Register, Start
+from ariacluster_node.state.commands import Assign, Drain, Fail, Move, Register, Release, Start, UseSpare
 from ariacluster_node.state.queue import Requirements
 from tests.support.missing_paths import missing_path
 
@@ -120,6 +120,14 @@ def test_away_laptop_takes_no_part_in_relays(owner: str, relays: list[str]) -> N
     commit(state, *(Register(replace(node, own_tags={"uplink": node.name})) for node in (ANN, BOB, LAPTOP)))
     commit(state, Assign("t0", 1, owner, ""))
     assert choose_relays(state, state.tasks["t0"], idle_nodes(state, views(state)), 1) == relays
+
+
+@pytest.mark.parametrize("has_path", [True, False])
+def test_larger_partial_download_is_used_only_if_it_can_be_sent(has_path: bool) -> None:
+    state = state_with(PLAIN)
+    commit(state, Assign("t0", 1, "a", ""), Start("t0", 1), Release("t0", 1, ""), Assign("t0", 2, "b", ""))
+    ann = replace(view(ANN, spares={"t0": 100}), no_path_to=frozenset("" if has_path else "b"))
+    assert (UseSpare("t0", 2, "a") in decide(state, [ann, view(BOB)], 1, node_timeout=20)) == has_path
 
 
 def test_node_that_had_no_path_to_a_sleeping_target_gets_none_of_its_tasks() -> None:

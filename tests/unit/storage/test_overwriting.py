@@ -69,6 +69,14 @@ async def test_older_task_neither_deletes_nor_displaces_the_new_file(folders: Lo
     assert below(root) == {"a": b"new", "a.1": b"old"}
 
 
+async def test_repair_overwrites_nothing_although_its_task_may(folders: LocalDownloadStorage, root: Path) -> None:
+    await receive(folders, {"a": b"own"}, naming=OVERWRITE)
+    (root / "a").unlink()
+    await download(folders, {"a": b"other"}, B)
+    await receive(folders, {"a": b"own"}, numbers={1}, naming=OVERWRITE)
+    assert below(root) == {"a": b"other", "a.1": b"own"}
+
+
 async def test_late_copy_spares_the_file_of_a_newer_task(folders: LocalDownloadStorage, root: Path) -> None:
     await publish(folders, {"a": b"new"})
     await receive(folders, {"a": b"old"}, naming=Naming(overwrites=True, added_at=1))
