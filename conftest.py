@@ -28,7 +28,7 @@ if "tests" not in sys.modules:
 from tests.support import locked
 from tests.support.fakes.site import delete_nodes
 
-pytest_plugins = ["tests.support.costs", "tests.support.watchdog"]
+pytest_plugins = ["tests.support.costs", "tests.support.progress", "tests.support.results", "tests.support.timeouts"]
 
 settings.register_profile(
     "tests", deadline=None, phases=(Phase.explicit, Phase.reuse, Phase.generate, Phase.target, Phase.shrink)
@@ -43,7 +43,7 @@ LONGEST_TESTS = ("tests/lab/platforms/", "tests/integration/system/test_wine.py"
 """These run first. At the end of a parallel run, all other workers would wait for them."""
 
 UNIT_TIMEOUT_S = 25
-"""With the few seconds that tests/support/watchdog.py leaves for cleaning up, a unit test that hangs fails within 30 s."""
+"""On an idle machine, a unit test that hangs fails after this time, and a single wait after a fifth of it."""
 
 MAX_NEW_DESCRIPTORS = 20
 """A module may leave this many more open than it has found. Shared servers and fixtures need some."""
@@ -76,9 +76,20 @@ def _start_order(item: pytest.Item) -> int:
     return next(places, len(LONGEST_TESTS))
 
 
+def _require_visible_marks(items: list[pytest.Item]) -> None:
+    """Stop if a file gets a mark from elsewhere, because `scripts/test` finds the files of a run by the text of its mark."""
+    names = ("medium", "serial", "smoke")
+    for path, name in {(item.path, mark.name) for item in items for mark in item.iter_markers() if mark.name in names}:
+        if f"pytest.mark.{name}" not in path.read_text():
+            raise pytest.UsageError(
+                f"scripts/test would miss the {name} tests of {path}. Write pytest.mark.{name} there."
+            )
+
+
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by these marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark all tests as medium that are neither unit tests nor smoke tests. Skip those that can't run in this mode."""
+    _require_visible_marks(items)
     items.sort(key=_start_order)
     for item in items:
         if not item.path.is_relative_to(UNIT_TESTS) and not item.get_closest_marker("smoke"):
@@ -127,6 +138,12 @@ def _own_runtime_folder(tmp_path_factory: pytest.TempPathFactory) -> None:
     os.environ["XDG_DATA_HOME"] = str(tmp_path_factory.mktemp("data"))
     os.environ["ARIACLUSTER_CONFIG"] = ""
     os.environ.pop("ARIACLUSTER_DATA", None)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _random_hash_seeds() -> None:
+    """Let programs under test choose their hash seeds. Only pytest has a fixed one, with which the simulations replay."""
+    os.environ.pop("PYTHONHASHSEED", None)
 
 
 @pytest.fixture(scope="session", autouse=True)

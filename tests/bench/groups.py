@@ -31,6 +31,7 @@ from tests.support import nodes, processes
 from tests.support.servers import nginx
 from tests.support.servers.folder_servers import find_program
 from tests.support.servers.origin import content
+from tests.support.waiting import until
 
 PARTS = ("folder", "copies", "uplinks", "model", "huge")
 
@@ -213,7 +214,7 @@ async def model(size: int, shards: int) -> list[Line]:
 
         began = time.perf_counter()
         await lab.hosts[0].post("/groups", {"url": "hf://org/model", "hub": hub, "defaults": {"copies": "all"}})
-        await lab.until(is_everywhere, "all hosts have the model", within=900)
+        await until(is_everywhere, "all hosts have the model", timeout=900)
         ours, sent, total = time.perf_counter() - began, sum(origin.served.values()) / 1e6, sum(sizes.values()) / 1e6
         links, began = [origin.url(f"/bytes/{size}/{name}") for name, size in sizes.items()], time.perf_counter()
         runs = await asyncio.gather(*(host.exec(aria2c, "-Z", "-d", str(host.downloads), *links) for host in lab.hosts))

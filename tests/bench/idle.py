@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 
 from tests.support.nodes import Cluster, Node, cluster
-from tests.support.processes import until
 from tests.support.servers.scripted import file, scripted
+from tests.support.waiting import until
 
 PARTS = ("empty", "copies", "failover")
 

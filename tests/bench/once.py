@@ -30,9 +30,9 @@ from tests.integration.models.hub_mirror_steps import (
 from tests.support import nodes
 from tests.support.hub_client import HubClient
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.hub import Hub
 from tests.support.servers.origin import Origin, serving
+from tests.support.waiting import until
 
 PARTS = ("file", "shards", "order", "ranges", "headers", "home", "time", "cpu")
 

@@ -21,8 +21,9 @@ from ariacluster_node.cluster.peer_messages import ReportFrame
 from ariacluster_node.peers.mutual_tls import Identity, PeerTls
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import Register
-from tests.support.fakes.site import FakeSite, SiteNode, identity_of, until
+from tests.support.fakes.site import FakeSite, SiteNode, identity_of
 from tests.support.peer_http import Server, member_at, served
+from tests.support.waiting import until
 
 NODES = 32
 DOWNLOADS = 10
@@ -122,7 +123,7 @@ async def measure(way: str, seconds: float) -> Cost:
     nodes.stdin.write(msgspec.json.encode([identity_of(node) for node in ids]))
     nodes.stdin.close()
     try:
-        await until(lambda: len(leader.node_status.reports()) == NODES, within_s=60)
+        await until(lambda: len(leader.node_status.reports()) == NODES, timeout=60)
         await asyncio.sleep(SETTLE)
         received, original_update = 0, leader.node_status.update
 

@@ -13,12 +13,12 @@ from playwright.async_api import Page, expect
 
 from ariacluster.protocol import routes
 from tests.support import nodes, ports
-from tests.support.browser import LOAD_TIMEOUT_MS, chromium, visiting
+from tests.support.browser import chromium, guard_ms, visiting
 from tests.support.demo import webapp
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.torrent import swarm
 
-pytestmark = [pytest.mark.integration, pytest.mark.own_access, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
 SECRET = "never-shown-on-any-page"
 
@@ -121,7 +121,7 @@ async def test_locked_cluster_with_https_offers_a_token(tmp_path: Path, session:
         await node.ready()
         async with chromium() as browser:
             page = await browser.new_page(ignore_https_errors=True)
-            page.set_default_timeout(LOAD_TIMEOUT_MS)
+            page.set_default_timeout(guard_ms())
             await page.goto(
                 f"https://127.0.0.1:{node.ui_port}/settings?focus=programs&program=extension", wait_until="commit"
             )

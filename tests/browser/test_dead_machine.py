@@ -11,7 +11,7 @@ from tests.support import nodes
 from tests.support.browser import chromium, visiting
 from tests.support.servers import origin
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(180), pytest.mark.own_access]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.own_access]
 
 
 async def test_banner_leads_to_recovery_and_removal(tmp_path: Path) -> None:
@@ -25,7 +25,7 @@ async def test_banner_leads_to_recovery_and_removal(tmp_path: Path) -> None:
         async with visiting(browser, f"http://127.0.0.1:{laptop.ui_port}") as watched:
             page = await watched.open("/")
             banner_link, dialog = page.get_by_role("link", name=f"Remove {nas.name}"), page.get_by_role("dialog")
-            await banner_link.click(timeout=30_000)
+            await banner_link.click()
             await expect(dialog).to_contain_text("This needs the owner")
 
             await open_link(page, laptop)
@@ -34,7 +34,7 @@ async def test_banner_leads_to_recovery_and_removal(tmp_path: Path) -> None:
             await expect(dialog).to_contain_text("has to be recovered first")
             await dialog.get_by_role("radio", name="Leave them where they are downloaded").check()
             await dialog.get_by_role("button", name="Recover and remove").click()
-            await expect(page.locator("[data-task]")).to_contain_text("holiday.mkv", timeout=30_000)
+            await expect(page.locator("[data-task]")).to_contain_text("holiday.mkv")
             await expect(page.locator("[data-task] .ac-td-node")).to_have_text(nas.name)
         assert [node["name"] for node in await ask(laptop, "GET", "/nodes")] == [laptop.name]
         assert (await ask(laptop, "GET", "/settings"))["deliver_to"] is None

@@ -12,10 +12,10 @@ from tests.integration.files.steps import add, ask, edit, stored_on, user_files
 from tests.support import nodes
 from tests.support.browser import Watched, chromium, visiting
 from tests.support.demo import webapp
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 FILES = {"film.mkv": 2_000_000, "clip.mp4": 1_000, "disk.iso": 3_000_000}
 
@@ -52,7 +52,7 @@ async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
         await page.get_by_role("button", name="Save to").click()
         await dialog.get_by_label("Save to").select_option(second.name)
         await dialog.get_by_role("button", name="Save").click()
-        await expect(page.locator(".ac-copy-pill.ac-tone-ok", has_text=second.name)).to_have_count(2, timeout=30_000)
+        await expect(page.locator(".ac-copy-pill.ac-tone-ok", has_text=second.name)).to_have_count(2)
 
         await page.get_by_role("button", name="Clear selection").click()
         await page.get_by_role("button", name="Actions for film.mkv").click()
@@ -103,7 +103,7 @@ async def test_space_of_a_node_is_shown_and_freed(tmp_path: Path) -> None:
         await page.get_by_role("button", name=remove).click()
         await expect(dialog).to_contain_text("the number of copies is lowered")
         await dialog.get_by_role("button", name=remove).click()
-        await expect(page.locator(".ac-copy")).to_have_count(1, timeout=30_000)
+        await expect(page.locator(".ac-copy")).to_have_count(1)
         await expect(page.get_by_role("button", name="Remove from")).to_have_count(0)
 
         await page.go_back()
@@ -132,7 +132,7 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         task = await add(first, web.url("/bytes/20000000/film.mkv"), deliver_to=nas.name)
         await expect(row.locator(".ac-td-status")).to_have_text("Delivering")
         some_progress = re.compile(r"\b[1-9]\d?(\.\d)?\s?%")
-        await expect(row.locator(".ac-copy-pill", has_text=nas.name)).to_contain_text(some_progress, timeout=60_000)
+        await expect(row.locator(".ac-copy-pill", has_text=nas.name)).to_contain_text(some_progress)
         await expect(page.get_by_role("button", name="Pause")).to_have_count(0)
         assert await watched.violations() == []
 
@@ -141,7 +141,7 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         await expect(copies).to_contain_text(["Stored", "Copying"])
         assert await watched.violations() == []
         await ask(first, "PATCH", f"/nodes/{nas.name}", {"download_limit": 0})
-        await expect(copies).to_have_text([re.compile(rf"{nas.name}\s*Stored.*/film.mkv")], timeout=60_000)
+        await expect(copies).to_have_text([re.compile(rf"{nas.name}\s*Stored.*/film.mkv")])
 
         await ask(first, "POST", f"/nodes/{third.name}/drain", {})
         await ask(first, "POST", f"/tasks/{task['id']}/copy", {"node": third.name})
@@ -168,7 +168,7 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         await expect(page.get_by_role("link", name="Download", exact=True)).to_have_count(0)
         assert await watched.violations() == []
         await page.get_by_role("button", name="Download again").click()
-        await expect(copies.filter(has_text=nas.name).filter(has_text="Stored")).to_have_count(1, timeout=60_000)
+        await expect(copies.filter(has_text=nas.name).filter(has_text="Stored")).to_have_count(1)
 
         page = await watched.open("/downloads")
         await expect(row).to_have_count(1)
@@ -179,7 +179,7 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         await ask(first, "PATCH", "/settings", {"deliver_to": nas.name})
         away = await stored_on(await add(first, web.url("/bytes/1000/away.iso")), nas)
         await nas.kill()
-        await expect(page.get_by_role("button", name="Download: away.iso")).to_be_disabled(timeout=60_000)
+        await expect(page.get_by_role("button", name="Download: away.iso")).to_be_disabled()
         assert await watched.violations() == []
         waiting = await add(first, web.url("/bytes/3000/disk.iso"), node=first.name)
         await watched.open("/")

@@ -6,14 +6,13 @@ import pytest
 from playwright.async_api import expect
 
 from tests.support import nodes
-from tests.support.browser import LOAD_TIMEOUT_MS, chromium, visiting
+from tests.support.browser import chromium, visiting
 from tests.support.servers.origin import serving
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, web_apps=True) as cluster, serving() as origin, chromium() as browser:
         leader = await cluster.leader()
@@ -28,7 +27,7 @@ async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
             for tab in (page, editing):
                 await tab.goto(watched.url, wait_until="commit")
             steps = page.get_by_role("region", name="First steps")
-            await expect(steps).to_contain_text("Each file stays on the node", timeout=LOAD_TIMEOUT_MS)
+            await expect(steps).to_contain_text("Each file stays on the node")
             await expect(steps.get_by_role("button", name="Set a password")).to_be_visible()
             await expect(page.locator(".ac-legend")).to_have_text(other.name)
             await expect(page.locator(".ac-chart-empty")).to_have_count(0)
@@ -54,7 +53,7 @@ async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
             await watched.open("/activity")
             await own.kill()
             notice = f"{own.name} ist offline. Du bist jetzt auf node"
-            await expect(page.locator(".ac-toast")).to_contain_text(notice, timeout=LOAD_TIMEOUT_MS)
+            await expect(page.locator(".ac-toast")).to_contain_text(notice)
             await expect(page.locator("html[data-theme=dark]")).to_be_attached()
             await expect(page.locator(".ac-problem")).to_contain_text("anderen Knoten gewechselt")
             _, [event, *_] = await leader.get("/history?kind=task_restarted")

@@ -9,7 +9,7 @@ from tests.support import nodes
 from tests.support.browser import chromium
 from tests.support.servers import origin
 
-pytestmark = [pytest.mark.integration, pytest.mark.own_access, pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.integration, pytest.mark.own_access, pytest.mark.slow]
 
 TRY_EVERYTHING = """async (url) => {
   const element = (tag) => new Promise((done) => {

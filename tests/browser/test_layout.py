@@ -7,7 +7,7 @@ import pytest
 from playwright.async_api import FloatRect, Locator, expect
 
 from ariacluster.units import format_size
-from tests.support.browser import LOAD_TIMEOUT_MS, PHONE, Watched, chromium, visiting
+from tests.support.browser import PHONE, Watched, chromium, visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
 
@@ -133,7 +133,7 @@ async def test_first_rows_need_no_scripts(watched: Watched, cluster: BusySite) -
 async def test_page_loads_although_a_script_is_lost(watched: Watched) -> None:
     await watched.page.route("**/all.js", lambda route: route.abort(), times=1)
     await watched.page.goto(f"{watched.url}/downloads", wait_until="commit")
-    await expect(watched.page.locator("[data-task]")).to_have_count(50, timeout=LOAD_TIMEOUT_MS)
+    await expect(watched.page.locator("[data-task]")).to_have_count(50)
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from tests.support.browser import Watched, chromium, visiting
 from tests.support.cli import ariacluster
 from tests.support.nodes import Node
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), pytest.mark.own_access]
+pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
 FIRST, SECOND = "correct horse", "battery stäple"
 
@@ -124,7 +124,7 @@ async def test_owner_joins_a_locked_cluster_and_lands_on_its_login(node: Node, t
             await click(page, "Join")
             await expect(page.get_by_role("dialog")).to_contain_text("The download moves along")
             await click(page, "Move and join")
-            await expect(page.get_by_role("heading", name="Log in")).to_be_visible(timeout=30_000)
+            await expect(page.get_by_role("heading", name="Log in")).to_be_visible()
             await log_in(page, FIRST)
             await expect(page.locator(".ac-cluster-status")).to_contain_text("All 2 nodes online")
     finally:
@@ -140,14 +140,14 @@ async def test_node_outside_a_locked_cluster_says_why_and_takes_an_invitation(no
     pi.ui_port = ports.free_port()
     await pi.start("--no-mdns", "--join", node.address)
     try:
-        await pi.process.wait_for_text("not in a cluster yet", timeout=60)
+        await pi.process.wait_for_text("not in a cluster yet")
         async with chromium() as browser, visiting(browser, f"http://127.0.0.1:{pi.ui_port}") as tab:
             await open_link(tab.page, pi)
             await expect(tab.page.locator(".ac-empty").first).to_contain_text("needs an invitation")
             await click(tab.page, "Join a cluster")
             await tab.page.get_by_label("Node or invitation").fill(invitation.command)
             await click(tab.page, "Join")
-            await expect(tab.page.get_by_role("heading", name="Log in")).to_be_visible(timeout=30_000)
+            await expect(tab.page.get_by_role("heading", name="Log in")).to_be_visible()
     finally:
         await pi.stop()
 

@@ -12,9 +12,9 @@ from tests.support import nodes
 from tests.support.browser import Watched, chromium, visiting
 from tests.support.demo import webapp
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.origin import Origin, serving
 from tests.support.servers.torrent import Swarm, swarm
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -78,7 +78,7 @@ async def becomes(cluster: Cluster, task: dict[str, Any], state: str, *, on: str
         _, now = await cluster.living()[0].get(f"/tasks/{task['id']}")
         return now if now["status"] == state and on in (None, now["node_name"]) else None
 
-    now: dict[str, Any] | None = await until(so, f"{task['name']} is {state}", timeout=30)
+    now: dict[str, Any] | None = await until(so, f"{task['name']} is {state}")
     assert now is not None
     return now
 
@@ -223,7 +223,6 @@ async def lose_majority(page: Page, node: Node, others: list[Node]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, browser: Browser, tmp_path: Path) -> None:
     leader = await cluster.leader()
     others = [node for node in cluster.nodes if node is not leader]
@@ -267,7 +266,7 @@ async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, brow
         await page.locator(".ac-sidebar").get_by_role("link", name="Dashboard").click()
         await expect(leader_name).to_have_text(leader.name)
         await leader.kill()
-        new = await cluster.leader(timeout=20)
+        new = await cluster.leader()
         await expect(leader_name).to_have_text(new.name)
         await expect(page.locator(".ac-problem")).to_contain_text(f"{leader.name} is offline.")
         await expect(page.locator(".ac-connection")).to_have_count(0)

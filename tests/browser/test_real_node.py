@@ -16,11 +16,11 @@ from tests.support.cli import ariacluster
 from tests.support.demo import webapp
 from tests.support.fakes.notification_sender import webhook
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers.login import AUTHORIZATION, PASSWORD, USER, archive_of
 from tests.support.servers.origin import serving
 from tests.support.servers.scripted import Request, Response, file, scripted
 from tests.support.servers.torrent import make_torrent, seeder, swarm, tracker
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -83,7 +83,7 @@ async def test_files_and_limits_of_a_torrent_can_change(watched: Watched, node: 
         await expect(page.get_by_label("Download limit")).to_have_value("20 kB/s")
         await page.get_by_label("Download limit").fill("")
         await save(page)
-        await expect(page.locator(".ac-torrent")).to_contain_text("Seeding for", timeout=60_000)
+        await expect(page.locator(".ac-torrent")).to_contain_text("Seeding for")
         assert all((node.downloads / "album" / song.name).read_bytes() == song.read_bytes() for song in album.iterdir())
     await page.get_by_role("button", name="More actions").click()
     await page.get_by_role("menuitem", name="Share").click()
@@ -130,7 +130,7 @@ async def test_files_of_a_magnet_link_are_chosen_first(
         await page.locator("dialog button[type=submit]").click()
         await expect(page.locator(".ac-empty[role=status]")).to_contain_text("Fetching the file list")
         async with seeder(torrent, series, tracked, tmp_path / "seeder"):
-            await page.get_by_label("All files").uncheck(timeout=60_000)
+            await page.get_by_label("All files").uncheck()
             await expect(page.locator("h1")).to_have_text("series")
             await expect(page.get_by_role("button", name="Start download")).to_be_disabled()
             await page.get_by_role("checkbox", name="Season 5").check()
@@ -145,7 +145,7 @@ async def test_files_of_a_magnet_link_are_chosen_first(
             await expect(page.get_by_text("13 of 130")).to_be_visible()
             assert list(node.downloads.rglob("*.mkv")) == []
             await page.get_by_role("button", name="Start download").click()
-            await expect(page.locator(".ac-task-top")).to_contain_text("Completed", timeout=60_000)
+            await expect(page.locator(".ac-task-top")).to_contain_text("Completed")
     assert contents(node.downloads / "series") == contents(series, "Season 5/*.mkv")
 
 
@@ -154,7 +154,7 @@ async def test_finished_torrent_shows_all_its_files(watched: Watched, node: Node
     async with swarm(series, tmp_path / "swarm") as seeded:
         _, task = await node.post("/tasks", {"url": seeded.url})
         page = await watched.open(f"/downloads/{task['id']}")
-        await expect(page.locator(".ac-task-top")).to_contain_text("Completed", timeout=60_000)
+        await expect(page.locator(".ac-task-top")).to_contain_text("Completed")
     await page.locator(".ac-task-files .ac-show-more").click()
     await expect(page.locator(".ac-task-files .ac-file a[download]")).to_have_count(130)
     await page.get_by_label("Search files").fill("season 5 e13")
@@ -173,7 +173,7 @@ async def test_command_line_chooses_files_of_a_linked_torrent(node: Node, series
 
     async with swarm(series, tmp_path / "swarm", hybrid=True) as seeded:
         await run("add", "--choose-files", seeded.url)
-        [task] = await until(waiting, "the files are known", timeout=30)
+        [task] = await until(waiting, "the files are known")
         rows = [line.split() for line in (await run("show", task)).splitlines() if "[x]" in line]
         assert len(rows) == 130
         [number] = (row[0] for row in rows if row[-1].endswith("S5E13.mkv"))
@@ -221,7 +221,7 @@ async def test_draining_node_names_the_downloads_that_it_waits_for(watched: Watc
 
     async with serving() as origin:
         await node.post("/tasks", {"url": origin.url("/bytes/90000000/slow.iso", rate=50_000)})
-        await until(has_data, "the download runs", timeout=30)
+        await until(has_data, "the download runs")
         await node.post(f"/nodes/{node.name}/drain", {})
         page = await watched.open("/nodes")
         await page.get_by_role("link", name="1 download left").click()

@@ -14,12 +14,12 @@ from ariacluster.protocol.requests import TaskCreate
 from tests.browser.test_login import FIRST, click, log_in, node
 from tests.support.browser import Watched, chromium, visiting
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers.scripted import Request, Response, file, scripted
+from tests.support.waiting import until
 
 __all__ = ["node"]
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.own_access]
+pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
 
 @dataclass

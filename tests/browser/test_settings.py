@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 import pytest
 from playwright.async_api import Browser, async_playwright, expect
 
-from tests.support.browser import FLAGS, LOAD_TIMEOUT_MS, Watched, chromium, find_chromium, visiting
+from tests.support.browser import FLAGS, Watched, chromium, find_chromium, guard_ms, visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
 
@@ -97,7 +97,7 @@ async def test_magnet_links_and_shared_links_fill_dialog(cluster: BusySite, tmp_
         async_playwright() as playwright,
         await playwright.chromium.launch_persistent_context("", executable_path=program, args=FLAGS) as profile,
     ):
-        profile.set_default_timeout(LOAD_TIMEOUT_MS)
+        profile.set_default_timeout(guard_ms())
         watched = Watched(profile.pages[0], url)
         page = await watched.open("/settings?program=extension")
         links = page.locator("textarea[name=text]")
@@ -106,7 +106,7 @@ async def test_magnet_links_and_shared_links_fill_dialog(cluster: BusySite, tmp_
         await page.get_by_role("button", name="Open magnet links here").click()
         assert await devtools.send("Page.getInstallabilityErrors") == {"installabilityErrors": []}
         await page.evaluate("href => Object.assign(document.createElement('a'), {href}).click()", magnet)
-        await expect(links).to_have_value(magnet, timeout=LOAD_TIMEOUT_MS)
+        await expect(links).to_have_value(magnet)
         await links.clear()
 
         # Only a phone has a share sheet. It opens this URL.

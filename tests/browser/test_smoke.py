@@ -15,8 +15,8 @@ from tests.support import ports
 from tests.support.browser import Theme, chromium, visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
-from tests.support.processes import until
 from tests.support.servers.stripping_proxy import stripping_proxy
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 

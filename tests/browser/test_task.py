@@ -13,8 +13,8 @@ from ariacluster_node.tasks.live_details import LiveDetails
 from tests.support.browser import Theme, chromium, visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
-from tests.support.processes import until
 from tests.support.servers.torrent import bencode
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 

@@ -10,7 +10,7 @@ from playwright.async_api import Browser, Locator, Page, expect
 from tests.support.browser import Theme, chromium, visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
-from tests.support.processes import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 

@@ -27,6 +27,7 @@ from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.ports import free_port
 from tests.support.raft.certificates import tls_of
 from tests.support.raft.ledger import BOOM, FOREIGN, Ledger
+from tests.support.waiting import guard, until
 
 WITHIN_S = 15.0
 """Generous, because the machine may be busy."""
@@ -122,7 +123,7 @@ class Site:
         await self._with_retries(lambda: self.nodes[self.leader()].remove_voter(name, timeout=2.0))
 
     async def _with_retries(self, change: Callable[[], Awaitable[None]]) -> None:
-        deadline = time.monotonic() + WITHIN_S
+        deadline = time.monotonic() + guard()
         while True:
             await self.led()
             try:
@@ -158,13 +159,6 @@ class Site:
         await until(lambda: all(self.ledgers[name].entries == list(entries) for name in self.nodes))
 
 
-async def until(condition: Callable[[], bool], within: float = WITHIN_S) -> None:
-    deadline = time.monotonic() + within
-    while not condition():
-        assert time.monotonic() < deadline, "the condition was not met in time"
-        await asyncio.sleep(0.01)
-
-
 @pytest.fixture(params=["fake", "real"])
 async def site(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Site]:
     site = Site(request.param, tmp_path)
@@ -175,7 +169,7 @@ async def site(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
 
 async def propose(site: Site, name: str, payload: bytes) -> None:
     """Propose, retrying until the outcome is known."""
-    deadline = time.monotonic() + WITHIN_S
+    deadline = time.monotonic() + guard()
     while True:
         try:
             return await site.nodes[name].propose(payload, timeout=WITHIN_S)
@@ -639,8 +633,8 @@ async def test_leader_lease_ends_with_its_quorum(site: Site) -> None:
     await until(lambda: site.nodes[leader].holds_lease())
     assert not any(node.holds_lease() for name, node in site.nodes.items() if name != leader)
     await site.down("abc".replace(leader, ""))
-    await until(lambda: not site.nodes[leader].holds_lease(), within=5.0)
-    await until(lambda: site.nodes[leader].status().leader is None, within=5.0)
+    await until(lambda: not site.nodes[leader].holds_lease(), timeout=5.0)
+    await until(lambda: site.nodes[leader].status().leader is None, timeout=5.0)
 
 
 async def test_proposal_without_quorum_fails_in_time(site: Site) -> None:

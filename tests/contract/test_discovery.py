@@ -12,7 +12,8 @@ import pytest
 from ariacluster_node.cluster.discovered_nodes import Discovery
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.peers.node_info import NodeInfo
-from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast, wait_until
+from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast
+from tests.support.waiting import until
 
 Make = Callable[[], Discovery]
 
@@ -53,7 +54,7 @@ async def test_node_does_not_discover_itself(make: Make) -> None:
     first, second = make(), make()
     await first.start(own)
     await second.start(other)
-    await wait_until(lambda: of(first, other) == [other] and of(second, own) == [own])
+    await until(lambda: of(first, other) == [other] and of(second, own) == [own])
     assert of(first, own) == [] and of(second, other) == []
 
 
@@ -64,7 +65,7 @@ async def test_nodes_discover_each_other_in_any_start_order(make: Make) -> None:
         await discovery.start(own)
     for own, discovery in zip(nodes, discoveries, strict=True):
         others = [n for n in nodes if n is not own]
-        await wait_until(lambda d=discovery, o=others: of(d, *o) == o)  # type: ignore[misc]
+        await until(lambda d=discovery, o=others: of(d, *o) == o)  # type: ignore[misc]
 
 
 async def test_update_keeps_the_node_id(make: Make) -> None:
@@ -72,10 +73,10 @@ async def test_update_keeps_the_node_id(make: Make) -> None:
     first, second = make(), make()
     await first.start(own)
     await second.start(other)
-    await wait_until(lambda: of(second, own) == [own])
+    await until(lambda: of(second, own) == [own])
     joined = msgspec.structs.replace(own, cluster_id="c0ffee", node_name="renamed")
     await first.update(joined)
-    await wait_until(lambda: of(second, own) == [joined])
+    await until(lambda: of(second, own) == [joined])
     assert len([h for h in second.nodes() if h.node_id == own.node_id]) == 1
 
 
@@ -86,7 +87,7 @@ async def test_later_node_sees_the_update(make: Make) -> None:
     joined = msgspec.structs.replace(own, cluster_id="c0ffee")
     await first.update(joined)
     await second.start(other)
-    await wait_until(lambda: of(second, own) == [joined])
+    await until(lambda: of(second, own) == [joined])
 
 
 async def test_goodbye_removes_the_node(make: Make) -> None:
@@ -94,10 +95,10 @@ async def test_goodbye_removes_the_node(make: Make) -> None:
     first, second = make(), make()
     await first.start(own)
     await second.start(other)
-    await wait_until(lambda: of(second, own) == [own])
+    await until(lambda: of(second, own) == [own])
     await first.stop()
     await first.stop()
-    await wait_until(lambda: of(second, own) == [])
+    await until(lambda: of(second, own) == [])
     assert first.nodes() == []
 
 

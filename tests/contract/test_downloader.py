@@ -26,9 +26,9 @@ from ariacluster_node.storage.transfer import Transfer
 from tests.support.aria2_programs import INSTALLED, NEXT, PACKAGED, program
 from tests.support.control_file import BLOCK
 from tests.support.fakes.downloader import FakeDownloader
-from tests.support.processes import until
 from tests.support.servers.origin import Origin, serving
 from tests.support.single_calls import add, remove
+from tests.support.waiting import until
 
 A, B, C = "00000000000000aa", "00000000000000bb", "00000000000000cc"
 NODE = "00000000000000ee"

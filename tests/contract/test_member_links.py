@@ -22,8 +22,9 @@ from ariacluster_node.peers.network_paths import Route
 from ariacluster_node.state.commands import Register, Unregister
 from ariacluster_node.system import tcp
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import FakeSite, SiteNode, until
+from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.peer_http import Server, client_context, served
+from tests.support.waiting import until
 
 CLOSED_PORT = 9
 DATA = b"document"
@@ -216,7 +217,7 @@ async def test_moved_member_is_found_among_false_addresses_and_saved(monkeypatch
         for number in range(1, 255):
             a.node.discovered.note_host(b.id, f"127.0.0.{number}")
         async with background_tasks(a.node.local_node.run()):
-            await until(lambda: a.node.data_folder.memberships[-1].api_addresses[b.id] == b.server.address, 20)
+            await until(lambda: a.node.data_folder.memberships[-1].api_addresses[b.id] == b.server.address, timeout=20)
             await until(lambda: bool(given_to_raft))
         assert given_to_raft == {"127.0.0.1:8001"}
 

@@ -22,6 +22,7 @@ from tests.support.control_file import control_file
 from tests.support.fakes.download_storage import MemoryIncoming
 from tests.support.fakes.site import SPEC, FakeSite
 from tests.support.peer_http import member_at, peer_client, served, session_as, trusting
+from tests.support.waiting import guard
 
 A, B = "a" * 16, "b" * 16
 DATA = bytes(n % 251 for n in range(300_000))
@@ -216,6 +217,6 @@ async def test_unreadable_or_truncated_answer_is_unavailable_at_once(peer: Peer,
     app = web.Application()
     app.router.add_get("/{tail:.*}", nonsense)
     # The timeout is shorter than the client's own.
-    async with served(app, peer.node.adapters.peer_tls) as server, asyncio.timeout(20):
+    async with served(app, peer.node.adapters.peer_tls) as server, asyncio.timeout(guard()):
         peer.address = server.address
         await peer.all_raise(Unavailable)

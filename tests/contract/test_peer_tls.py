@@ -19,9 +19,10 @@ from ariacluster.protocol import routes
 from ariacluster_node.api import peers
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.peers.mutual_tls import PeerTls
-from tests.support.fakes.site import FakeSite, SiteNode, identity_of, until
+from tests.support.fakes.site import FakeSite, SiteNode, identity_of
 from tests.support.joining import join_request, member_named
 from tests.support.peer_http import Server, client_context, member_at, peer_client, served, session_as, trusting
+from tests.support.waiting import guard, until
 
 A, B, C = "a" * 8, "b" * 8, "c" * 8
 
@@ -154,7 +155,7 @@ async def test_removal_closes_only_the_connections_of_that_member(remover: str) 
         served(app_of(respond), ends["server"]) as server,
         peer_client(ends["client"]) as client,
         client.request_file(member_at(A, server.address), "GET", "/endless", {}) as response,
-        asyncio.timeout(10),
+        asyncio.timeout(guard(10)),
     ):
         await client.fetch_document(member_at(A, server.address), "0")  # leaves an idle connection
         received = response.blocks()
@@ -200,7 +201,7 @@ async def test_response_that_arrives_in_parts_of_records_does_not_stall() -> Non
         served(app_of(respond), trusting(A, B)) as server,
         relay_to(server) as address,
         peer_client(trusting(B, A)) as client,
-        asyncio.timeout(15),
+        asyncio.timeout(guard(15)),
     ):
         for size in (20_000, 1, 150_000, 600_000, 1):
             assert await client.fetch_document(member_at(A, address), str(size)) == bytes(size)
@@ -218,7 +219,7 @@ async def test_silent_connections_and_unfinished_handshakes_are_closed(
     async with (
         served(web.Application(), trusting(A)) as server,
         contextlib.AsyncExitStack() as stack,
-        asyncio.timeout(5),
+        asyncio.timeout(guard(5)),
     ):
         readers = []
         for data in (b"", b"\x16", hello.read(), b""):

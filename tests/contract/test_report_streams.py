@@ -21,8 +21,9 @@ from ariacluster_node.cluster.peer_messages import MAX_REPORT, Overview, ReportF
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker.status_reporting import LeaderStream
-from tests.support.fakes.site import FakeSite, SiteNode, turns, until
+from tests.support.fakes.site import FakeSite, SiteNode, turns
 from tests.support.peer_http import client_context, member_at, peer_client, served, session_as
+from tests.support.waiting import guard, until
 
 
 class Way:
@@ -114,7 +115,7 @@ async def test_stream_ends_with_leadership(way: Way) -> None:
         await turns()
         way.site.consensus.lead(way.b.me.id)
         with pytest.raises(NoLeader):
-            await asyncio.wait_for(coming, 5)
+            await asyncio.wait_for(coming, guard(5))
         async with way.link_of_a.report_stream(way.members["b"]) as other:
             await other.send(report_of(way.a))
             await until(lambda: way.b.node_status.view(way.a.me.id).online)
@@ -127,7 +128,7 @@ async def test_deposed_leader_refuses_the_next_report(way: Way) -> None:
         way.site.consensus.leaseless.add(way.a.me.id)
         await stream.send(report_of(way.b))
         with pytest.raises(NoLeader):
-            await asyncio.wait_for(stream.receive(), 5)
+            await asyncio.wait_for(stream.receive(), guard(5))
 
 
 async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
@@ -136,7 +137,7 @@ async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
         await until(lambda: len(way.a.status_reporter._follower_streams) == 1)
         await way.cut("a")
         with pytest.raises(Unavailable):
-            await asyncio.wait_for(stream.receive(), 5)
+            await asyncio.wait_for(stream.receive(), guard(5))
         with pytest.raises(Unavailable):
             await stream.send(report_of(way.b))
     await until(lambda: not way.a.status_reporter._follower_streams)
@@ -167,7 +168,7 @@ async def test_report_on_another_node_ends_the_stream(way: Way) -> None:
         await stream.send(report_of(way.b))
         await stream.send(report_of(way.a))
         with pytest.raises(AriaClusterError) as refused:
-            await asyncio.wait_for(stream.receive(), 5)
+            await asyncio.wait_for(stream.receive(), guard(5))
     assert refused.value.code == "invalid_input"
 
 
@@ -179,7 +180,7 @@ async def test_report_counts_only_for_the_owner_of_the_certificate(way: Way) -> 
     async with way.link_of_a.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b, watching=True))
         with pytest.raises(InvalidInput):
-            await asyncio.wait_for(stream.receive(), 5)
+            await asyncio.wait_for(stream.receive(), guard(5))
     assert cpu(way.a, way.b)() is None
 
 
@@ -216,7 +217,7 @@ async def test_invalid_report_only_closes_its_stream(
 ) -> None:
     node, url = leader
     async with session.ws_connect(url) as good, session.ws_connect(url) as bad:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(guard(5)):
             with contextlib.suppress(OSError):
                 await send(bad)
             assert (await bad.receive()).type in (aiohttp.WSMsgType.CLOSE, aiohttp.WSMsgType.CLOSED)
@@ -296,7 +297,7 @@ async def test_unresponsive_leader_is_detected(leader: tuple[SiteNode, str], mon
             member_at(leader[0].me.id, f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
         ) as stream:
             with pytest.raises(Unavailable):
-                await asyncio.wait_for(stream.receive(), 5)
+                await asyncio.wait_for(stream.receive(), guard(5))
     finally:
         ends.set()
         await peers.stop()
@@ -350,7 +351,7 @@ async def test_invalid_overview_closes_the_stream(
     try:
         async with peers.report_stream(member_at(leader[0].me.id, urlsplit(url).netloc)) as stream:
             with pytest.raises(Unavailable):
-                await asyncio.wait_for(stream.receive(), 5)
+                await asyncio.wait_for(stream.receive(), guard(5))
     finally:
         await peers.stop()
 

@@ -19,9 +19,9 @@ from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.storage import partial_downloads
 from tests.support.aria2_programs import NEXT, PACKAGED, program
-from tests.support.processes import until
 from tests.support.servers.origin import Origin, serving
 from tests.support.servers.torrent import Bencodable, bencode
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -67,7 +67,7 @@ class Bench:
             detail = await self.downloader.detail(GID)
             return detail if detail and good(detail) else None
 
-        detail = await until(seen, "the download runs", timeout=30)
+        detail = await until(seen, "the download runs")
         assert detail is not None
         return detail
 
@@ -78,7 +78,7 @@ class Bench:
             download = (await self.downloader.poll())[GID]
             return download if download.status in ("complete", "error") or download.seeding else None
 
-        download = await until(ended, "the download has ended", timeout=30)
+        download = await until(ended, "the download has ended")
         assert download is not None
         assert download.status != "error", download
         assert (await self.downloader.poll())[GID].files == download.files

@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+from tests.support.waiting import guard
+
 # Tries every kernel feature that a lab needs, in temporary namespaces.
 _PROBE = """
 ip link add probe type bridge
@@ -65,7 +67,7 @@ def _probe(script: str, what: str) -> str | None:
             capture_output=True,
             text=True,
             check=False,
-            timeout=20,
+            timeout=guard(),
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         return f"the lab cannot make {what} here: {error}"

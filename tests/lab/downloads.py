@@ -5,6 +5,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from tests.support.waiting import until
+
 from .host import Host, LanOrigin
 from .lab import Lab
 
@@ -33,7 +35,7 @@ async def all_completed(lab: Lab, host: Host, ids: list[str], *, within: float =
         known = await tasks(host)
         return all(task_id in known and known[task_id]["status"] == "completed" for task_id in ids)
 
-    await lab.until(done, "every task is completed", within=within)
+    await until(done, "every task is completed", timeout=within)
     return await tasks(host)
 
 
@@ -44,7 +46,7 @@ async def downloading(lab: Lab, host: Host, task_id: str, *, least: int = 1) -> 
         task: dict[str, Any] = (await tasks(host))[task_id]
         return task if task["status"] == "downloading" and task["completed_bytes"] >= least else None
 
-    found = await lab.until(runs, f"{least} bytes are there", within=20)
+    found: dict[str, Any] | None = await until(runs, f"{least} bytes are there", timeout=20)
     assert found is not None
     return found
 
@@ -60,7 +62,7 @@ async def arriving(lab: Lab, host: Host, task_id: str) -> None:
         found = await asyncio.to_thread(lambda: list(host.downloads.glob(place)))
         return any(file.stat().st_blocks > 0 for file in found)  # the files are sparse
 
-    await lab.until(some, f"the first bytes are at {host.name}", within=20)
+    await until(some, f"the first bytes are at {host.name}", timeout=20)
 
 
 def found(hosts: Iterable[Host], name: str) -> list[Host]:
@@ -89,4 +91,4 @@ async def tidy(lab: Lab, hosts: list[Host], *, within: float = 15.0) -> None:
     async def clean() -> bool:
         return not await asyncio.to_thread(staging_leftovers, hosts)
 
-    await lab.until(clean, f"nothing is left in staging: {staging_leftovers(hosts)}", within=within)
+    await until(clean, f"nothing is left in staging: {staging_leftovers(hosts)}", timeout=within)

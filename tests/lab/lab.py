@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -16,7 +16,7 @@ from typing import Any, Literal, Self, TypeVar
 
 import msgspec
 
-from tests.support import processes
+from tests.support.waiting import until
 
 from . import control, kernel
 from .available import available, namespaces, path
@@ -146,12 +146,6 @@ class Lab:
 
     # -- node status --------------------------------------------------------------------------------------------
 
-    async def until(
-        self, condition: Callable[[], Awaitable[T]], what: str = "the condition holds", *, within: float = 10.0
-    ) -> T:
-        """Poll `condition` and return its first true value. Raise TimeoutError naming `what` on timeout."""
-        return await processes.until(condition, what, timeout=within)
-
     async def running(self) -> list[Host]:
         """The hosts whose node runs and is not paused."""
         return [host for host in await self.look() if host.facts.running and not host.facts.paused]
@@ -171,7 +165,7 @@ class Lab:
             return not waiting
 
         try:
-            await self.until(answer, within=within)
+            await until(answer, timeout=within)
         except TimeoutError:
             raise AssertionError(f"no API within {within} s: {', '.join(host.name for host in waiting)}") from None
 
@@ -202,7 +196,7 @@ class Lab:
             return ""
 
         try:
-            return await self.until(united, within=within)
+            return await until(united, timeout=within)
         except TimeoutError:
             seen = "\n".join(f"  {name}: {_summarize(status)}" for name, status in last.items())
             raise AssertionError(

@@ -7,7 +7,7 @@ import re
 import termios
 from collections.abc import AsyncIterator, Mapping
 
-from tests.support.processes import until
+from tests.support.waiting import until
 
 from .host import Host
 

@@ -17,6 +17,7 @@ import pytest_asyncio
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_UI_PORT
 from tests.integration.security.test_raft_hostile import client_hello
 from tests.support.peer_http import client_context
+from tests.support.waiting import guard, until
 
 from . import available
 from .host import Host, LanOrigin
@@ -24,7 +25,6 @@ from .lab import Lab
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(120),
     pytest.mark.asyncio(loop_scope="module"),
     available.needed,
 ]
@@ -67,7 +67,7 @@ async def voting(lab: Lab) -> AsyncIterator[Trio]:
         await asyncio.gather(*(host.start() for host in three if not host.facts.running))
         await lab.alive()
         await lab.one_cluster(within=FORMED_WITHIN, members=MEMBERS)
-        leader = await lab.until(lambda: _leader(lab), "all three vote", within=VOTE_WITHIN)
+        leader = await until(lambda: _leader(lab), "all three vote", timeout=VOTE_WITHIN)
         assert leader is not None
         follower, third = (host for host in three if host is not leader)
         yield Trio(leader, follower, third, spare)
@@ -104,7 +104,7 @@ async def downloads(lab: Lab, host: Host, name: str, *, wanted: Host) -> None:
     async def done() -> bool:
         return bool((await wanted.get(f"/tasks/{task['id']}"))["status"] == "completed")
 
-    await lab.until(done, f"{host.name} downloaded {name}", within=20)
+    await until(done, f"{host.name} downloaded {name}", timeout=20)
     assert (host.downloads / name).read_bytes() == origin.body(url)
 
 
@@ -128,7 +128,7 @@ async def known_at_its_address(lab: Lab, *moved: Host) -> None:
         return all(len(reported) == MEMBERS and expected.items() <= reported.items() for reported in last.values())
 
     try:
-        await lab.until(known, within=FOUND_WITHIN)
+        await until(known, timeout=FOUND_WITHIN)
     except TimeoutError:
         raise AssertionError(f"not all nodes show {moved} at the new address and {MEMBERS} members: {last}") from None
 
@@ -198,7 +198,7 @@ async def test_wiped_host_is_a_new_node(lan: Lab) -> None:
                 for t in known
             )
 
-        await lab.until(both_listed, "the old one is offline, the new one online", within=OFFLINE_WITHIN)
+        await until(both_listed, "the old one is offline, the new one online", timeout=OFFLINE_WITHIN)
         cluster = (await now.third.status())["cluster"]
         assert cluster["has_quorum"]
         assert [node["id"] for node in cluster["missing"]] == [before]
@@ -212,7 +212,7 @@ async def test_wiped_host_is_a_new_node(lan: Lab) -> None:
             known = [await nodes(host) for host in three]
             return all(len(t) == MEMBERS and t[after]["role"] == "voter" for t in known)
 
-        await lab.until(new_one_votes, "the new one votes", within=VOTE_WITHIN)
+        await until(new_one_votes, "the new one votes", timeout=VOTE_WITHIN)
 
 
 async def test_only_the_first_of_a_node_and_its_clone_runs(lan: Lab) -> None:
@@ -281,7 +281,7 @@ async def test_open_node_answers_only_its_own_network() -> None:
             loop = asyncio.get_running_loop()
             answer = b""
             with sock, contextlib.suppress(ConnectionError, TimeoutError):
-                async with asyncio.timeout(5):
+                async with asyncio.timeout(guard(5)):
                     await loop.sock_connect(sock, (node.address, port))
                     reader, writer = await asyncio.open_connection(sock=sock.dup(), **tls)
                     with contextlib.closing(writer):
@@ -304,7 +304,7 @@ async def test_open_node_answers_only_its_own_network() -> None:
             )
 
         api_addresses = ((DEFAULT_PORT, "/readyz"), (DEFAULT_UI_PORT, "/healthz"))
-        await lab.until(serves, "API and web app answer the LAN", within=30)
+        await until(serves, "API and web app answer the LAN")
         lies = "X-Forwarded-For: 127.0.0.1\r\nForwarded: for=127.0.0.1\r\nX-Real-IP: 127.0.0.1\r\n"
         for port, request in (
             (DEFAULT_PORT, request_join),
@@ -347,10 +347,10 @@ async def test_download_resumes_soon_after_an_address_change(lan: Lab) -> None:
             known = await now.follower.get(f"/tasks/{task}")
             return bool(known["status"] == status and known["completed_bytes"] > 0)
 
-        await lab.until(lambda: has_reached("downloading"), "it runs", within=10)
+        await until(lambda: has_reached("downloading"), "it runs", timeout=10)
         await move(lab, now.follower, "10.77.0.120")
         try:
-            await lab.until(lambda: has_reached("completed"), "it is completed", within=40)
+            await until(lambda: has_reached("completed"), "it is completed")
         finally:
             kill_connections(origin)
         assert (now.follower.downloads / "moving").read_bytes() == origin.body(path)
@@ -372,7 +372,7 @@ async def test_node_uses_next_free_ports_and_is_found_there() -> None:
                 ran = await host.exec(sys.executable, "-m", "ariacluster", "status")
                 return ran.code == 0 and host.name in ran.output
 
-            await lab.until(found, "the command line finds the node", within=30)
+            await until(found, "the command line finds the node")
             assert f":{DEFAULT_PORT + 10}" in await host.log_text()
         finally:
             for taken in busy:

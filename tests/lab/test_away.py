@@ -8,12 +8,14 @@ from typing import Any
 
 import pytest
 
+from tests.support.waiting import until
+
 from . import available
 from .downloads import tasks
 from .host import Host
 from .lab import Lab
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180), available.needed]
+pytestmark = [pytest.mark.integration, available.needed]
 
 ROUTER = "10.77.0.254"
 """At home and in the café: only the MAC addresses differ."""
@@ -47,7 +49,7 @@ async def until_private(lab: Lab, *hosts: Host, private: bool = True) -> None:
         statuses = [await host.status() for host in hosts]
         return all(status and status["cluster"]["private"] == private for status in statuses)
 
-    await lab.until(reached, f"private is {private}", within=20)
+    await until(reached, f"private is {private}", timeout=20)
 
 
 async def send(host: Host, to: Host, path: str, port: int = 8000) -> socket.socket:
@@ -90,7 +92,7 @@ async def only_announced(lab: Lab, listener: Host, *hosts: Host) -> None:
         heard.update(json.loads(line)["name"] for line in found.output.splitlines())
         return heard >= expected
 
-    await lab.until(all_heard, f"{expected} are announced", within=20)
+    await until(all_heard, f"{expected} are announced", timeout=20)
     assert heard == expected
 
 
@@ -112,7 +114,7 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
             cluster = (await laptop.status())["cluster"]
             return bool(cluster["voters"] == 1 and cluster["leader"] and cluster["leader"]["name"] == nas.name)
 
-        await lab.until(nas_has_the_vote, "the NAS has the only vote", within=20)
+        await until(nas_has_the_vote, "the NAS has the only vote", timeout=20)
         await laptop.pause()
         await lab.split(laptop, *cafe)
         await connect(laptop)
@@ -147,7 +149,7 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
             code, body = await laptop.call("POST", "/cluster/recover", {"confirm": before})
             return body if code == 200 else None
 
-        after = await lab.until(recovered, "the laptop is recovered", within=15)
+        after = await until(recovered, "the laptop is recovered", timeout=15)
         second = (await laptop.post("/tasks", {**WAITS, "url": "http://192.0.2.1/second"}))["id"]
         assert (after["private"], after["others"]) == (True, [])
         await only_announced(lab, cafe[1], stranger)
@@ -163,7 +165,7 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         async def united() -> bool:
             return (await tasks(nas)).keys() == {first, second}
 
-        await lab.until(united, "the NAS has all tasks")
+        await until(united, "the NAS has all tasks")
 
 
 @pytest.mark.slow
@@ -187,7 +189,7 @@ async def test_new_router_silences_laptops_until_their_owner_calls_it_home() -> 
             clusters = [(await host.status())["cluster"] for host in (*laptops, container)]
             return [cluster["leader"] and cluster["members"] for cluster in clusters] == [2, 2, 1, 1]
 
-        await lab.until(formed, "there are three clusters", within=20)
+        await until(formed, "there are three clusters", timeout=20)
         await lab.cut(one, other)
         await lab.split(old)
         for number, host in enumerate((*laptops, container)):
@@ -203,7 +205,7 @@ async def test_new_router_silences_laptops_until_their_owner_calls_it_home() -> 
                 ("online", other.address),
             }
 
-        await lab.until(together, "the two laptops work together", within=20)
+        await until(together, "the two laptops work together", timeout=20)
         assert [await get(new, host, "/livez") for host in laptops] == [403, 403, 403]
         await one.post("/cluster/home", {})
         await until_private(lab, one, other, private=False)

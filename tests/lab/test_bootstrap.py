@@ -9,10 +9,12 @@ import os
 
 import pytest
 
+from tests.support.waiting import until
+
 from . import available
 from .lab import Lab
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.needed]
+pytestmark = [pytest.mark.integration, available.needed]
 
 HOSTS = 10
 STORMS = int(os.environ.get("LAB_STORMS", "1"))
@@ -51,7 +53,7 @@ async def test_single_node_clusters_merge_when_multicast_starts_late(storm: int)
         async def alone() -> bool:
             return len(await lab.clusters()) == HOSTS
 
-        await lab.until(alone, "every node has created a cluster", within=FORMED_WITHIN)
+        await until(alone, "every node has created a cluster", timeout=FORMED_WITHIN)
         await lab.multicast("on")
         await lab.one_cluster(within=HEALED_WITHIN)
 
@@ -70,7 +72,7 @@ async def test_nodes_join_by_address_and_survive_the_loss_of_the_first() -> None
         async def all_vote() -> bool:
             return all(status and status["cluster"]["voters"] == 3 for status in (await lab.node_statuses()).values())
 
-        await lab.until(all_vote, "all three vote", within=20)
+        await until(all_vote, "all three vote", timeout=20)
 
         await first.kill()
         dead = first.name
@@ -81,7 +83,7 @@ async def test_nodes_join_by_address_and_survive_the_loss_of_the_first() -> None
             ]
             return all(leader and leader["name"] != dead for leader in leaders)
 
-        await lab.until(led, "the two have a leader of their own", within=10)
+        await until(led, "the two have a leader of their own", timeout=10)
         await lab.one_cluster(within=10, members=3)
 
         origin = await lab.origin()
@@ -90,7 +92,7 @@ async def test_nodes_join_by_address_and_survive_the_loss_of_the_first() -> None
         async def completed() -> bool:
             return bool((await others[1].get(f"/tasks/{task['id']}"))["status"] == "completed")
 
-        await lab.until(completed, "the task is completed", within=20)
+        await until(completed, "the task is completed", timeout=20)
         assert origin.served["/bytes/300000/file"] >= 300_000
         found = [path for host in others if (path := host.downloads / "file").exists()]
         assert [path.read_bytes() for path in found] == [origin.body("/bytes/300000/file")]
@@ -111,7 +113,7 @@ async def test_cluster_works_without_ipv4() -> None:
         async def completed() -> bool:
             return bool((await lab.hosts[2].get(f"/tasks/{task['id']}"))["status"] == "completed")
 
-        await lab.until(completed, "the task is completed", within=20)
+        await until(completed, "the task is completed", timeout=20)
 
 
 async def test_clusters_with_different_names_stay_separate() -> None:
@@ -127,7 +129,7 @@ async def test_clusters_with_different_names_stay_separate() -> None:
             text = (await lab.node_statuses()).values()
             return all(s and s["cluster"]["members"] == 2 and s["cluster"]["leader"] for s in text)
 
-        await lab.until(two_of_two, "each name has a cluster of two", within=FORMED_WITHIN)
+        await until(two_of_two, "each name has a cluster of two", timeout=FORMED_WITHIN)
         text = await lab.node_statuses()
         for host, name in zip(lab.hosts, names, strict=True):
             cluster = text[host.name]["cluster"]

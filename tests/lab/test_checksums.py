@@ -7,7 +7,7 @@ import pytest
 
 from tests.bench.dispatch.links import start_cluster
 from tests.integration.gateway.downloading import messages
-from tests.support.processes import until
+from tests.support.waiting import until
 
 from . import available
 from .downloads import STAGING, all_completed, downloading, found, on, submit
@@ -15,7 +15,7 @@ from .host import Host, LanOrigin
 from .lab import Lab
 from .test_handoff import RATE, SIZE, lan, others
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(240), available.needed]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, available.needed]
 
 PATH = f"/bytes/{SIZE}/big"
 WRONG_CHECKSUM = "The file does not match its checksum."
@@ -77,12 +77,12 @@ async def test_ranges_from_relays_are_checked(is_right: bool) -> None:
             origin.put(PATH, origin.body(PATH)[:-5] + b"wrong")
         fields = {"url": origin.url(PATH, rate=50_000), "checksum": checksum, "prefer_tags": {"uplink": owner.name}}
         task_id = (await owner.post("/tasks", fields))["id"]
-        await until(lambda: len(origin.served_to[PATH]) == 3, "both relays bring ranges", timeout=30)
+        await until(lambda: len(origin.served_to[PATH]) == 3, "both relays bring ranges")
         origin.throttle(PATH, None)
 
         async def is_judged() -> bool:
             task = await owner.get(f"/tasks/{task_id}")
             return bool(task["failures"] or task["status"] == "completed")
 
-        await lab.until(is_judged, "the first attempt has ended", within=60)
+        await until(is_judged, "the first attempt has ended")
         assert messages(await owner.get(f"/tasks/{task_id}"))[:1] == ([] if is_right else [WRONG_CHECKSUM])

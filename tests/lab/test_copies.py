@@ -6,13 +6,15 @@ import re
 
 import pytest
 
+from tests.support.waiting import until
+
 from . import available
 from .downloads import STAGING, all_completed, found, submit
 from .host import Host, LanOrigin
 from .lab import Lab
 from .test_handoff import ALLOWED, QUICK, lan
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.needed]
+pytestmark = [pytest.mark.integration, available.needed]
 
 HEADER_BYTES = {"ipv4": 52, "ipv6": 72}
 """IP and TCP with timestamps."""
@@ -24,7 +26,7 @@ async def arrived(lab: Lab, name: str, *hosts: Host, within: float = 120) -> Non
     async def is_there() -> bool:
         return len(found(hosts, name)) == len(hosts)
 
-    await lab.until(is_there, f"{name} is on {hosts}", within=within)
+    await until(is_there, f"{name} is on {hosts}", timeout=within)
 
 
 async def count_bytes(receiver: Host, name: str, sender: Host) -> None:
@@ -56,7 +58,7 @@ async def interrupt_copy(lab: Lab, origin: LanOrigin, size: int, victim: Host) -
             part.stat().st_size > size // 3 for part in receiver.downloads.glob(f"{STAGING}/*/copies/{task_id}/1")
         )
 
-    await lab.until(has_part, "a third has arrived", within=60)
+    await until(has_part, "a third has arrived")
     await victim.kill()
     assert not found([receiver], name)
     await victim.start(*QUICK)

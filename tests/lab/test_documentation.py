@@ -17,6 +17,7 @@ from tests.support.documentation.commands import ROOT, blocks_of, commands_of, m
 from tests.support.locked import PASSWORD
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.torrent import make_torrent
+from tests.support.waiting import until
 
 from . import available
 from .host import Host
@@ -178,7 +179,7 @@ class Home:
             views = [await host.get("/nodes") for host in (self.nas, self.workstation)]
             return all([node["status"] for node in nodes] == ["online"] * 3 for nodes in views)
 
-        await self.lab.until(all_are_online, "three nodes are online", within=30)
+        await until(all_are_online, "three nodes are online")
 
     async def replace_tasks(self, state: str) -> None:
         """Leave only the task `debian.iso` of the examples, with the id `1f2e3d4c…`, in this state. `photos` stays, too."""
@@ -211,7 +212,7 @@ class Home:
                 == {"page": "failed", "seeding": "completed"}.get(state, state)
             )
 
-        await self.lab.until(has_state, f"the example task is {state}", within=30)
+        await until(has_state, f"the example task is {state}")
 
 
 def _abort_connections(runner: web.AppRunner) -> None:
@@ -380,7 +381,7 @@ async def test_cluster_script_runs_three_nodes_until_ctrl_c(home: Home) -> None:
 
     terminal = await home.terminal(home.nas)
     terminal.enter("scripts/cluster 3 --base run")
-    await home.lab.until(has_formed, "three nodes vote", within=60)
+    await until(has_formed, "three nodes vote")
     assert "127.0.0.1:8080" in await terminal.interrupt()
     await terminal.run("pgrep 'aria2c|ariacluster'", 1)
 
@@ -497,7 +498,7 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
     async def is_only_on_nas() -> bool:
         return [place["node"]["name"] for place in (await home.pi.get("/tasks"))[0]["locations"]] == ["nas"]
 
-    await home.lab.until(is_only_on_nas, "only the NAS has the file", within=30)
+    await until(is_only_on_nas, "only the NAS has the file")
     if is_locked:
         await _run(laptop, "ariacluster cluster lock")
     await home.lab.cut(home.nas)
@@ -522,7 +523,7 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
         folder = home.workstation.facts.files / "Downloads/aria-cluster"
         return (folder / "holiday.mkv").exists() and (folder / "waiting.bin").exists()
 
-    await home.lab.until(has_both_files, "the new NAS has the waiting file and the lost one", within=60)
+    await until(has_both_files, "the new NAS has the waiting file and the lost one")
 
 
 def test_every_page_with_commands_is_covered() -> None:

@@ -6,12 +6,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from tests.support.waiting import until
+
 from . import available
 from .downloads import ALONE, all_completed, arriving, downloading, found, on, submit, tasks, tidy
 from .host import Host, LanOrigin
 from .lab import Lab
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.needed]
+pytestmark = [pytest.mark.integration, available.needed]
 
 SIZE = 16_000_000
 RATE = 1_500_000
@@ -37,7 +39,7 @@ async def lan(hosts: int = 3, flags: Sequence[str] = QUICK) -> AsyncIterator[tup
             wanted = (len(lab.hosts), 1 if hosts < 3 else 3)
             return all(s and (s["active_workers"], s["cluster"]["voters"]) >= wanted for s in text)
 
-        await lab.until(all_online, "all nodes are online", within=20)
+        await until(all_online, "all nodes are online", timeout=20)
         yield lab, origin
 
 
@@ -78,7 +80,7 @@ async def test_drained_node_hands_off_partial_downloads() -> None:
         async def known() -> bool:
             return "is draining" in (await first.get(f"/tasks/{refused}"))["reason"]
 
-        await lab.until(known, "it says why it waits")
+        await until(known, "it says why it waits")
         await first.post(f"/nodes/{source.name}/undrain")
         await all_completed(lab, first, [refused])
 

@@ -21,6 +21,7 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.commands import COMMAND_VERSION
 from tests.support.peer_http import trusting
+from tests.support.waiting import until
 
 from . import available, impostor
 from .host import Host
@@ -93,7 +94,7 @@ async def test_addresses_of_the_interfaces_are_refused_except_for_the_owner() ->
                 found = await host.get(f"/tasks/{task}")
                 return found if found["status"] in ("completed", "failed") else None
 
-            return await lab.until(result, "the task has ended", within=30)
+            return await until(result, "the task has ended")
 
         async def assert_refused(address: str) -> None:
             task = await host.post("/tasks", {"url": f"http://{address}:{PORT}/admin", "force": True})
@@ -161,7 +162,7 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
             service(stranger, answer) as asked,
         ):
             await joining.start("--no-mdns", "--join", f"{stranger.address}:{PORT}")
-            await lab.until(lambda: asyncio.sleep(0, f"POST {routes.PEER_NODES}" in asked), "it asks", within=40)
+            await until(lambda: asyncio.sleep(0, f"POST {routes.PEER_NODES}" in asked), "it asks")
             await joining.stop()
             assert seen_by_other == []
 
@@ -174,13 +175,12 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
                 await stranger.call("POST", routes.PEER_NODES, reports[0], of=alone)
                 return asked.count(f"POST {routes.PEER_JOIN}") > 1
 
-            await lab.until(has_asked_twice, "it has tried all nodes that it knows", within=60)
+            await until(has_asked_twice, "it has tried all nodes that it knows")
             _, known = await stranger.call("POST", routes.PEER_NODES, reports[0], of=alone)
             assert (seen_by_one, [one["node_id"] for one in known[1:]]) == ([], [reports[0]["node_id"]])
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 async def test_members_meet_while_a_stranger_announces_them_elsewhere(tmp_path: Path) -> None:
     (tmp_path / "password").write_text("correct horse battery")
     async with Lab(hosts=3) as lab:
@@ -202,7 +202,7 @@ async def test_members_meet_while_a_stranger_announces_them_elsewhere(tmp_path: 
                 assert not attack.done(), attack.result().output
                 return await laptop.alive() and (await laptop.call("GET", f"/tasks/{task['id']}"))[0] == 200
 
-            await lab.until(has_task, f"they meet {what}", within=20)
+            await until(has_task, f"they meet {what}", timeout=20)
             for host in (nas, laptop):
                 saved = await DataFolder(host.data).membership()
                 assert saved and f"{stranger.address}:" not in str((saved.peers, saved.api_addresses))
@@ -246,7 +246,7 @@ async def test_node_on_loopback_works_with_one_on_all_addresses() -> None:
             async def is_online() -> bool:
                 return [one["status"] != "offline" for one in await host.get("/nodes")] == [True, True]
 
-            await lab.until(is_online, "both are online", within=40)
+            await until(is_online, "both are online")
             origin = await lab.origin()
             task = await host.post("/tasks", {"url": origin.url("/bytes/10/f"), "node": "second"})
 
@@ -257,7 +257,7 @@ async def test_node_on_loopback_works_with_one_on_all_addresses() -> None:
                 ):
                     return await file.read() == origin.body("/bytes/10/f")
 
-            await lab.until(relays, "the first node reads a file of the second", within=40)
+            await until(relays, "the first node reads a file of the second")
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
@@ -278,7 +278,7 @@ async def test_nodes_that_share_only_the_network_of_a_machine_work_together() ->
             async def is_online() -> bool:
                 return [one["status"] != "offline" for one in await host.get("/nodes")] == [True, True]
 
-            await lab.until(is_online, "both are online", within=40)
+            await until(is_online, "both are online")
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)

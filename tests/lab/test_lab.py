@@ -16,7 +16,7 @@ import psutil
 import pytest
 
 from tests.lab.switch import LANS
-from tests.support.processes import until
+from tests.support.waiting import guard, until
 
 from . import available, control
 from .control import LabError
@@ -57,7 +57,7 @@ class Box:
 
     async def next(self) -> str:
         """Return the next datagram, or raise TimeoutError."""
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(guard(5)):
             return (await asyncio.get_running_loop().sock_recv(self.socket, 100)).decode()
 
     def here(self) -> list[str]:
@@ -401,7 +401,7 @@ async def test_nothing_is_left_when_the_test_is_killed(tmp_path: Path) -> None:
             running = [psutil.Process(pid) for pid in traces.processes()]
             return [process.name() for process in running].count("sleep") == 2
 
-        await until(sleeping, "the lab runs", timeout=30)
+        await until(sleeping, "the lab runs")
         made = traces.spaces()
     finally:
         parent.kill()

@@ -14,6 +14,7 @@ import pytest
 from ariacluster.protocol import routes
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.peers.mutual_tls import Identity, PeerTls, create_identity
+from tests.support.waiting import until
 
 from . import available
 from .downloads import ALONE, all_completed, on, tasks
@@ -21,7 +22,7 @@ from .host import Host, Ran
 from .lab import Lab
 from .test_voters import fall_asleep, wake_up
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(280), available.needed]
+pytestmark = [pytest.mark.integration, available.needed]
 
 PASSWORD, COOKIE, SIZE = "correct horse battery", "cookie-of-the-owner", 200_000
 
@@ -42,7 +43,7 @@ async def capturing(lab: Lab, host: Host, file: Path) -> AsyncIterator[None]:
     stop = file.with_suffix(".stop")
     capture = asyncio.create_task(host.exec(sys.executable, "-c", CAPTURE, str(file), str(stop)))
     try:
-        await lab.until(lambda: asyncio.to_thread(file.exists), "the capture runs", within=20)
+        await until(lambda: asyncio.to_thread(file.exists), "the capture runs", timeout=20)
         yield
     finally:
         stop.touch()
@@ -57,7 +58,7 @@ async def logs(lab: Lab, host: Host, text: str) -> None:
     async def has_logged() -> bool:
         return text in await host.log_text()
 
-    await lab.until(has_logged, f"{host.name} logs {text!r}", within=40)
+    await until(has_logged, f"{host.name} logs {text!r}")
 
 
 async def is_accepted(source: Host, identity: Identity, target: Host, port: int) -> bool:
@@ -103,7 +104,7 @@ async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) ->
             return (node["status"], node["role"]) == ("offline", "learner")
 
         # Until then, the removal of another voter can cost the majority.
-        await lab.until(counts_as_asleep, "the sleeper has no vote", within=30)
+        await until(counts_as_asleep, "the sleeper has no vote")
 
         paths = [f"/bytes/{SIZE}/{number}" for number in range(200)]
         for path in paths:
@@ -114,7 +115,7 @@ async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) ->
         async def all_run() -> bool:
             return all(origin.served[path] for path in paths)
 
-        await lab.until(all_run, "200 downloads run", within=60)
+        await until(all_run, "200 downloads run")
         async with capturing(lab, nas, tmp_path / "packets"):
             await nas.request("DELETE", f"/nodes/{stranger.name}?force=true")
             locked = await cli(nas, "cluster", "lock", "--yes", "--password-file", str(tmp_path / "password"))
@@ -143,14 +144,14 @@ async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) ->
             async def leads() -> bool:
                 return (await nas.call("POST", routes.CLUSTER_TRANSFER, {"node": invited.name}))[0] == 200
 
-            await lab.until(leads, "the invited node leads", within=30)
+            await until(leads, "the invited node leads")
             await wake_up(sleeper)
 
             async def is_back() -> bool:
                 assert (await stranger.call("PATCH", "/settings", {"max_attempts": 99}, of=sleeper))[0] != 200
                 return len(await tasks(sleeper)) == 201
 
-            await lab.until(is_back, "the sleeper is back", within=60)
+            await until(is_back, "the sleeper is back")
             assert (await stranger.call("GET", "/tasks", of=sleeper))[0] == 401
             assert (await nas.get("/settings"))["max_attempts"] != 99
 
@@ -193,7 +194,7 @@ async def try_to_join(lab: Lab, stranger: Host, member: Host, early_code: str, u
     async def is_ignored() -> bool:
         return any(["has no proof" in await host.log_text() for host in lab.hosts])
 
-    await lab.until(is_ignored, "the leader has refused to follow", within=40)
+    await until(is_ignored, "the leader has refused to follow")
     await stranger.wipe()
     await stranger.start("--join", used_invitation)
     assert await stranger.ended() == 2 and "already used" in await stranger.log_text()
@@ -206,14 +207,14 @@ async def try_to_join(lab: Lab, stranger: Host, member: Host, early_code: str, u
         # A node shows its status before it has saved its cluster, and before it accepts a merge.
         return await stranger.alive() and (await stranger.call("GET", routes.READYZ))[0] == 200
 
-    await lab.until(is_ready, "the stranger has a cluster", within=30)
+    await until(is_ready, "the stranger has a cluster")
     await stranger.stop()
     await stranger.start("--join", member.address)
 
     async def sees_cluster() -> bool:
         return await is_ready() and bool((await stranger.get(routes.CLUSTER))["others"])
 
-    await lab.until(sees_cluster, "the stranger sees the cluster", within=30)
+    await until(sees_cluster, "the stranger sees the cluster")
     for code, reason in (
         ("", "is locked"),
         ("0" * 24, "is wrong"),
@@ -240,12 +241,12 @@ async def test_cluster_that_starts_locked_stays_locked_through_a_recovery(tmp_pa
             clusters = [(await host.status() or {}).get("cluster", {}) for host in members]
             return len({one.get("id") for one in clusters}) == 1 and all(one.get("voters") == 3 for one in clusters)
 
-        await lab.until(united, "the three have their own cluster", within=60)
+        await until(united, "the three have their own cluster")
         assert len(await stranger.get("/nodes")) == 1
         survivor, *others = members
         await asyncio.gather(*(host.kill() for host in others))
         await logs(lab, survivor, "working without a leader")
         assert (await cli(survivor, "cluster", "recover", "--yes")).code == 0
         await asyncio.gather(*(host.start() for host in others))
-        await lab.until(united, "the others have followed", within=60)
+        await until(united, "the others have followed")
         assert (await stranger.call("POST", routes.LOGIN, {"password": PASSWORD}, of=others[0]))[0] == 200

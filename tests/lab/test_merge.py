@@ -5,12 +5,14 @@ from typing import Any
 
 import pytest
 
+from tests.support.waiting import until
+
 from . import available
 from .downloads import ALONE, all_completed, downloading, submit, tasks
 from .host import Host
 from .lab import Lab
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.needed]
+pytestmark = [pytest.mark.integration, available.needed]
 
 FORMED_WITHIN = 15.0
 HEALED_WITHIN = 30.0
@@ -31,7 +33,7 @@ async def one_in_each(lab: Lab, *hosts: Host) -> None:
         leaders = [(text[host.name] or {}).get("cluster", {}).get("leader") for host in hosts]
         return len(ids) == len(hosts) and all(ids) and all(leaders)
 
-    await lab.until(apart, "each has a cluster of its own", within=FORMED_WITHIN)
+    await until(apart, "each has a cluster of its own", timeout=FORMED_WITHIN)
 
 
 @pytest.mark.slow
@@ -60,7 +62,7 @@ async def test_merging_two_single_nodes_does_not_disturb_downloads() -> None:
             text = await lab.node_statuses()
             return all(s and len(s["cluster"]["others"]) == 1 for s in text.values())
 
-        await lab.until(seen, "each sees the other", within=HEALED_WITHIN)
+        await until(seen, "each sees the other", timeout=HEALED_WITHIN)
         assert len(await lab.clusters()) == 2
         await one.post("/cluster/merge", {})
         await lab.one_cluster(within=HEALED_WITHIN)
@@ -106,7 +108,7 @@ async def test_multi_node_clusters_stay_separate_until_merged() -> None:
             text = await lab.node_statuses()
             return all(s and s["cluster"]["members"] == 2 and s["cluster"]["leader"] for s in text.values())
 
-        await lab.until(two_of_two, "two clusters of two", within=FORMED_WITHIN)
+        await until(two_of_two, "two clusters of two", timeout=FORMED_WITHIN)
         await lab.bridge()
         left = [await submit(a, origin, f"left{number}") for number in range(3)]
         running = await submit(a, origin, "running", rate=RATE, size=SIZE)
@@ -117,7 +119,7 @@ async def test_multi_node_clusters_stay_separate_until_merged() -> None:
             text = await lab.node_statuses()
             return all(s and len(s["cluster"]["others"]) == 1 for s in text.values())
 
-        await lab.until(seen, "each sees the other", within=60)
+        await until(seen, "each sees the other")
         status = await a.status()
         assert status["cluster"]["others"][0]["members"] == 2
         assert any("ariacluster join" in problem for problem in status["problems"])
@@ -148,7 +150,7 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
         async def all_vote() -> bool:
             return all(s and s["cluster"]["voters"] == 3 for s in (await lab.node_statuses()).values())
 
-        await lab.until(all_vote, "all three vote", within=20)
+        await until(all_vote, "all three vote", timeout=20)
         survivor = lab.hosts[0]
         finished = await submit(survivor, origin, "finished")
         await all_completed(lab, survivor, [finished])
@@ -173,14 +175,14 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
             code, body = await lab.hosts[1].call("POST", "/tasks", {**WAITS, "url": origin.url("/bytes/1/unheard-of")})
             return body["id"] if code == 201 else None
 
-        unseen = await lab.until(decide, "the majority continues", within=10)
+        unseen = await until(decide, "the majority continues", timeout=10)
         await asyncio.gather(*(host.kill() for host in lab.hosts[1:]))
 
         async def refused() -> Any:
             code, body = await survivor.call("PATCH", "/settings", {"max_attempts": 2})
             return body if code == 503 and body["code"] == "no_quorum" else None
 
-        problem = await lab.until(refused, "writes are refused", within=10)
+        problem = await until(refused, "writes are refused", timeout=10)
         assert all(host.name in problem["detail"] for host in lab.hosts[1:]), problem
         status = await survivor.status()
         assert {node["name"] for node in status["cluster"]["missing"]} == {host.name for host in lab.hosts[1:]}
@@ -207,7 +209,7 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
             tables = [await tasks(host) for host in lab.hosts]
             return all(table.keys() == {finished, running, alone, later, unseen} for table in tables)
 
-        await lab.until(united, "all nodes have all tasks")
+        await until(united, "all nodes have all tasks")
         assert (await survivor.status())["problem_codes"] == ["attention.count"], "only the task that no node can take"
 
 
@@ -222,7 +224,7 @@ async def test_cluster_recovered_during_a_partition_reunites() -> None:
         async def all_vote() -> bool:
             return all(s and s["cluster"]["voters"] == 3 for s in (await lab.node_statuses()).values())
 
-        await lab.until(all_vote, "all three vote", within=20)
+        await until(all_vote, "all three vote", timeout=20)
         hasty, *others = lab.hosts
 
         async def take(host: Host, name: str) -> str:
@@ -231,14 +233,14 @@ async def test_cluster_recovered_during_a_partition_reunites() -> None:
 
         both, removed = await take(hasty, "both"), await take(hasty, "removed")
         await lab.cut(hasty)
-        there = await lab.until(lambda: take(others[0], "there"), "the majority continues", within=10)
+        there = await until(lambda: take(others[0], "there"), "the majority continues", timeout=10)
         await others[0].request("DELETE", f"/tasks/{removed}")
 
         async def recovered() -> Any:
             code, body = await hasty.call("POST", "/cluster/recover", {"confirm": before})
             return body["id"] if code == 200 else None
 
-        after = await lab.until(recovered, "the other one is recovered", within=15)
+        after = await until(recovered, "the other one is recovered", timeout=15)
         here = await take(hasty, "here")
         await lab.multicast("off")  # the announcement of the new cluster is lost and not repeated
         await lab.heal()
@@ -248,4 +250,4 @@ async def test_cluster_recovered_during_a_partition_reunites() -> None:
             tables = [await tasks(host) for host in lab.hosts]
             return all(table.keys() == {both, there, here} for table in tables)
 
-        await lab.until(united, "all nodes have all tasks")
+        await until(united, "all nodes have all tasks")

@@ -18,6 +18,7 @@ import pytest
 import pytest_asyncio
 
 from ariacluster.protocol.routes import STALE
+from tests.support.waiting import until
 
 from . import available
 from .downloads import ALONE, tasks
@@ -26,7 +27,6 @@ from .lab import Lab
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(150),
     pytest.mark.asyncio(loop_scope="module"),
     available.needed,
 ]
@@ -77,7 +77,7 @@ async def whole(lab: Lab) -> AsyncIterator[Roles]:
     try:
         await lab.heal()
         await lab.one_cluster(within=FORMED_WITHIN)
-        roles = await lab.until(lambda: _roles(lab), "all five vote", within=20)
+        roles = await until(lambda: _roles(lab), "all five vote", timeout=20)
         assert roles is not None
         await asyncio.gather(*(roles.leader.request("DELETE", f"/tasks/{i}") for i in await tasks(roles.leader)))
         async with one_leader_per_term(lab) as roles.led:
@@ -155,7 +155,7 @@ async def downloading(lab: Lab, wanted: Host, task_id: str, on: Host) -> None:
         assert task["node_name"] in (None, on.name)
         return bool(task["status"] == "downloading" and task["completed_bytes"] > 0)
 
-    await lab.until(runs, f"it runs on {on.name}", within=10)
+    await until(runs, f"it runs on {on.name}", timeout=10)
 
 
 async def completed(lab: Lab, host: Host, *ids: str, within: float = 25.0) -> None:
@@ -163,7 +163,7 @@ async def completed(lab: Lab, host: Host, *ids: str, within: float = 25.0) -> No
         known = await tasks(host)
         return all(known[task_id]["status"] == "completed" for task_id in ids)
 
-    await lab.until(done, f"{host.name} knows as completed: {', '.join(ids)}", within=within)
+    await until(done, f"{host.name} knows as completed: {', '.join(ids)}", timeout=within)
 
 
 async def on_disk(lab: Lab, host: Host, origin: LanOrigin, name: str) -> None:
@@ -173,7 +173,7 @@ async def on_disk(lab: Lab, host: Host, origin: LanOrigin, name: str) -> None:
     async def whole_file() -> bool:
         return file.exists() and await asyncio.to_thread(file.read_bytes) == body
 
-    await lab.until(whole_file, f"{name} is complete on {host.name}", within=20)
+    await until(whole_file, f"{name} is complete on {host.name}", timeout=20)
 
 
 async def statuses(*hosts: Host) -> list[Any]:
@@ -194,7 +194,7 @@ async def without_quorum(lab: Lab, hosts: Sequence[Host]) -> None:
     async def known() -> bool:
         return not any(status["cluster"]["has_quorum"] for status in await statuses(*hosts))
 
-    await lab.until(known, "they know that they have no majority", within=DETECTS_WITHIN)
+    await until(known, "they know that they have no majority", timeout=DETECTS_WITHIN)
     for host in hosts:
         assert await read_staleness(host, "/tasks") == (200, "true")
         assert await read_staleness(host, "/nodes") == (200, "true")
@@ -220,7 +220,7 @@ async def the_same_everywhere(
         done = all(status == "completed" for status, _, _ in gists[0].values())
         return tables[0] if done and all(gist == gists[0] for gist in gists) else None
 
-    table = await lab.until(agreed, "all have the same table, and all is completed", within=HEALED_WITHIN)
+    table: dict[str, Any] = await until(agreed, "all have the same table, and all is completed", timeout=HEALED_WITHIN)
     assert table is not None
     assert table.keys() == set(ids.values())
     files = {name: f"/bytes/{table[i]['total_bytes']}/{name}" for name, i in ids.items()}
@@ -232,7 +232,7 @@ async def the_same_everywhere(
         )
 
     try:
-        await lab.until(once, "each file is there once", within=10)
+        await until(once, "each file is there once", timeout=10)
     except TimeoutError:
         where = {name: (_having(lab, name), table[i]["node_name"]) for name, i in ids.items()}
         raise AssertionError(f"files on these hosts, by the table on that one: {where}") from None
@@ -344,7 +344,7 @@ async def test_one_way_cut_between_leader_and_follower_keeps_the_leader(grown: L
             missed = [[node["name"] for node in s["cluster"]["missing"]] for s in await statuses(was.leader, follower)]
             return missed == [[follower.name], [was.leader.name]]
 
-        await lab.until(noticed, "the two miss each other", within=DETECTS_WITHIN)
+        await until(noticed, "the two miss each other", timeout=DETECTS_WITHIN)
         assert await read_staleness(follower, "/tasks") == (200, "true")
         ids = {}
         for host in (was.leader, *others):

@@ -7,14 +7,14 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.bench.dispatch.links import start_cluster
-from tests.support.processes import until
+from tests.support.waiting import until
 
 from . import available
 from .downloads import all_completed, submit
 from .host import Host, LanOrigin
 from .lab import Lab
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180), available.needed]
+pytestmark = [pytest.mark.integration, available.needed]
 
 SIZE = 30_000_000
 
@@ -47,7 +47,7 @@ class Uplinks(NamedTuple):
             nodes = (await self.owner.get(f"/tasks/{task_id}/live"))["nodes"]
             return [one["uplink"] for one in nodes if one["speed"]] == [one.name for one in (self.owner, *relays)]
 
-        await self.lab.until(holds, f"the relays are {[one.name for one in relays]}", within=30)
+        await until(holds, f"the relays are {[one.name for one in relays]}")
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ async def test_relays_help_only_while_they_may_and_count_their_bytes(uplinks: Up
         by_uplink = {uplink["name"]: uplink["used"] for uplink in (await owner.get("/statistics"))["uplinks"]}
         return by_uplink if sum(by_uplink.values()) >= 0.95 * SIZE else {}
 
-    counted = await lab.until(used, "the nodes have recorded their bytes", within=30)
+    counted = await until(used, "the nodes have recorded their bytes")
     assert all(0 < counted[host.name] <= uplinks.sent("big", host) + 10_000 for host in lab.hosts)
 
 

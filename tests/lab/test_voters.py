@@ -4,18 +4,20 @@ import asyncio
 
 import pytest
 
+from tests.support.waiting import until
+
 from . import available
 from .host import Host
 from .lab import Lab
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), available.needed]
+pytestmark = [pytest.mark.integration, available.needed]
 
 
 async def voting(lab: Lab, count: int, *, within: float = 20.0) -> None:
     async def so_many() -> bool:
         return all(status and status["cluster"]["voters"] == count for status in (await lab.node_statuses()).values())
 
-    await lab.until(so_many, f"{count} vote", within=within)
+    await until(so_many, f"{count} vote", timeout=within)
 
 
 async def download(lab: Lab, host: Host, name: str) -> str:
@@ -27,7 +29,7 @@ async def download(lab: Lab, host: Host, name: str) -> str:
         found = await host.get(f"/tasks/{task['id']}")
         return str(found["node_name"]) if found["status"] == "completed" else ""
 
-    return await lab.until(node, f"{name} is downloaded", within=20)
+    return await until(node, f"{name} is downloaded", timeout=20)
 
 
 async def has_only_vote(lab: Lab, host: Host) -> None:
@@ -35,7 +37,7 @@ async def has_only_vote(lab: Lab, host: Host) -> None:
         cluster = (await host.status() or {}).get("cluster", {})
         return bool(cluster.get("voters") == 1 and (cluster["leader"] or {}).get("name") == host.name)
 
-    await lab.until(leads_alone, f"{host.name} has the only vote", within=20)
+    await until(leads_alone, f"{host.name} has the only vote", timeout=20)
 
 
 async def accepts_changes(host: Host) -> None:
@@ -85,7 +87,7 @@ async def test_last_machine_keeps_working_when_the_others_leave_in_turn() -> Non
         await voting(lab, 3)
 
         await fall_asleep(desktop)
-        await lab.until(lambda: has_one_voter(nas), "the silence of the desktop counts as sleep", within=20)
+        await until(lambda: has_one_voter(nas), "the silence of the desktop counts as sleep", timeout=20)
         assert await visitor.stop() == 0
         await has_only_vote(lab, nas)
         await accepts_changes(nas)
@@ -95,7 +97,7 @@ async def test_last_machine_keeps_working_when_the_others_leave_in_turn() -> Non
         await lab.alive()
         await voting(lab, 3)
         # Either of the two may be the last to have the vote, and can pass it on only to a node that it is connected to.
-        await lab.until(lambda: has_connected(visitor, desktop), "the visitor is connected to the desktop", within=20)
+        await until(lambda: has_connected(visitor, desktop), "the visitor is connected to the desktop", timeout=20)
         assert list(await asyncio.gather(nas.stop(), visitor.stop())) == [0, 0]
         await has_only_vote(lab, desktop)
         await accepts_changes(desktop)

@@ -1,41 +1,39 @@
 """Start the installed programs as a user would, on any system."""
 
+import asyncio
 import json
 import os
 import secrets
 import shutil
 import subprocess
 import sysconfig
-import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import psutil
 
-from tests.support import ports
+from tests.support import ports, waiting
+from tests.support.waiting import guard
 
 T = TypeVar("T")
 
 PROGRAM = shutil.which("ariacluster", path=sysconfig.get_path("scripts")) or "ariacluster"
-
-PATIENCE_S = 90
-"""Under Wine on a busy machine, three nodes may need a minute to start."""
 
 _WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def until(condition: Callable[[], T | None], what: str) -> T:
     """Return the first true result of `condition`. An `OSError`, as from a node that doesn't answer yet, counts as false."""
-    deadline = time.monotonic() + PATIENCE_S
-    while time.monotonic() < deadline:
+
+    def result() -> T | None:
         with suppress(OSError):
-            if result := condition():
-                return result
-        time.sleep(0.1)
-    raise TimeoutError(f"Not within {PATIENCE_S} s: {what}")
+            return condition()
+        return None
+
+    return cast(T, asyncio.run(waiting.until(result, what)))
 
 
 def fetch(url: str, body: Any = None, method: str | None = None) -> bytes:
@@ -43,7 +41,7 @@ def fetch(url: str, body: Any = None, method: str | None = None) -> bytes:
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(url, data, {"Content-Type": "application/json"}, method=method)
     try:
-        with _WITHOUT_PROXY.open(request, timeout=PATIENCE_S) as response:
+        with _WITHOUT_PROXY.open(request, timeout=guard()) as response:
             return bytes(response.read())
     except urllib.error.HTTPError as error:
         with error:
@@ -91,7 +89,7 @@ class Node:
         """Kill the node's own process, and wait until it has ended. Its children must end by themselves."""
         assert self._launcher
         self.process().kill()
-        self._launcher.wait(PATIENCE_S)
+        self._launcher.wait(guard())
 
     def close(self) -> None:
         """Kill all processes of the node, and print its log, which pytest shows if the test has failed."""
@@ -102,7 +100,7 @@ class Node:
             for process in (*launcher.children(recursive=True), launcher):
                 with suppress(psutil.Error):
                     process.kill()
-            self._launcher.wait(PATIENCE_S)
+            self._launcher.wait(guard())
         print(f"--- {self.name} ---\n{self.log.read_text('ascii', 'backslashreplace')[-5000:]}")  # noqa: T201
 
     def get(self, path: str) -> Any:
@@ -123,7 +121,7 @@ class Node:
     def cli(self, *arguments: str, stdin: bytes = b"", cwd: Path | None = None) -> subprocess.CompletedProcess[bytes]:
         """Run a command of the CLI with pipes as its standard streams."""
         return subprocess.run(
-            [PROGRAM, *arguments], input=stdin, capture_output=True, env=self.environment, cwd=cwd, timeout=PATIENCE_S
+            [PROGRAM, *arguments], input=stdin, capture_output=True, env=self.environment, cwd=cwd, timeout=guard()
         )
 
 

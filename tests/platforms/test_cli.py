@@ -12,8 +12,9 @@ from urllib.parse import quote, urlsplit
 import psutil
 import pytest
 
-from tests.platforms.nodes import PATIENCE_S, PROGRAM, Node, fetch, until
+from tests.platforms.nodes import PROGRAM, Node, fetch, until
 from tests.support.servers.origin import Origin
+from tests.support.waiting import guard
 
 pytestmark = pytest.mark.integration
 
@@ -96,7 +97,7 @@ def test_ctrl_c_ends_the_progress_but_not_the_download(node: Node, origin: Origi
     with with_keyboard(node, "add", "--watch", "-o", "ndjson", origin.url(path, rate=10_000)) as process:
         assert process.stdout
         task = json.loads(process.stdout.readline())
-        _, errors = process.communicate(timeout=PATIENCE_S)
+        _, errors = process.communicate(timeout=guard())
     assert process.returncode == 130, errors
     assert b"Traceback" not in errors
     node.task_has(task["id"], status="downloading")
@@ -140,6 +141,6 @@ def test_join_starts_a_node_that_runs_until_ctrl_c(node: Node, tmp_path: Path) -
         assert process.stderr
         assert any("node started" in line.decode() and "Büro" in line.decode() for line in process.stderr)
         children = other.process().children(recursive=True)
-        _, log = process.communicate(timeout=PATIENCE_S)
+        _, log = process.communicate(timeout=guard())
     assert process.returncode == 0 and b"event=stopped" in log, log
     until(lambda: not any(child.is_running() for child in children), "aria2c has ended")

@@ -11,6 +11,7 @@ from pathlib import Path
 from tests.lab.downloads import staging_leftovers
 from tests.lab.host import Host
 from tests.lab.lab import Lab
+from tests.support.waiting import until
 
 from . import faults, judge, usage
 from .cluster import Cluster
@@ -125,7 +126,7 @@ class Run:
             return bool(leader and leader["name"] == host.name)
 
         async with asyncio.timeout(PATIENCE_S):
-            await self._cluster.lab.until(leads, within=PATIENCE_S)
+            await until(leads, timeout=PATIENCE_S)
 
     async def _work(self, seconds: float) -> None:
         user, choice = self._user, self._choice

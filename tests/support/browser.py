@@ -11,6 +11,7 @@ import pytest
 from playwright.async_api import Browser, BrowserContext, Error, Page, ViewportSize, async_playwright, expect
 
 from tests.support import locked
+from tests.support.waiting import guard
 
 AXE = Path(__file__).parent.parent / "browser" / "axe" / "axe.min.js"
 
@@ -27,18 +28,15 @@ FLAGS = [
 ]  # fmt: skip
 """Some of them stop Chromium from contacting the Internet in the background."""
 
-TIMEOUT_MS = 20_000
-"""Long, because the machine may be busy."""
-
-LOAD_TIMEOUT_MS = 60_000
-"""A first load takes seconds of CPU time, which is over 20 seconds when ten processes compete for two cores."""
-
-expect.set_options(timeout=TIMEOUT_MS)
-
 DESK: ViewportSize = {"width": 1440, "height": 900}
 PHONE: ViewportSize = {"width": 390, "height": 844}
 
 Theme = Literal["light", "dark"]
+
+
+def guard_ms() -> float:
+    """Return the guard against hangs in the unit of Playwright."""
+    return 1000 * guard()
 
 
 class Watched:
@@ -62,9 +60,9 @@ class Watched:
         await self.page.goto(self.url + path)
         try:
             # A function can't wait on the "Starting …" page, whose policy forbids eval.
-            await self.page.wait_for_selector("#app", state="attached", timeout=LOAD_TIMEOUT_MS)
+            await self.page.wait_for_selector("#app", state="attached")
             await self.page.wait_for_function(
-                "window.did_handshake && window.ariacluster?.state.summary.nodes_total >= 0", timeout=LOAD_TIMEOUT_MS
+                "window.did_handshake && window.ariacluster?.state.summary.nodes_total >= 0"
             )
         except Error as error:
             error.add_note(f"Errors of the page: {self.errors}")
@@ -111,6 +109,7 @@ async def visiting(
     browser: Browser, url: str, *, theme: Theme = "light", phone: bool = False, calm: bool = True, sharp: bool = False
 ) -> AsyncIterator[Watched]:
     """Open a page in a new browser profile. `calm`: without animations."""
+    expect.set_options(timeout=guard_ms())
     context: BrowserContext = await browser.new_context(
         viewport=PHONE if phone else DESK,
         color_scheme=theme,
@@ -119,8 +118,7 @@ async def visiting(
         device_scale_factor=2 if phone and sharp else 1,
         reduced_motion="reduce" if calm else "no-preference",
     )
-    context.set_default_timeout(TIMEOUT_MS)
-    context.set_default_navigation_timeout(LOAD_TIMEOUT_MS)
+    context.set_default_timeout(guard_ms())
     try:
         if locked.ENABLED and locked.token_for(urlsplit(url).port):
             await context.request.post(f"{url}/login", form={"password": locked.PASSWORD}, max_redirects=0)

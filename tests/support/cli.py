@@ -23,7 +23,7 @@ Run = Callable[..., Awaitable[Ran]]
 async def ariacluster(*arguments: str, url: str = "", stdin: str = "", environ: Mapping[str, str] | None = None) -> Ran:
     """Run the installed program as a subprocess and capture its output."""
     process = await launch(*arguments, url=url, environ=environ)
-    out, err = await asyncio.wait_for(process.communicate(stdin.encode()), 30)
+    out, err = await process.communicate(stdin.encode())
     return Ran(process.returncode or 0, out.decode(), err.decode())
 
 

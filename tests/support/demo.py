@@ -75,7 +75,7 @@ async def webapp(work: Path, node: str, *, port: int = 0) -> AsyncIterator[tuple
             except aiohttp.ClientError:
                 return False
 
-        await app.wait_until(has_state, "the web app has the state of the cluster", timeout=30)
+        await app.wait_until(has_state, "the web app has the state of the cluster")
         yield url, app
     finally:
         await app.stop()

@@ -24,6 +24,7 @@ import psutil
 from tests.lab.available import namespaces, path
 from tests.support import cgroups, processes
 from tests.support.commands import ROOT, Failed, output_of
+from tests.support.waiting import until
 
 ASKED_FOR = "TEST_DOCKER"
 """1: fail instead of skipping if Docker is missing. 0: always skip."""
@@ -119,7 +120,7 @@ async def daemon(folder: Path) -> AsyncIterator[Docker]:
     )
     try:
         try:
-            await process.wait_for_text("API listen on", timeout=30)
+            await process.wait_for_text("API listen on")
         except AssertionError as error:
             raise Failed(str(error)) from None
         [inside] = await asyncio.to_thread(psutil.Process(process.pid).children)
@@ -132,7 +133,7 @@ async def daemon(folder: Path) -> AsyncIterator[Docker]:
     finally:
         await process.signal_family(SIGKILL)  # includes the namespace's init, which takes the rest with it
         await process.stop()
-        await processes.until(lambda: cgroups.remove(cgroup), "the cgroups are removed", timeout=10)
+        await until(lambda: cgroups.remove(cgroup), "the cgroups are removed")
 
 
 async def _plain(folder: Path) -> Path:

@@ -15,9 +15,9 @@ import psutil
 
 from ariacluster_node.cluster import voter_selection
 from tests.support import locked, ports, processes
+from tests.support.waiting import guard, until
 
 PROGRAM = Path(sys.executable).with_name("ariacluster-node")
-SECOND = 1.0
 
 UNFORKED = ("env", str(PROGRAM))
 """The program for tests of a node's start, signals or command line. Plain `PROGRAM` is forked, see `fork_server`."""
@@ -79,7 +79,7 @@ class Node:
         command = self.command(*arguments)
         self._process = await processes.start(command, self._work / "logs", name=self.name, env=env, preload=preload)
 
-    async def ready(self, *, timeout: float = 20 * SECOND) -> None:
+    async def ready(self, *, timeout: float | None = None) -> None:
         async def answers() -> bool:
             try:
                 return (await self.get("/readyz"))[0] == 200
@@ -94,7 +94,7 @@ class Node:
         await self.process.wait()
 
     async def stop(self) -> int:
-        return await self.process.stop(grace=10 * SECOND)
+        return await self.process.stop(grace=10)
 
     async def aria2c(self) -> psutil.Process:
         """Return the aria2c process. An idle node has none, see `keep_busy`."""
@@ -111,7 +111,7 @@ class Node:
         async def has_started() -> bool:
             return bool((await self.get(f"/tasks/{task['id']}"))[1]["status"] == "downloading")
 
-        await processes.until(has_started, "aria2c has a download", timeout=30)
+        await until(has_started, "aria2c has a download")
         yield
         await self.call("DELETE", f"/tasks/{task['id']}")
 
@@ -135,7 +135,11 @@ class Node:
         async with (
             aiohttp.ClientSession() as session,
             session.request(
-                method, f"http://{self.address}{path}", headers=headers, timeout=aiohttp.ClientTimeout(15), **kind
+                method,
+                f"http://{self.address}{path}",
+                headers=headers,
+                timeout=aiohttp.ClientTimeout(guard(15)),
+                **kind,
             ) as response,
         ):
             return response.status, await response.json(content_type=None)
@@ -150,7 +154,7 @@ class Cluster:
     def living(self) -> list[Node]:
         return [node for node in self.nodes if node.process.running]
 
-    async def leader(self, *, timeout: float = 10 * SECOND) -> Node:
+    async def leader(self, *, timeout: float | None = None) -> Node:
         """Return the leader according to a majority of the running nodes."""
 
         async def agreed() -> list[Node]:
@@ -161,10 +165,10 @@ class Cluster:
                 text.append(leader["name"] if leader else None)
             return [node for node in self.living() if text.count(node.name) * 2 > len(self.nodes)]
 
-        [leader] = await processes.until(agreed, "a majority agrees on a leader", timeout=timeout)
+        [leader] = await until(agreed, "a majority agrees on a leader", timeout=timeout)
         return leader
 
-    async def whole(self, *, timeout: float = 30 * SECOND) -> None:
+    async def whole(self, *, timeout: float | None = None) -> None:
         """Wait until all nodes are ready and see each other online, with the desired number of voters."""
 
         async def seen() -> bool:
@@ -180,7 +184,7 @@ class Cluster:
 
         for node in self.living():
             await node.ready(timeout=timeout)
-        await processes.until(seen, "every node sees every node, and enough of them vote", timeout=timeout)
+        await until(seen, "every node sees every node, and enough of them vote", timeout=timeout)
 
     async def use_token(self) -> None:
         """Create an admin token, and use it from now on, as a program on another machine would."""
@@ -193,7 +197,7 @@ class Cluster:
             answers = [(await node.get("/access"))[1] for node in self.nodes]
             return all(access["locked"] and access["scope"] == "admin" for access in answers)
 
-        await processes.until(is_accepted, "every node is locked and accepts the token")
+        await until(is_accepted, "every node is locked and accepts the token")
 
     async def tasks(self, ids: list[str], *, by: Node | None = None) -> list[dict[str, Any]]:
         node = by or self.living()[0]
@@ -201,7 +205,7 @@ class Cluster:
         assert status == 200, body
         return list(body)
 
-    async def finished(self, ids: list[str], *, timeout: float = 90 * SECOND) -> list[dict[str, Any]]:
+    async def finished(self, ids: list[str], *, timeout: float = 90) -> list[dict[str, Any]]:
         """Return the tasks once each is completed, failed or canceled."""
 
         async def all_final() -> list[dict[str, Any]]:
@@ -210,7 +214,7 @@ class Cluster:
             return tasks if len(final) == len(ids) else []
 
         try:
-            return await processes.until(all_final, f"{len(ids)} tasks end", timeout=timeout)
+            return await until(all_final, f"{len(ids)} tasks end", timeout=timeout)
         except TimeoutError as error:
             tasks = await self.tasks(ids)
             left = [t for t in tasks if t["status"] not in ("completed", "failed", "canceled")]

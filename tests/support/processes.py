@@ -22,16 +22,13 @@ import psutil
 
 from tests.support import fork_server
 from tests.support.fork_server import ForkedProcess, ForkServer
+from tests.support.waiting import guard, until
 
 T = TypeVar("T")
 
 _MARK = "LC_TESTS_OF_ARIACLUSTER"
 """A node passes few variables on to its children. Those of the locale are among them."""
 _RUN = uuid.uuid4().hex
-_POLL_S = 0.01
-_LONGEST_POLL_S = 0.1
-_SHARE = 10
-"""The poll interval as a multiple of the time of one check, so that polling leaves the CPU to the program."""
 _TAIL_BYTES = 4000
 _serial = itertools.count(1)
 _guard: tuple[int, int] | None = None  # pid of its creator, and our end of its pipe
@@ -54,26 +51,6 @@ for process in psutil.process_iter():
     except (psutil.Error, OSError):
         pass
 """
-
-
-@overload
-async def until(condition: Callable[[], Awaitable[T]], what: str, *, timeout: float = ...) -> T: ...
-@overload
-async def until(condition: Callable[[], T], what: str, *, timeout: float = ...) -> T: ...
-async def until(condition: Callable[[], T | Awaitable[T]], what: str, *, timeout: float = 10.0) -> T:
-    """Poll `condition` and return its first true value. Raise TimeoutError naming `what` after `timeout` seconds."""
-    now = asyncio.get_running_loop().time
-    deadline = now() + timeout
-    while True:
-        wanted = now()
-        value = condition()
-        if inspect.isawaitable(value):
-            value = await value
-        if value:
-            return cast(T, value)
-        if now() > deadline:
-            raise TimeoutError(f"not within {timeout} s: {what}")
-        await asyncio.sleep(min(max(_POLL_S, _SHARE * (now() - wanted)), _LONGEST_POLL_S))
 
 
 class Preload(NamedTuple):
@@ -109,12 +86,12 @@ class Process:
         """Return its stdout and stderr so far."""
         return await asyncio.to_thread(self.log.read_text, errors="replace")
 
-    async def wait(self, *, timeout: float = 10.0) -> int:
+    async def wait(self, *, timeout: float | None = None) -> int:
         """Wait for the exit and return the code. Raise TimeoutError after `timeout` seconds."""
         await until(lambda: not self.running, f"{self.name} (pid {self.pid}) exits", timeout=timeout)
         return cast(int, self.returncode)
 
-    async def wait_for_text(self, text: str, *, timeout: float = 10.0) -> str:
+    async def wait_for_text(self, text: str, *, timeout: float | None = None) -> str:
         """Return the output once it contains `text`. Raise AssertionError with the last output on exit or timeout."""
 
         async def written() -> str:
@@ -124,10 +101,14 @@ class Process:
         return await self.wait_until(written, f"“{text}” in its output", timeout=timeout)
 
     @overload
-    async def wait_until(self, condition: Callable[[], Awaitable[T]], what: str, *, timeout: float = ...) -> T: ...
+    async def wait_until(
+        self, condition: Callable[[], Awaitable[T]], what: str, *, timeout: float | None = ...
+    ) -> T: ...
     @overload
-    async def wait_until(self, condition: Callable[[], T], what: str, *, timeout: float = ...) -> T: ...
-    async def wait_until(self, condition: Callable[[], T | Awaitable[T]], what: str, *, timeout: float = 10.0) -> T:
+    async def wait_until(self, condition: Callable[[], T], what: str, *, timeout: float | None = ...) -> T: ...
+    async def wait_until(
+        self, condition: Callable[[], T | Awaitable[T]], what: str, *, timeout: float | None = None
+    ) -> T:
         """Like `until`, but fail at once if the program exits. The AssertionError shows its last output."""
 
         async def true() -> T | None:
@@ -313,7 +294,7 @@ def _ensure_guard() -> None:
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             check=True,
-            timeout=30,
+            timeout=guard(),
         )
     finally:
         os.close(theirs)

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.aria2.interface import Download, Downloader, Job
 from ariacluster_node.storage.interface import DownloadStorage, PublishRequest, Receipt
-from tests.support.processes import until
+from tests.support.waiting import until
 
 
 async def add(downloader: Downloader, job: Job) -> None:
@@ -23,7 +23,7 @@ async def add_torrent(downloader: Downloader, job: Job) -> Download | None:
         return None if download.status in ("active", "waiting") else download
 
     await add(downloader, job)
-    download = await until(stopped, "the link has been fetched", timeout=30) if job.urls else None
+    download = await until(stopped, "the link has been fetched") if job.urls else None
     if download is None or download.fetched is None:
         return download
     await add(downloader, replace(job, linked_document=download.fetched.file))

@@ -15,6 +15,7 @@ import psutil
 from tests.lab.available import namespaces, path
 from tests.support import cgroups, processes
 from tests.support.commands import ROOT, Failed, output_of
+from tests.support.waiting import until
 
 SYSTEMD = Path("/lib/systemd/systemd")
 BROUGHT = sorted({str(ROOT), sys.prefix, sys.base_prefix} - {"/usr", "/usr/local"})
@@ -112,7 +113,7 @@ async def booted(folder: Path) -> AsyncIterator[Systemd]:
             return None
 
         try:
-            found = await process.wait_until(answers, "systemd has started", timeout=30)
+            found = await process.wait_until(answers, "systemd has started")
         except AssertionError as error:
             raise Failed(str(error)) from None
         assert found is not None
@@ -120,4 +121,4 @@ async def booted(folder: Path) -> AsyncIterator[Systemd]:
     finally:
         await process.signal_family(SIGKILL)
         await process.stop()
-        await processes.until(lambda: cgroups.remove(group.name), "the cgroups are removed", timeout=10)
+        await until(lambda: cgroups.remove(group.name), "the cgroups are removed")

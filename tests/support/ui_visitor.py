@@ -32,7 +32,7 @@ from ariacluster_ui.host_and_origin_check import AccessPolicy
 from ariacluster_ui.layout import warn_of_exposed_secret
 from ariacluster_ui.store import Store
 from tests.support.fakes.busy_site import BusySite
-from tests.support.processes import until
+from tests.support.waiting import until
 
 T = TypeVar("T", bound=ui.element)
 

@@ -10,6 +10,7 @@ from ariacluster.cli.main import main
 from ariacluster.client.client import NodeClient
 from tests.support.cli import Ran, Run
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
+from tests.support.waiting import guard
 
 
 @pytest.fixture
@@ -40,7 +41,7 @@ def run(api: ServedApi, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.
 
     async def run(*arguments: str) -> Ran:
         capsys.readouterr()
-        code = await asyncio.wait_for(asyncio.to_thread(main, arguments), 30)
+        code = await asyncio.wait_for(asyncio.to_thread(main, arguments), guard(30))
         return Ran(code, *capsys.readouterr())
 
     return run

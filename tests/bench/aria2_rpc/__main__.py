@@ -23,6 +23,7 @@ from tests.bench.dispatch.lines import Line, Report, show
 from tests.support import nodes, ports, processes
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin, serving
+from tests.support.waiting import until
 
 ACTIVE, WAITING, CLIENTS = 100, 1_000, 50
 KEYS = ["gid", "totalLength", "completedLength", "uploadSpeed", "downloadSpeed", "connections", "numSeeders", "seeder",
@@ -82,7 +83,7 @@ async def fill(server: Server, web: Origin) -> None:
     async def all_run() -> bool:
         return len(await server.call("aria2.tellActive", ["gid"])) == ACTIVE
 
-    await processes.until(all_run, f"{ACTIVE} downloads run", timeout=120)
+    await until(all_run, f"{ACTIVE} downloads run", timeout=120)
 
 
 async def poll(server: Server, seconds: int) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from ariacluster_node.aria2.binary import locate
 from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
-from tests.support import processes
+from tests.support.waiting import until
 
 from .lines import Line
 from .rounds import completed, listed, medians
@@ -79,7 +79,7 @@ async def start_cluster(lab: Lab) -> None:
             one and one["cluster"]["voters"] == 3 and one["active_workers"] == len(lab.hosts) for one in statuses
         )
 
-    await lab.until(all_vote, "three of them vote", within=30)
+    await until(all_vote, "three of them vote", timeout=30)
 
 
 async def _cluster(lab: Lab, origin: LanOrigin, sizes: list[int]) -> float:
@@ -92,7 +92,7 @@ async def _cluster(lab: Lab, origin: LanOrigin, sizes: list[int]) -> float:
         async with session.post("/tasks/batch", json={"tasks": tasks}) as answer:
             known = await answer.json()
             assert answer.ok and not known["refused"], known
-        await processes.until(lambda: completed(session, FILES), "all are completed", timeout=600)
+        await until(lambda: completed(session, FILES), "all are completed", timeout=600)
     taken = time.perf_counter() - begun
     _check(lab.hosts, sizes)
     return taken

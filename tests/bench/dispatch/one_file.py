@@ -10,7 +10,7 @@ from ariacluster_node.aria2.binary import locate
 from tests.lab.downloads import all_completed, on
 from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
-from tests.support import processes
+from tests.support.waiting import until
 
 from .lines import Line
 from .links import start_cluster
@@ -72,7 +72,7 @@ async def _download(lab: Lab, origin: LanOrigin, size: int, name: str, fault: Fa
         await host.shape_uplink(origin, "20mbit")
     first, path, begun = lab.hosts[0], f"/bytes/{size}/{name}", time.perf_counter()
     task_id = (await first.post("/tasks", {"url": origin.url(path)}))["id"]
-    await processes.until(lambda: origin.served[path] > size / 2, "half of the file is sent", timeout=600)
+    await until(lambda: origin.served[path] > size / 2, "half of the file is sent", timeout=600)
     owner = on(lab, await first.get(f"/tasks/{task_id}"))
     if fault:
         await fault(next(host for host in lab.hosts if host is not owner))

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from tests.bench.dispatch.lines import Line
 from tests.bench.dispatch.parts import progress
-from tests.support import nodes, processes
+from tests.support import nodes
+from tests.support.waiting import until
 
 from .testbed import TIMEOUT_S, Testbed, Workload, connections
 
@@ -72,7 +73,7 @@ async def _until_connected(bed: Testbed, node: nodes.Node, work: Workload) -> No
         all_run = all(task["status"] == "downloading" for task in tasks)
         return all_run and _open_connections(bed) >= work.files * int(work.options["split"])
 
-    await processes.until(is_connected, "all downloads have their connections", timeout=TIMEOUT_S)
+    await until(is_connected, "all downloads have their connections", timeout=TIMEOUT_S)
 
 
 async def _sample(watched: Sequence[psutil.Process], seconds: float, running_s: float) -> list[list[float]]:

@@ -18,8 +18,9 @@ from yarl import URL
 
 from ariacluster_node.aria2.binary import Program, locate
 from tests.bench.dispatch.rounds import completed, listed
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.servers import nginx
+from tests.support.waiting import until
 
 MEMORY = "/dev/shm"
 """A disk would be slower than the downloads."""
@@ -129,7 +130,7 @@ class Testbed:
         used = self._cpu_of(node)
         assert time.time() < begun, "the tasks were not submitted before their start time"
         await asyncio.sleep(begun - time.time())
-        aria2c = await processes.until(lambda: self.processes_of(node)[0], "the node runs the same aria2c", timeout=30)
+        aria2c = await until(lambda: self.processes_of(node)[0], "the node runs the same aria2c", timeout=30)
         assert aria2c is not None
         return NodeRun(node, aria2c, work, begun, lambda: self._cpu_of(node, since=used))
 
@@ -205,7 +206,7 @@ class NodeRun:
                 await asyncio.sleep(POLL_S)
                 return await completed(session, self._work.files)
 
-            await processes.until(all_completed, "the node completes all tasks", timeout=TIMEOUT_S)
+            await until(all_completed, "the node completes all tasks", timeout=TIMEOUT_S)
         aria2c, own = self._cpu()
         _, [last] = await self._node.get("/tasks?sort=-updated&limit=1")
         seconds = datetime.fromisoformat(last["updated_at"]).timestamp() - self.begun

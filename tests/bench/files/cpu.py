@@ -21,6 +21,7 @@ from tests.bench.dispatch.parts import progress
 from tests.bench.dispatch.rounds import listed
 from tests.bench.downloads.testbed import MEMORY, TIMEOUT_S, cpu_of_command, cpu_of_family, cpu_until_quiet
 from tests.support import ports, processes
+from tests.support.waiting import until
 
 from .two_nodes import NAME, TwoNodes, two_nodes
 
@@ -146,7 +147,7 @@ async def syncthing(pair: TwoNodes, work: Path) -> AsyncIterator[Copy]:
             async def copy() -> float:
                 before = used()
                 await receiver.signal_family(Signals.SIGCONT)
-                await processes.until((work / "target" / NAME).exists, "Syncthing has copied", timeout=TIMEOUT_S)
+                await until((work / "target" / NAME).exists, "Syncthing has copied", timeout=TIMEOUT_S)
                 return await cpu_until_quiet(used) - before
 
             yield copy

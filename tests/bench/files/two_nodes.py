@@ -10,7 +10,7 @@ from typing import Any
 from tests.bench.downloads.testbed import MEMORY, TIMEOUT_S, Testbed, cpu_of_family, cpu_until_quiet, testbed
 from tests.integration.files import steps
 from tests.support import nodes
-from tests.support.processes import until
+from tests.support.waiting import until
 
 NAME = "random.bin"
 

@@ -13,8 +13,8 @@ from playwright.async_api import Browser
 from tests.support import ports
 from tests.support.browser import DESK, chromium
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
 DOWNLOADS = 30
 

@@ -13,8 +13,7 @@ import psutil
 import pytest
 
 from ariacluster.host import children, processes, runtime_files, signals
-
-PATIENCE_S = 60
+from tests.support.waiting import guard
 
 PIPE = subprocess.PIPE
 
@@ -34,7 +33,7 @@ def read_pid(process: subprocess.Popen[bytes]) -> int:
 
 
 def wait_for_end(process: psutil.Process) -> None:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + guard()
     with suppress(psutil.NoSuchProcess):
         while process.is_running() and process.status() != psutil.STATUS_ZOMBIE:
             assert time.monotonic() < deadline, "the process still runs"
@@ -93,7 +92,7 @@ def test_terminate_reaches_the_event_loop_and_can_then_be_ignored() -> None:
         for _ in range(2):
             read_pid(process)
             assert signals.terminate(process.pid)
-        process.communicate(b"\n", PATIENCE_S)
+        process.communicate(b"\n", guard())
     assert process.returncode == 0
     assert not signals.terminate(process.pid)
 
@@ -110,7 +109,7 @@ async def main():
     await pressed.wait()
 asyncio.run(main())
 """
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE_S)
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=guard())
 
 
 async def test_child_has_pipes_and_a_known_code_when_it_is_killed() -> None:
@@ -157,7 +156,7 @@ class Shell(asyncio.SubprocessProtocol):
 async def run_in_shell(command: str, **variables: str) -> tuple[int | None, str]:
     shell = Shell()
     async with children.shell(command, os.environ | variables, shell) as transport:
-        await asyncio.wait_for(exited(transport), PATIENCE_S)
+        await exited(transport)
     await shell.closed.wait()
     transport.close()
     return transport.get_returncode(), shell.output.decode().strip()

@@ -14,15 +14,16 @@ import pytest
 from tests.support import nodes, ports, processes
 from tests.support.servers import torrent
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 T = TypeVar("T")
 
 
-async def wait(condition: Callable[[], T], what: str, *, timeout: float = 30) -> T:
+async def wait(condition: Callable[[], T], what: str) -> T:
     """Wait for a blocking condition."""
-    return await processes.until(lambda: asyncio.to_thread(condition), what, timeout=timeout)
+    return await until(lambda: asyncio.to_thread(condition), what)
 
 
 @pytest.mark.smoke
@@ -83,7 +84,7 @@ async def test_aria2p_controls_the_cluster_while_the_leader_is_killed(tmp_path: 
             web.url("/bytes/7/cli.bin"),
         ]
         async with processes.running(command, tmp_path / "logs", name="aria2p") as program:
-            assert await program.wait(timeout=30) == 0
+            assert await program.wait() == 0
         # aria2p lists each state with a call of its own, so it would see a download twice that ends between them.
         await wait(lambda: other.get_stats().num_stopped, "it has ended")
         assert [download.name for download in await asyncio.to_thread(other.get_downloads)] == ["cli.bin"]
@@ -103,7 +104,7 @@ async def test_aioaria2_adds_over_http_and_gets_websocket_notifications(tmp_path
         async with socket, aioaria2.Aria2HttpClient(f"http://127.0.0.1:{port}/jsonrpc", token="hidden") as client:
             socket.onDownloadComplete(on_complete)
             gid = await client.addUri([web.url("/bytes/1000/f.bin")], {"out": "named.bin"})
-            assert await asyncio.wait_for(completed.get(), 30) == gid
+            assert await completed.get() == gid
             status = await socket.tellStatus(gid, ["status", "files"])
             assert (status["status"], status["files"][0]["path"]) == ("complete", "/downloads/named.bin")
             assert await client.removeDownloadResult(gid) == "OK"
@@ -118,5 +119,5 @@ async def test_torrent_is_downloaded_from_the_web_seeds_of_the_call(tmp_path: Pa
     async with serving() as web, nodes.cluster(tmp_path, 1) as cluster:
         api = aria2p.API(aria2p.Client("http://127.0.0.1", cluster.nodes[0].port, cluster.nodes[0].cluster_token))
         added = await asyncio.to_thread(api.add_torrent, document, [web.put("/film.mkv", content.read_bytes())])
-        [task] = await cluster.finished([added.gid], timeout=30)
+        [task] = await cluster.finished([added.gid])
         assert cluster.path(task).read_bytes() == content.read_bytes()

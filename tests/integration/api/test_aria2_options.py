@@ -15,7 +15,7 @@ from tests.support.servers import origin
 from tests.support.servers.proxies import proxying
 from tests.support.servers.scripted import Response, scripted
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -15,8 +15,9 @@ import pytest
 from tests.support import nodes, ports, processes
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin, serving
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 MISSING = "f" * 16
 TORRENT = torrent.bencode(
@@ -199,7 +200,7 @@ async def transfers(client: Client, web: Origin) -> None:
             known = await client.call("aria2.tellStatus", gid, ["status", "completedLength"])
             return bool(known["status"] == wanted and (wanted != "active" or int(known["completedLength"])))
 
-        await processes.until(reached, f"the download is {wanted}", timeout=30)
+        await until(reached, f"the download is {wanted}")
 
     slow = web.url("/bytes/5000000/slow.bin", rate=200_000)
     gid = client.name(await client.call("aria2.addUri", [slow], {"out": "x/slow.bin", "split": "1"}), "gid-slow")
@@ -283,7 +284,7 @@ async def both(work: Path) -> AsyncIterator[tuple[Client, Client]]:
             except aiohttp.ClientError:
                 return False
 
-        await processes.until(answers, "aria2c answers")
+        await until(answers, "aria2c answers")
         yield real, Client(session, f"http://{cluster.nodes[1].address}", "/downloads")
 
 
@@ -311,7 +312,7 @@ async def test_running_torrent_has_the_same_details_and_peers(tmp_path: Path) ->
             peers = await client.call("aria2.getPeers", gid)
             return [peer for peer in peers or [] if peer["seeder"] == "true"]
 
-        [seeder] = await processes.until(connected, "the seeder is connected", timeout=60)
+        [seeder] = await until(connected, "the seeder is connected")
         status = await client.call("aria2.tellStatus", gid)
         changing = ("gid", "dir", "completedLength", "downloadSpeed", "connections", "bitfield", "files", "uploadSpeed")
         assert len(status["bitfield"]) == len(seeder["bitfield"])

@@ -14,7 +14,7 @@ from tests.support.cli import Ran, ariacluster
 from tests.support.nodes import Node
 from tests.support.servers import origin
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 NEVER = "http://127.0.0.1:9"
 
@@ -82,9 +82,9 @@ async def test_watch_continues_on_another_node(tmp_path: Path) -> None:
             return worker.name in await watch.text()
 
         try:
-            await watch.wait_until(shows_the_download, "the download is shown", timeout=30)
+            await watch.wait_until(shows_the_download, "the download is shown")
             await watched.kill()
             web.throttle(path, None)
-            assert await watch.wait(timeout=60) == 0
+            assert await watch.wait() == 0
         finally:
             await watch.stop()

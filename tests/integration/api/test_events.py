@@ -8,8 +8,9 @@ import pytest
 from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.protocol.events import Frame, Hello, History
 from tests.support import nodes
+from tests.support.waiting import guard
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 NEVER = "http://127.0.0.1:9/file-{}.bin"
 
@@ -43,7 +44,7 @@ async def test_no_event_is_lost_or_repeated_when_the_node_is_killed(tmp_path: Pa
                 assert status == 201, body
                 wanted.add(body["id"])
 
-        async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(guard()), asyncio.TaskGroup() as group:
             group.create_task(listen())
             group.create_task(submit())
         assert len(received) == len(set(received)) == 40

@@ -5,10 +5,11 @@ from typing import Any
 
 import pytest
 
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.servers import nginx
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 
 SIZE = 8_000_000
@@ -34,7 +35,7 @@ async def test_pieces_and_leadership_from_any_node(tmp_path: Path) -> None:
             known = await live_details()
             return known if len(known) == 3 else []
 
-        for known in await processes.until(by_all, "every node returns its pieces", timeout=30):
+        for known in await until(by_all, "every node returns its pieces"):
             assert known["piece_count"] >= 1 and known["files"][0]["length"] == SIZE
             assert known["files"][0]["path"] == "slow.bin"
             assert known["servers"][0]["uri"] == url

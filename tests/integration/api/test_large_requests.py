@@ -10,7 +10,7 @@ import pytest
 
 from tests.support import nodes
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 JSON = {"Content-Type": "application/json"}
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support import nodes, processes
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 SECONDS = 30
 """Time budget for all requests. The seed determines the requests."""

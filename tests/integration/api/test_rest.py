@@ -9,10 +9,11 @@ import pytest
 import pytest_asyncio
 from yarl import URL
 
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.nodes import Node
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 NEVER = "http://127.0.0.1:9/file.bin"
 
@@ -91,7 +92,7 @@ async def test_task_lifecycle(node: Node) -> None:
     async def known() -> bool:
         return bool((await node.get(f"/tasks/{task['id']}"))[1]["reason"].startswith("No node has the tag gpu=yes."))
 
-    await processes.until(known, "it says why it waits")
+    await until(known, "it says why it waits")
     assert "pa55word" not in str(task)
     assert "s=1" not in str(task)
     path = f"/tasks/{task['id']}"

@@ -6,8 +6,8 @@ import pytest
 
 from tests.support import nodes
 from tests.support.fakes.notification_sender import webhook
-from tests.support.processes import until
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -18,11 +18,11 @@ async def test_notifications_and_statistics_survive_the_leader(tmp_path: Path) -
         first, second = (node for node in cluster.nodes if node is not leader)
         await first.call("PATCH", "/settings", {"notify": f"http://{address}/hook", "notify_on": "task_completed"})
         await first.post("/tasks", {"url": origin.url("/bytes/1000/a.bin"), "node": first.name})
-        await until(lambda: texts, "the first notification arrives", timeout=40)
+        await until(lambda: texts, "the first notification arrives")
         await leader.kill()
-        await cluster.leader(timeout=20)
+        await cluster.leader()
         await first.post("/tasks", {"url": origin.url("/bytes/234/b.bin"), "node": second.name})
-        await until(lambda: len(texts) > 1, "the second notification arrives", timeout=40)
+        await until(lambda: len(texts) > 1, "the second notification arrives")
         assert texts == [f"{first.name} downloaded a.bin.", f"{second.name} downloaded b.bin."]
         _, statistics = await second.get("/statistics")
         counts = {name: count for day in statistics["days"] for name, count in day["nodes"].items()}
@@ -66,7 +66,7 @@ async def test_download_stops_at_the_data_cap_and_continues_without_it(tmp_path:
             (_, now), (_, live) = await node.get(f"/tasks/{task['id']}"), await node.get(f"/tasks/{task['id']}/live")
             return "health.data_cap" in str(now["reason_values"]) and not live["running"]
 
-        await until(is_stopped, "the download waits because of the cap", timeout=30)
+        await until(is_stopped, "the download waits because of the cap")
         await node.call("PATCH", f"/tasks/{task['id']}", {"options": {"max-download-limit": None}})
         await node.call("PATCH", "/settings", {"data_cap": None})
         [done] = await cluster.finished([task["id"]])

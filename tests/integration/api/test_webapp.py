@@ -20,8 +20,8 @@ from ariacluster_node.system.lifecycle import background_tasks
 from tests.integration.files.steps import edit
 from tests.support import locked, ports
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import nginx
+from tests.support.waiting import guard, until
 
 pytestmark = pytest.mark.integration
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.integration
 async def page(port: int, path: str = "/") -> tuple[int, str]:
     async with (
         aiohttp.ClientSession() as session,
-        session.get(f"http://127.0.0.1:{port}{path}", timeout=aiohttp.ClientTimeout(30)) as response,
+        session.get(f"http://127.0.0.1:{port}{path}", timeout=aiohttp.ClientTimeout(guard())) as response,
     ):
         return response.status, await response.text()
 
@@ -63,7 +63,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     try:
         await node.ready()
         assert await webapps(node) == []
-        await node.process.wait_until(lambda: shows(node), "the web app shows the node", timeout=30)
+        await node.process.wait_until(lambda: shows(node), "the web app shows the node")
         yield node
     finally:
         await node.stop()
@@ -78,7 +78,7 @@ async def test_web_app_starts_and_stops_with_its_node(node: Node) -> None:
 
     [first] = await webapps(node)
     first.kill()
-    await node.process.wait_until(lambda: shows(node), "it is back", timeout=30)
+    await node.process.wait_until(lambda: shows(node), "it is back")
     [second] = await webapps(node)
     assert second.pid != first.pid
 
@@ -111,7 +111,7 @@ async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
                 await tab.receive_str()
                 with pytest.raises(TimeoutError):  # a silent tab is not closed
                     await tab.receive(timeout=1.5)
-            await until(lambda: logs[-1]["event"].startswith("web app stopped"), "it exits", timeout=30)
+            await until(lambda: logs[-1]["event"].startswith("web app stopped"), "it exits")
             await running.aclose()
             assert await page(port) == (503, "Can’t reach the node.\n"), (
                 "without a node, nobody can tell whether the cluster is locked"
@@ -156,9 +156,9 @@ async def test_browser_downloads_finished_file(node: Node, tmp_path: Path) -> No
         async def is_completed() -> bool:
             return bool((await node.get(f"/tasks/{task['id']}"))[1]["status"] == "completed")
 
-        await until(is_completed, "the download is completed", timeout=30)
+        await until(is_completed, "the download is completed")
     url = f"http://127.0.0.1:{node.ui_port}/ui/files/{task['id']}"
-    async with aiohttp.ClientSession(auto_decompress=False, timeout=aiohttp.ClientTimeout(10)) as session:
+    async with aiohttp.ClientSession(auto_decompress=False, timeout=aiohttp.ClientTimeout(guard(10))) as session:
         async with session.get(f"{url}/1", headers={"Accept-Encoding": "gzip"}) as response:
             assert (response.status, response.headers["Content-Length"]) == (200, "2000")
             assert response.headers["Content-Disposition"] == 'attachment; filename="a.txt"'

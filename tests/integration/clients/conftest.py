@@ -8,7 +8,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.integration.clients.rpc_server import PATIENCE_S, SECRET, Server, json_request, poll
+from tests.integration.clients.rpc_server import SECRET, Server, json_request, poll
 from tests.integration.files.steps import ask
 from tests.support import nodes, ports, processes
 from tests.support.servers import origin, torrent
@@ -67,7 +67,7 @@ async def _aria2c(work: Path) -> AsyncIterator[tuple[list[int], Path]]:
         f"--dir={root}", f"--listen-port={ports.free_port()}", *torrent.ALONE,
     ]  # fmt: skip
     async with processes.running(command, work / "logs") as process:
-        await process.wait_for_text("RPC: listening", timeout=PATIENCE_S)
+        await process.wait_for_text("RPC: listening")
         yield [port], root
         process.kill()  # a graceful stop takes seconds
 

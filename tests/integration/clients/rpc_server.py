@@ -10,14 +10,13 @@ from typing import Any, TypeVar
 import aiohttp
 import pytest
 
-from tests.support.processes import until
+from tests.support.waiting import guard, until
 
 T = TypeVar("T")
 Status = dict[str, Any]
 
 SECRET = "q7Lw2Zr9xKm4TfB8yHn1"
 TOKEN = f"token:{SECRET}"
-PATIENCE_S = 60
 
 also_with_shared_folder = pytest.mark.parametrize("setup", ["aria2c", "delivery", "shared_folder"], indirect=True)
 
@@ -88,7 +87,7 @@ class Socket:
         return self._events.pop(0)
 
     async def _receive(self) -> Any:
-        message = await self._connection.receive_json(timeout=PATIENCE_S)
+        message = await self._connection.receive_json(timeout=guard())
         if "method" in message:
             self._events.append((message["method"].removeprefix("aria2."), message["params"][0]["gid"]))
         return message
@@ -117,7 +116,7 @@ async def poll(ask: Callable[[], Awaitable[T]], condition: Callable[[T], object]
         return condition(last[0])
 
     try:
-        await until(is_met, "the expected answer", timeout=PATIENCE_S)
+        await until(is_met, "the expected answer")
     except TimeoutError as error:
         raise AssertionError(f"{error}; the last one: {last[0]}") from None
     return last[0]

@@ -9,7 +9,7 @@ from tests.integration.clients.rpc_server import Server, poll
 from tests.support import nodes, ports
 from tests.support.servers.origin import Origin
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 MIB = 1 << 20
 STATUS = "The response status is not successful. status="

@@ -12,10 +12,10 @@ import pytest
 from tests.integration.cluster.test_outdated_node import first_answer
 from tests.support import nodes
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 HOUR_S = 3600
 
@@ -63,7 +63,7 @@ async def test_one_wrong_clock_sets_no_deadline(tmp_path: Path, count: int) -> N
         async def check(node: Node, name: str) -> None:
             task = await add(node, server.url(f"/bytes/10/{name}", fail=503, times=1), node=node.name)
             assert (await node.call("HEAD", "/" + link.split("/", 3)[3]))[0] == 200
-            [task] = await cluster.finished([task["id"]], timeout=40)
+            [task] = await cluster.finished([task["id"]])
             assert (task["status"], hours_ahead(task["created_at"])) == ("completed", 0)
 
         for node, ahead_s in ((follower, HOUR_S), (leader, HOUR_S), (leader, -HOUR_S)):
@@ -79,7 +79,7 @@ async def test_one_wrong_clock_sets_no_deadline(tmp_path: Path, count: int) -> N
 
         for node in cluster.nodes:
             await set_clock(node, HOUR_S)
-        assert (await cluster.finished([scheduled["id"]], timeout=40))[0]["status"] == "completed"
+        assert (await cluster.finished([scheduled["id"]]))[0]["status"] == "completed"
 
 
 async def test_lone_node_follows_its_clock_and_retries_at_once(tmp_path: Path) -> None:
@@ -91,7 +91,7 @@ async def test_lone_node_follows_its_clock_and_retries_at_once(tmp_path: Path) -
         async def has_failed() -> bool:
             return bool((await node.get("/history?kind=task_attempt_failed"))[1])
 
-        await until(has_failed, "the first attempt fails", timeout=30)
+        await until(has_failed, "the first attempt fails")
         await set_clock(node, -HOUR_S)
-        assert (await cluster.finished([task["id"]], timeout=40))[0]["status"] == "completed"
+        assert (await cluster.finished([task["id"]]))[0]["status"] == "completed"
         assert hours_ahead((await add(node, server.url("/bytes/10/next")))["created_at"]) == -1

@@ -10,10 +10,10 @@ import pytest
 
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers import ftp, nginx, origin, torrent, tree
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 MB = 1_000_000
 
@@ -49,7 +49,7 @@ async def test_three_nodes_share_the_downloads_and_finish_those_of_a_killed_lead
         async def everyone_downloads() -> bool:
             return len({task["node_name"] for task in await cluster.tasks(ids) if task["completed_bytes"]}) == 3
 
-        await until(everyone_downloads, "every node downloads", timeout=30)
+        await until(everyone_downloads, "every node downloads")
         leader = await cluster.leader()
         await leader.kill()
         for path in paths:
@@ -118,7 +118,7 @@ async def test_leader_killed_while_downloads_run(tmp_path: Path) -> None:
             at_work = Counter(t["node_name"] for t in await cluster.tasks(list(expected)) if t["progress"] > 0)
             return len(at_work) == 3
 
-        await until(everyone_downloads, "every node downloads", timeout=20)
+        await until(everyone_downloads, "every node downloads")
         aria2_processes = {node.name: (await node.aria2c()).pid for node in others}
         leader_aria2 = await leader.aria2c()
         on_others = {
@@ -132,7 +132,7 @@ async def test_leader_killed_while_downloads_run(tmp_path: Path) -> None:
         assert await cluster.leader() in others
         extra = content.near(1 * MB)
         expected[await submit(others[0], web.url(extra.name), out="extra.bin")] = extra.sha256
-        await until(lambda: not leader_aria2.is_running(), "no aria2c outlives its node", timeout=10)
+        await until(lambda: not leader_aria2.is_running(), "no aria2c outlives its node")
         assert {node.name: (await node.aria2c()).pid for node in others} == aria2_processes, "no aria2c was restarted"
 
         tasks = await cluster.finished(list(expected))
@@ -151,9 +151,7 @@ async def test_leader_killed_while_downloads_run(tmp_path: Path) -> None:
         [task] = await cluster.finished([back])
         await check_hash(cluster, task, extra.sha256)
         assert task["node_name"] == leader.name
-        await until(
-            lambda: not list((leader.downloads / ".ariacluster").glob("?" * 16 + "/*")), "no junk is left", timeout=10
-        )
+        await until(lambda: not list((leader.downloads / ".ariacluster").glob("?" * 16 + "/*")), "no junk is left")
 
 
 async def test_all_restarted_at_once(tmp_path: Path) -> None:
@@ -171,7 +169,7 @@ async def test_all_restarted_at_once(tmp_path: Path) -> None:
         async def half_done() -> bool:
             return all(30 < t["progress"] < 80 for t in await cluster.tasks(list(expected)))
 
-        await until(half_done, "each is half done", timeout=60)
+        await until(half_done, "each is half done")
         before = {t["id"]: t for t in await cluster.tasks([*expected, gone])}
         for node in cluster.nodes:
             node.process.kill()
@@ -205,7 +203,7 @@ async def test_killed_aria2c_is_restarted_and_resumes_the_same_attempt(tmp_path:
             [task] = await cluster.tasks([task_id])
             return bool(task["progress"] > 60)
 
-        await until(running, "more is done than may be fetched twice", timeout=30)
+        await until(running, "more is done than may be fetched twice")
         aria2 = await node.aria2c()
         aria2.kill()
         [task] = await cluster.finished([task_id])

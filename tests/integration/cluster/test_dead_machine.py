@@ -1,6 +1,5 @@
 """The only voter is gone: the owner recovers the cluster with `node rm`, and a stranger can't."""
 
-import asyncio
 import contextlib
 from pathlib import Path
 
@@ -10,10 +9,10 @@ import pytest
 from tests.integration.files.steps import ask, download, task_when, user_files
 from tests.support import locked, nodes
 from tests.support.cli import ariacluster, launch
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180), pytest.mark.own_access]
+pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
 
 async def test_rm_recovers_the_cluster_and_ends_a_waiting_watch(tmp_path: Path) -> None:
@@ -26,12 +25,12 @@ async def test_rm_recovers_the_cluster_and_ends_a_waiting_watch(tmp_path: Path) 
         await nas.kill()
         watch = await launch("add", "--watch", "--deliver-to", nas.name, web.url("/bytes/10/new"), url=url)
         assert watch.stdout is not None
-        while b"delivering" not in await asyncio.wait_for(watch.stdout.readuntil(), 60):
+        while b"delivering" not in await watch.stdout.readuntil():
             pass
 
         ran = await ariacluster("node", "rm", nas.name, "--deliver-to", laptop.name, "--yes", url=url)
         assert ran.code == 0 and "recovered" in ran.err and "only copy of lost" in ran.err, ran
-        output = await asyncio.wait_for(watch.communicate(), 60)
+        output = await watch.communicate()
         assert watch.returncode == 0, output
         assert (await ask(laptop, "GET", f"/tasks/{lost['id']}"))["node_name"] == nas.name
         await ask(laptop, "POST", f"/tasks/{lost['id']}/retry")
@@ -57,7 +56,7 @@ async def test_stranger_cannot_recover_a_laptop_that_has_slept_through_the_lock(
                 return bool((await laptop.get("/cluster"))[1].get("standalone"))
             return False
 
-        await until(works_alone, "the laptop works on its own", timeout=30)
+        await until(works_alone, "the laptop works on its own")
         before = await ask(laptop, "GET", "/cluster")
         assert before["mode"] == "open"
         status, body = await laptop.post("/cluster/recover", {"confirm": before["id"]})

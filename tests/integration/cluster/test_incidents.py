@@ -9,9 +9,9 @@ import pytest
 
 from tests.support import nodes
 from tests.support.nodes import Node
-from tests.support.processes import until
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 AN_HOUR_FAST = """
 import time
@@ -26,7 +26,7 @@ async def wait_for_event(node: Node, kind: str, text: str = "") -> dict[str, Any
     async def find() -> list[dict[str, Any]]:
         return [event for event in (await node.get(f"/history?kind={kind}"))[1] if text in event["text"]]
 
-    return dict((await until(find, f"{kind} is recorded", timeout=30))[0])
+    return dict((await until(find, f"{kind} is recorded"))[0])
 
 
 async def test_history_shows_incidents_and_survives_a_recovery(tmp_path: Path) -> None:
@@ -53,7 +53,7 @@ async def test_history_shows_incidents_and_survives_a_recovery(tmp_path: Path) -
         async def has_noticed() -> bool:
             return "majority lost" in await one.process.text()
 
-        await until(has_noticed, "node1 misses the others", timeout=30)
+        await until(has_noticed, "node1 misses the others")
         assert (await one.get(f"/tasks/{'f' * 16}"))[0] == 503
         assert await one.recover() == 200
 

@@ -10,7 +10,7 @@ import pytest
 from tests.support import locked
 from tests.support.cli import ariacluster, launch
 from tests.support.nodes import Node
-from tests.support.processes import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
@@ -61,7 +61,7 @@ async def test_invitation_works_on_a_running_node_a_removed_one_and_without_one(
             async def keeps_running() -> bool:
                 return "pi" in await online()
 
-            await until(keeps_running, "the new node is online", timeout=30)
+            await until(keeps_running, "the new node is online")
         finally:
             new.terminate()
             await new.communicate()

@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from tests.support.waiting import guard
+
 pytestmark = pytest.mark.integration
 
 NODE = """
@@ -97,7 +99,7 @@ class Host(NamedTuple):
         return ["nsenter", f"--target={self.pid}", *user, *what, "--"]
 
     def do(self, line: str) -> None:
-        subprocess.run(self.command(*line.split()), check=True, capture_output=True, text=True, timeout=20)
+        subprocess.run(self.command(*line.split()), check=True, capture_output=True, text=True, timeout=guard())
 
     def ipv6(self, interface: str) -> list[str]:
         known = subprocess.run(

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.nodes import Cluster, Node, cluster
-from tests.support.processes import until
+from tests.support.waiting import until
 
 
 async def roles(node: Node) -> dict[str, str]:
@@ -15,7 +15,7 @@ async def roles(node: Node) -> dict[str, str]:
     return {one["name"]: one["role"] for one in nodes}
 
 
-async def voting(made: Cluster, names: str, *, timeout: float = 30.0) -> None:
+async def voting(made: Cluster, names: str) -> None:
     """Wait until every running node reports exactly these nodes (by number) as voters or leader."""
     wanted = sorted(f"node{number}" for number in names)
 
@@ -23,7 +23,7 @@ async def voting(made: Cluster, names: str, *, timeout: float = 30.0) -> None:
         known = [await roles(node) for node in made.living()]
         return all(sorted(name for name, role in one.items() if role != "learner") == wanted for one in known)
 
-    await until(agreed, f"{wanted} vote", timeout=timeout)
+    await until(agreed, f"{wanted} vote")
 
 
 async def another(made: Cluster, work: Path, number: int) -> Node:
@@ -66,7 +66,7 @@ async def test_learner_replaces_a_removed_dead_voter(tmp_path: Path) -> None:
             _, node = await leader.get(f"/nodes/{dead.name}")
             return bool(node["status"] == "offline")
 
-        await until(offline, f"{dead.name} is offline", timeout=20)
+        await until(offline, f"{dead.name} is offline")
         status, text = await is_removed(leader, dead.name)
         assert (status, dead.name in text["message"]) == (200, True)
         await voting(made, "1234".replace(dead.name[-1], ""))
@@ -88,7 +88,7 @@ async def test_removed_leader_transfers_leadership(tmp_path: Path) -> None:
             known = [await roles(node) for node in left]
             return all(sorted(one.values()) == ["leader", "learner"] and old.name not in one for one in known)
 
-        await until(gone, "two are left, and one of them leads", timeout=20)
+        await until(gone, "two are left, and one of them leads")
 
 
 async def test_node_with_a_lost_log_rejoins_only_as_a_new_node(tmp_path: Path) -> None:

@@ -12,15 +12,16 @@ import pytest
 from tests.support import nodes
 from tests.support.nodes import Node
 from tests.support.servers import origin
+from tests.support.waiting import guard
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 Answer = tuple[int, Any]
 
 
 async def first_answer(ask: Callable[[], Awaitable[Answer]]) -> Answer:
     """Ask as early as possible, and again while the node says that it is unavailable."""
-    async with asyncio.timeout(90):
+    async with asyncio.timeout(guard(90)):
         while True:
             with suppress(aiohttp.ClientError):
                 if (answer := await ask())[0] < 500:
@@ -74,7 +75,7 @@ async def test_starting_node_decides_with_the_current_state(tmp_path: Path) -> N
         async def is_alone() -> bool:
             return (await late.get("/readyz"))[0] == 503
 
-        await late.process.wait_until(is_alone, "the node misses the others", timeout=30)
+        await late.process.wait_until(is_alone, "the node misses the others")
         refused = await asyncio.gather(
             late.post(f"/tasks/{paused}/share", {}),
             late.get(f"/tasks/{paused}/archive"),

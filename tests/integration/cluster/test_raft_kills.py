@@ -24,6 +24,7 @@ from tests.support.fakes.site import identity_of
 from tests.support.ports import free_ports
 from tests.support.raft.certificates import certificates_of
 from tests.support.raft.node import Line, NoResponse, Refused, Row, Setup, chained
+from tests.support.waiting import guard, until
 
 ROUNDS = int(os.environ.get("RAFT_ROUNDS", "40"))
 SEED = int(os.environ.get("RAFT_SEED") or random.SystemRandom().randrange(2**32))
@@ -36,8 +37,6 @@ WORKERS = 16
 HEAL_EVERY = 5
 """Rounds after which all nodes are restored and must make progress."""
 
-WITHIN_S = 40.0
-"""Timeout for steps that take a second or two on an idle machine."""
 
 log = structlog.get_logger()
 
@@ -116,7 +115,7 @@ class Five:
         else:
             process.signal(SIGTERM)
             process.resume()
-        code = await process.wait(timeout=WITHIN_S)
+        code = await process.wait()
         expected = (-SIGKILL,) if kill else (0, -SIGTERM)  # the latter if it was still starting
         assert code in expected, f"{process.name} exited with {code}\n{(await process.text())[-3000:]}"
 
@@ -260,7 +259,7 @@ class Play:
         def all_did() -> bool:
             return all(self.truth.least.get(worker, 0) > before.get(worker, 0) + 1 for worker in workers())
 
-        await processes.until(all_did, "progress after healing", timeout=WITHIN_S)
+        await until(all_did, "progress after healing")
 
     async def _fault(self) -> None:
         """Inject a fault into some or all nodes, then let most of them recover."""
@@ -336,7 +335,7 @@ async def test_five_nodes_stay_consistent_under_random_faults(tmp_path: Path) ->
             players += [group.create_task(play.change_voters())]
             await play.faults()
             play.is_over.set()
-            await asyncio.wait_for(asyncio.gather(*players), WITHIN_S)
+            await asyncio.gather(*players)
         tables = [await table_of(member) for member in five.members]
     log.info("confirmed", commands=truth.confirmed, repeats=truth.repeats, reads=truth.reads)
     ids = [text for _, text in tables[0]]
@@ -351,7 +350,7 @@ async def test_five_nodes_stay_consistent_under_random_faults(tmp_path: Path) ->
 
 async def table_of(member: Member) -> list[Row]:
     """Return the state after a linearizable read."""
-    line, deadline = Line(member.control), asyncio.get_running_loop().time() + WITHIN_S
+    line, deadline = Line(member.control), asyncio.get_running_loop().time() + guard()
     try:
         while True:
             try:

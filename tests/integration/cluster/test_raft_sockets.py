@@ -22,13 +22,7 @@ from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
 from ariacluster_node.raft.transport.sockets import Sockets
 from tests.support.raft.certificates import certificates_of, tls_of
-
-
-async def until(condition: Callable[[], bool], *, within: float = 10.0) -> None:
-    deadline = time.monotonic() + within
-    while not condition():
-        assert time.monotonic() < deadline, "it did not happen in time"
-        await asyncio.sleep(0.005)
+from tests.support.waiting import until
 
 
 class Node:
@@ -165,7 +159,7 @@ async def test_killed_node_reconnects_on_the_same_port(start: Start, killed: str
     assert other.links.connected == frozenset()
     new = await start(killed, port=old.port)
     introduce(new, other)
-    await until(lambda: bool(new.links.connected and other.links.connected), within=4)
+    await until(lambda: bool(new.links.connected and other.links.connected), timeout=4)
     await check(new, other)
 
 
@@ -174,7 +168,7 @@ async def test_removed_member_is_disconnected_at_once(start: Start, removed: str
     _, b, _ = await linked(start, "a", "b", "c")
     remaining = {"a", "c"} - {removed}
     await asyncio.to_thread(b.tls.trust, certificates_of(remaining))
-    await until(lambda: b.links.connected == remaining, within=1)
+    await until(lambda: b.links.connected == remaining, timeout=1)
     assert (b.ups, b.downs) == (2, 1)
 
 
@@ -212,7 +206,7 @@ async def test_peer_may_start_later(start: Start) -> None:
     a.links.want({"b"})
     await asyncio.sleep(0)
     b = await start("b", port=port)
-    await until(lambda: a.links.connected == {"b"}, within=4)
+    await until(lambda: a.links.connected == {"b"}, timeout=4)
     await until(lambda: b.links.connected == {"a"})
 
 
@@ -346,7 +340,7 @@ async def test_peer_that_does_not_read_is_disconnected(start: Start) -> None:
         if not a.links.send("b", message):
             break
         a.links.flush()
-    await until(lambda: a.downs == 1, within=1)
+    await until(lambda: a.downs == 1, timeout=1)
 
 
 async def test_listener_survives_running_out_of_file_descriptors(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -380,7 +374,7 @@ async def test_callback_exception_reaches_the_loop(start: Start, error: Exceptio
     await until(lambda: seen == [error])
     await until(lambda: a.downs == 1)  # and the connection closes
     b.on_message = lambda peer, message: None
-    await until(lambda: a.links.connected == {"b"} and b.links.connected == {"a"}, within=4)
+    await until(lambda: a.links.connected == {"b"} and b.links.connected == {"a"}, timeout=4)
 
 
 async def test_listener_failure_is_reported(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:

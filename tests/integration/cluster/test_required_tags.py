@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from tests.support import nodes
-from tests.support.processes import until
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 SIZE = 6_000_000
 
@@ -27,10 +27,10 @@ async def test_download_follows_its_tag_from_node_to_node_without_a_restart(tmp_
         [waiting] = await cluster.tasks([added["id"]])
         assert "`ariacluster node set NODE --tag vpn=yes`" in waiting["reason"]
         await one.call("PATCH", f"/nodes/{two.name}", {"tags": {"vpn": "yes"}})
-        await until(lambda: task_is("downloading", progress=40), "it runs on the node with the tag", timeout=30)
+        await until(lambda: task_is("downloading", progress=40), "it runs on the node with the tag")
 
         await one.call("PATCH", f"/nodes/{two.name}", {"tags": {"vpn": None}})
-        await until(lambda: task_is("pending"), "it has left the node without the tag", timeout=20)
+        await until(lambda: task_is("pending"), "it has left the node without the tag")
 
         origin.throttle(path, None)
         await two.call("PATCH", f"/nodes/{one.name}", {"tags": {"vpn": "yes"}})
@@ -57,7 +57,7 @@ async def test_download_leaves_a_node_that_restarts_without_its_tag(tmp_path: Pa
         async def half_done() -> bool:
             return all(task["progress"] > 40 for task in await cluster.tasks(ids))
 
-        await until(half_done, "they are half done", timeout=30)
+        await until(half_done, "they are half done")
         await two.kill()
         before = origin.requests.copy()
         await two.start("--no-mdns")
@@ -66,7 +66,7 @@ async def test_download_leaves_a_node_that_restarts_without_its_tag(tmp_path: Pa
         async def taken_back() -> bool:
             return all(task["status"] == "pending" for task in await cluster.tasks(ids, by=one))
 
-        await until(taken_back, "no node is eligible", timeout=20)
+        await until(taken_back, "no node is eligible")
         for task in await cluster.tasks(ids):
             assert task["reason"].startswith("No node has the tag vpn=yes.")
         assert origin.requests == before, "the node without the tag asked the server"

@@ -10,10 +10,10 @@ from tests.integration.files.steps import LARGE, add, ask, completed, download, 
 from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180), pytest.mark.own_access]
+pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
 
 async def run(node: Node, *words: str) -> str:
@@ -50,7 +50,7 @@ async def test_reset_node_keeps_its_downloads_and_says_when_it_is_removed(tmp_pa
             return "was removed" in str((await ask(laptop, "GET", "/status"))["problems"])
 
         await run(nas, "node", "rm", laptop.name, "--force", "--yes", "--deliver-to", laptop.name)
-        await until(says_so, "the node knows that it was removed", timeout=30)
+        await until(says_so, "the node knows that it was removed")
         for command in (["status"], ["doctor", "--port", str(laptop.port)]):
             assert "This node was removed" in (await ariacluster(*command, url=f"http://{laptop.address}")).out
         assert "offline" not in await run(laptop, "status")
@@ -70,7 +70,7 @@ async def test_node_that_is_removed_before_its_reset_leaves_no_partial_file(tmp_
         await asyncio.to_thread(shutil.rmtree, laptop.data)
         await laptop.start("--no-mdns", "--join", nas.address)
         await completed(nas, half)
-        await until(lambda: not partial.exists(), "the old partial file is deleted", timeout=30)
+        await until(lambda: not partial.exists(), "the old partial file is deleted")
 
 
 async def test_backup_on_another_machine_runs_the_tasks_of_the_lost_one(tmp_path: Path) -> None:
@@ -86,7 +86,7 @@ async def test_backup_on_another_machine_runs_the_tasks_of_the_lost_one(tmp_path
         cluster.nodes.append(spare := Node("spare", tmp_path, nas.cluster))
         await asyncio.to_thread(shutil.copytree, nas.data, spare.data)
         await spare.start("--no-mdns", "--node-timeout", "33")
-        await until(lambda: "spare" in (spare.data / "running.json").read_text(), "it serves", timeout=30)
+        await until(lambda: "spare" in (spare.data / "running.json").read_text(), "it serves")
         await run(spare, "cluster", "recover", "--yes")
         await ask(spare, "POST", f"/tasks/{pinned['id']}/resume")
         await completed(spare, pinned)

@@ -8,10 +8,10 @@ import pytest
 
 from tests.support import nodes
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 SIZE = 60_000_000
 FILE = f"/bytes/{SIZE}/film.mkv"
@@ -22,7 +22,7 @@ async def wait_for_bytes(cluster: Cluster, task_id: str, count: int, *, attempt:
         tasks = await cluster.tasks([task_id])
         return [task for task in tasks if task["attempt"] >= attempt and task["completed_bytes"] >= count]
 
-    return dict((await until(find, f"attempt {attempt} has {count} bytes", timeout=60))[0])
+    return dict((await until(find, f"attempt {attempt} has {count} bytes"))[0])
 
 
 @pytest.mark.smoke
@@ -58,7 +58,7 @@ async def test_higher_priority_starts_before_tasks_that_are_queued_on_the_node(t
         busy = await add("/bytes/2000000/busy", "normal")
         await wait_for_bytes(cluster, busy, 1)
         low = [await add(f"/bytes/1000/low{number}", "low") for number in range(6)]
-        await until(lambda: is_queued(low[1]), "the node has tasks of low priority", timeout=30)
+        await until(lambda: is_queued(low[1]), "the node has tasks of low priority")
         await node.call("PATCH", f"/tasks/{low[1]}", {"priority": "high"})
         urgent = [await add(f"/bytes/1000/urgent{number}", "urgent") for number in range(count)]
         await wait_for_bytes(cluster, busy, (await cluster.tasks([busy]))[0]["completed_bytes"] + 50_000)

@@ -11,12 +11,12 @@ import aiohttp
 import pytest
 
 from tests.integration.files.steps import delete, gone, rot, stored_on
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import origin, torrent
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 SIZE = 6_000_000
 SLOW = {"rate": 200_000}
@@ -38,7 +38,7 @@ async def shown(node: Node, task_id: str, status: str, *, min_bytes: int = 0) ->
             return None
         return task if answer == 200 and task["status"] == status and task["completed_bytes"] >= min_bytes else None
 
-    task = await node.process.wait_until(has_state, f"{node.name} shows {task_id} as {status}", timeout=40)
+    task = await node.process.wait_until(has_state, f"{node.name} shows {task_id} as {status}")
     return dict(task or {})
 
 
@@ -58,7 +58,7 @@ async def synced(node: Node) -> None:
         cluster = (await node.get("/cluster"))[1]
         return bool(cluster["leader"]) and not cluster["standalone"] and not cluster["unsynced_tasks"]
 
-    await node.process.wait_until(is_synced, f"{node.name} has handed its changes over", timeout=40)
+    await node.process.wait_until(is_synced, f"{node.name} has handed its changes over")
 
 
 async def test_node_without_leader_downloads_and_hands_over_with_the_bytes(tmp_path: Path) -> None:
@@ -98,7 +98,7 @@ async def test_node_without_leader_downloads_and_hands_over_with_the_bytes(tmp_p
         await shown(alone, removed, "completed")
         assert (await alone.call("DELETE", f"/tasks/{removed}?data=true"))[0] == 200
         assert (await alone.get(f"/tasks/{removed}"))[0] == 404
-        await processes.until(lambda: not (alone.downloads / "removed").exists(), "its file is deleted")
+        await until(lambda: not (alone.downloads / "removed").exists(), "its file is deleted")
         for status, refusal in await asyncio.gather(
             alone.post(f"/tasks/{foreign}/resume"),
             alone.call("DELETE", f"/tasks/{foreign}"),
@@ -109,7 +109,7 @@ async def test_node_without_leader_downloads_and_hands_over_with_the_bytes(tmp_p
         await shown(alone, running, "downloading", min_bytes=1_500_000)
         await alone.kill()
         await alone.start("--no-mdns")
-        await alone.process.wait_until(lambda: is_alive(alone), "it serves", timeout=30)
+        await alone.process.wait_until(lambda: is_alive(alone), "it serves")
         early = await add(alone, server.url("/bytes/10/early"), 202, headers=["Authorization: Bearer secret"])
         await shown(alone, running, "downloading", min_bytes=1_500_000)
         assert (await rpc(alone, "tellStatus", paused))["result"]["status"] == "paused"
@@ -233,7 +233,7 @@ async def test_leader_finds_a_member_without_a_vote_that_has_recovered_the_clust
         async def has_recovered() -> bool:
             return await laptop.recover() == 200
 
-        await until(has_recovered, "the recovery", timeout=30)
+        await until(has_recovered, "the recovery")
         nas.process.resume()
         await cluster.whole()
         await shown(nas, on_trip, "paused")

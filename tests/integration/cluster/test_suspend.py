@@ -8,9 +8,9 @@ import pytest
 
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.logind import watch_sleep
-from tests.support import processes
 from tests.support.nodes import Node
 from tests.support.servers import logind as stand_in
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, stand_in.needed]
 
@@ -38,9 +38,9 @@ async def test_only_logind_announces_a_suspend(tmp_path: Path, monkeypatch: pyte
             await logind.announce(sleeps=False)
             await logind.grant_lock()
             with pytest.raises(TimeoutError):
-                await processes.until(lambda: len(seen) > 2, "a second suspend", timeout=0.2)
+                await until(lambda: len(seen) > 2, "a second suspend", timeout=0.2)
             assert seen == [("sleep", True), ("wake", False)]
-        await processes.until(lambda: not logind.is_locked, "the lock ends with the node")
+        await until(lambda: not logind.is_locked, "the lock ends with the node")
 
 
 async def test_slow_answer_of_logind_is_not_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,10 +70,10 @@ async def test_node_hands_over_its_vote_before_a_suspend_and_gets_it_back(tmp_pa
         try:
             await logind.grant_lock()
             await asyncio.gather(desktop.ready(), laptop.ready())
-            await processes.until(desktop_votes, "the desktop has the vote")
+            await until(desktop_votes, "the desktop has the vote")
             async with desktop.keep_busy():  # aria2c must not inherit the lock
                 await logind.announce(sleeps=True)
-                await processes.until(lambda: not logind.is_locked, "the desktop may sleep", timeout=5)
+                await until(lambda: not logind.is_locked, "the desktop may sleep", timeout=5)
                 psutil.Process(desktop.process.pid).suspend()
                 try:
                     assert (await laptop.call("PATCH", "/settings", {"max_attempts": 7}))[0] == 200
@@ -82,6 +82,6 @@ async def test_node_hands_over_its_vote_before_a_suspend_and_gets_it_back(tmp_pa
                     psutil.Process(desktop.process.pid).resume()
                 await logind.announce(sleeps=False)
                 await logind.grant_lock()
-                await processes.until(desktop_votes, "the desktop has the vote again")
+                await until(desktop_votes, "the desktop has the vote again")
         finally:
             await asyncio.gather(desktop.stop(), laptop.stop())

@@ -8,9 +8,9 @@ import pytest
 
 from tests.support import nodes
 from tests.support.nodes import Node
-from tests.support.processes import until
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 NEXT = (sys.executable, "-m", "tests.support.next_version")
 
@@ -58,13 +58,13 @@ async def test_mixed_versions_use_only_commands_that_both_support(tmp_path: Path
         async def understood() -> bool:
             return (await shout(new, 50_000))[0] == 200
 
-        await until(understood, "the new command is understood", timeout=10)
+        await until(understood, "the new command is understood")
         for node in pair.nodes:
 
             async def is_limited(node: Node = node) -> bool:
                 return await limits(node) == {old.name: 0, new.name: 50_000}
 
-            await until(is_limited, f"{node.name} has applied it", timeout=10)
+            await until(is_limited, f"{node.name} has applied it")
 
         late = Node("late", tmp_path, old.cluster)
         await late.start("--no-mdns", "--join", old.address)
@@ -73,6 +73,6 @@ async def test_mixed_versions_use_only_commands_that_both_support(tmp_path: Path
             return "on late is too old" in await late.process.text()
 
         try:
-            await until(refused, "a node of the older version is refused", timeout=20)
+            await until(refused, "a node of the older version is refused")
         finally:
             await late.stop()

@@ -12,6 +12,7 @@ from ariacluster_node.aria2.binary import locate
 from tests.support import nodes, processes
 from tests.support.servers.origin import EXPIRED, serving
 from tests.support.servers.torrent import Bencodable, bencode
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -37,7 +38,7 @@ async def run_aria2c(folder: Path, *sources: str | Path) -> None:
     program = await locate()
     command: list[str | Path] = [program.path, "--no-conf", "--force-sequential", "-j20", "-d", folder]
     async with processes.running([*command, *sources], folder.parent / "logs") as aria2c:
-        assert await aria2c.wait(timeout=60) == 0
+        assert await aria2c.wait() == 0
 
 
 @pytest.mark.slow
@@ -49,7 +50,7 @@ async def test_servers_that_expect_the_requests_of_plain_aria2c(tmp_path: Path) 
         urls = {name: origin.url(f"/bytes/5000000/{name}", rate=1_000_000, **more) for name, more in SERVERS.items()}
         ids = [(await node.post("/tasks", {"url": url}))[1]["id"] for url in urls.values()]
         await run_aria2c(tmp_path / "plain", *(f"{url}&plain" for url in urls.values()))
-        await cluster.finished(ids, timeout=60)
+        await cluster.finished(ids)
 
     for folder in (tmp_path / "plain", node.downloads):
         files = {path.name: path.read_bytes() for path in folder.glob("*-*") if path.is_file()}
@@ -64,7 +65,7 @@ async def test_file_that_is_replaced_during_the_download_is_not_mixed(tmp_path: 
         _, task = await cluster.nodes[0].post(
             "/tasks", {"url": origin.url("/disk.iso", rate=50_000), "max_attempts": 1}
         )
-        await processes.until(lambda: origin.requests["/disk.iso"] > 1, "the node has opened more connections")
+        await until(lambda: origin.requests["/disk.iso"] > 1, "the node has opened more connections")
         origin.throttle("/disk.iso", None)
         [done] = await cluster.finished([task["id"]])
         assert set((await asyncio.to_thread(cluster.path(done).read_bytes)).split()) == {b"new"}
@@ -82,7 +83,7 @@ async def test_server_that_prepares_a_one_time_link_slowly(tmp_path: Path) -> No
     """Plain aria2c waits a minute for a response."""
     async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
         _, task = await cluster.nodes[0].post("/tasks", {"url": origin.url("/bytes/1000/export", delay=22, quota=1)})
-        [done] = await cluster.finished([task["id"]], timeout=60)
+        [done] = await cluster.finished([task["id"]])
         assert (done["status"], done["attempt"]) == ("completed", 1)
 
 
@@ -126,7 +127,7 @@ async def test_mirrors_get_cookies_only_if_their_redirects_need_them(tmp_path: P
         }.items():
             document = document_of(kind, name, url, origin.body(url))
             _, task = await node.post("/tasks", {kind: base64.b64encode(document).decode()})
-            [done] = await cluster.finished([task["id"]], timeout=30)
+            [done] = await cluster.finished([task["id"]])
             assert (done["status"], done["attempt"]) == ("completed", 1), done
         assert not any("Cookie" in headers for headers in origin.seen["/bytes/1000/other"])
         assert not any("c0=" in headers.get("Cookie", "") for headers in origin.seen["/bytes/1000/strict"])

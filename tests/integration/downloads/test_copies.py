@@ -12,10 +12,10 @@ from ariacluster_node.peers.status_report import OFFLINE_AFTER_S
 from tests.integration.downloads.test_files import fetch
 from tests.support import nodes
 from tests.support.cli import ariacluster
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 SIZE = 12_000_000
 BIG = f"/bytes/{SIZE}/big.bin"
@@ -35,7 +35,7 @@ async def stored_on(task: Any, *holders: nodes.Node) -> Any:
         online = {place["node"]["name"] for place in found.get("locations", ()) if place["online"]}
         return found if online == {node.name for node in holders} else None
 
-    return await until(arrived, f"{task['name']} is on {[node.name for node in holders]}", timeout=60)
+    return await until(arrived, f"{task['name']} is on {[node.name for node in holders]}")
 
 
 @pytest.mark.smoke
@@ -49,7 +49,7 @@ async def test_file_is_downloaded_once_for_all_nodes(tmp_path: Path) -> None:
             [found] = (await first.get("/tasks"))[1]
             return [0 < one["completed_bytes"] < SIZE for one in (found, *found["transfers"])] == [True] * 3
 
-        await until(is_spreading, "the copies follow the download", timeout=30)
+        await until(is_spreading, "the copies follow the download")
         web.throttle(BIG, None)
         task = await stored_on(task, *cluster.nodes)
         assert all((node.downloads / "big.bin").read_bytes() == web.body(BIG) for node in cluster.nodes)
@@ -96,11 +96,9 @@ async def test_files_of_lost_node_are_replaced_and_deleted_when_it_returns(tmp_p
         assert (await third.call("DELETE", f"/nodes/{first.name}"))[0] == 200
         assert (await third.get(f"/tasks/{alone['id']}"))[1]["reason_code"] == "file_error.holder_removed"
         assert (await third.post(f"/tasks/{alone['id']}/retry"))[0] == 200
-        await until(
-            lambda: any((node.downloads / "alone").exists() for node in (second, third)), "the file is back", timeout=30
-        )
+        await until(lambda: any((node.downloads / "alone").exists() for node in (second, third)), "the file is back")
         await first.start("--no-mdns")
-        await until(lambda: not list(tmp_path.glob("*/downloads/f*")), "all copies are deleted", timeout=60)
+        await until(lambda: not list(tmp_path.glob("*/downloads/f*")), "all copies are deleted")
 
 
 async def test_file_in_shared_folder_is_there_for_all_nodes(tmp_path: Path) -> None:
@@ -149,4 +147,4 @@ async def test_files_of_a_node_that_returns_without_a_leader_are_read(tmp_path: 
         async def is_read() -> bool:
             return (await fetch(reader, path))[::2] == (200, b"content")
 
-        await until(is_read, "the file is read", timeout=60)
+        await until(is_read, "the file is read")

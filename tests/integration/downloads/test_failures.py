@@ -13,12 +13,13 @@ import aria2c
 import psutil
 import pytest
 
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Node
 from tests.support.servers import nginx
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 
 async def refused(node: Node, *arguments: str, env: dict[str, str] | None = None, code: int = 1) -> str:
@@ -27,7 +28,7 @@ async def refused(node: Node, *arguments: str, env: dict[str, str] | None = None
     Exit code 2 tells a supervisor not to restart the node.
     """
     await node.start("--no-mdns", *arguments, env=env)
-    assert await node.process.wait(timeout=20) == code
+    assert await node.process.wait() == code
     text = await node.process.text()
     assert "Traceback" not in text
     errors = [line for line in text.splitlines() if line.startswith("error: ")]
@@ -154,10 +155,10 @@ async def test_task_failures_have_code_and_message(tmp_path: Path) -> None:
             [task] = await cluster.tasks([wanted["id"]])
             return task if len(task["failures"]) > 1 else None
 
-        waiting = await processes.until(tried_again, "the retry follows Retry-After", timeout=30)
+        waiting = await until(tried_again, "the retry follows Retry-After")
         assert waiting["status"] != "failed", waiting
         assert {failure["kind"] for failure in waiting["failures"]} == {"throttled"}
-        for task in await cluster.finished(list(ids), timeout=60):
+        for task in await cluster.finished(list(ids)):
             attempts, code, sentence = cases[ids[task["id"]]]
             assert task["status"] == "failed", task
             assert len(task["failures"]) == attempts, (task["url"], task["failures"])
@@ -205,7 +206,7 @@ async def test_no_space_left(tmp_path: Path) -> None:
             async def half_way() -> bool:
                 return bool((await node.get(path))[1]["completed_bytes"] > SIZE // 4)
 
-            await processes.until(half_way, "a part of it is there", timeout=20)
+            await until(half_way, "a part of it is there")
             filler = small / "somebody-elses"
             await asyncio.to_thread(fill, filler, 36_000_000)
 
@@ -213,7 +214,7 @@ async def test_no_space_left(tmp_path: Path) -> None:
                 _, now = await node.get(path)
                 return now if "disk" in now["reason"] and "Delete some files" in now["reason"] else None
 
-            now = await processes.until(waits, "it says why it waits", timeout=20)
+            now = await until(waits, "it says why it waits")
             assert now["status"] in ("queued", "downloading"), "its data is here, and there is no other node"
             assert now["failures"] == [], "aria2 never ran out of space"
             _, status = await node.get("/status")
@@ -266,7 +267,7 @@ async def running(cluster: nodes.Cluster, task_id: str) -> dict[str, Any]:
         [task] = await cluster.tasks([task_id])
         return task if task["status"] == "downloading" and task["completed_bytes"] > 5_000_000 else None
 
-    found: dict[str, Any] = await processes.until(has_a_part, "a part of it is there", timeout=20)
+    found: dict[str, Any] = await until(has_a_part, "a part of it is there")
     return found
 
 
@@ -282,7 +283,7 @@ async def test_task_waits_with_a_reason_if_the_disk_is_full(tmp_path: Path) -> N
                 _, now = await node.get(f"/tasks/{task['id']}")
                 return now if "free" in now["reason"] else None
 
-            now = await processes.until(known, "the task says why it waits")
+            now = await until(known, "the task says why it waits")
             assert now["status"] == "pending"
             assert "alone takes no downloads: The disk has only" in now["reason"]
         finally:
@@ -303,7 +304,7 @@ async def test_node_exits_with_the_reason_if_its_log_is_not_writable(node: Node)
             await node.post("/tasks", {"url": f"http://127.0.0.1:9/{'x' * 2000}"})
         return not node.process.running
 
-    await processes.until(ended, "the node ends", timeout=40)
+    await until(ended, "the node ends")
     assert await node.process.wait() == 1
     last = [line for line in (await node.process.text()).splitlines() if line.strip()][-1]
     assert "node failed" in last, last

@@ -7,7 +7,7 @@ import pytest
 from tests.support import nodes
 from tests.support.servers.origin import serving
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 HEADERS = {
     'attachment; filename="文件 résumé.pdf"': "文件 résumé.pdf",
@@ -38,7 +38,7 @@ async def test_files_are_named_as_by_browsers(tmp_path: Path) -> None:
             status, task = await cluster.nodes[0].post("/tasks", {"url": url})
             assert status == 201, task
             ids.append(task["id"])
-        done = await cluster.finished(ids, timeout=60)
+        done = await cluster.finished(ids)
         names = {task["url"]: (task["error_message"] or task["files"][0]["path"]) for task in done}
         assert names == expected
         assert {path.name for path in cluster.nodes[0].downloads.iterdir() if path.name[0] != "."} == set(

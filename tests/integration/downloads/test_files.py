@@ -14,12 +14,13 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.folders import content_of
 from tests.support.servers import nginx, origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 CONTENT = bytes(range(256)) * 4096 + b"end"
 NAME = 'Bücher "1" – 本 100%.txt'
@@ -127,10 +128,10 @@ async def test_copy_and_move_files_to_other_nodes(tmp_path: Path) -> None:
 
         status, copy = await third.post(f"/tasks/{task['id']}/copy", {"node": second.name})
         assert (status, copy["id"]) == (200, task["id"]), copy
-        await processes.until(lambda: albums() == [True, True, False], "the files are copied", timeout=20)
+        await until(lambda: albums() == [True, True, False], "the files are copied")
         status, move = await second.post(f"/tasks/{task['id']}/move", {"node": third.name})
         assert status == 200, move
-        await processes.until(lambda: albums() == [False, True, True], "the files have moved", timeout=20)
+        await until(lambda: albums() == [False, True, True], "the files have moved")
         assert (await fetch(first, f"/tasks/{task['id']}/files/2"))[::2] == (200, CONTENT + b"2")
 
 
@@ -147,7 +148,7 @@ async def test_read_file_while_it_downloads(tmp_path: Path) -> None:
             _, listed = await cluster.nodes[0].get(f"/tasks/{task['id']}/files")
             return listed if listed.get("files") else {}
 
-        listed = await processes.until(started, "the file is listed")
+        listed = await until(started, "the file is listed")
         assert listed["files"][0]["available"] < len(content) == listed["files"][0]["length"]
         bodies = await asyncio.gather(*(fetch(node, f"/tasks/{task['id']}/files/1") for node in cluster.nodes))
         assert [(status, body == content) for status, _, body in bodies] == [(200, True)] * 2
@@ -176,7 +177,7 @@ async def test_files_of_offline_node_are_deleted(tmp_path: Path) -> None:
             known = [(await node.get(f"/nodes/{holder.name}"))[1]["status"] for node in others]
             return known == ["offline"] * 2
 
-        await processes.until(is_offline, "the node is offline", timeout=30)
+        await until(is_offline, "the node is offline")
         assert not (await others[0].get(f"/tasks/{tasks[0]}/files"))[1]["online"]
         status, body = await others[0].get(f"/tasks/{tasks[0]}/files/1")
         assert (status, body["code"]) == (503, "unavailable")
@@ -188,7 +189,7 @@ async def test_files_of_offline_node_are_deleted(tmp_path: Path) -> None:
         )
         assert (folder / "isos" / "a.iso").exists()
         await holder.start()
-        await processes.until(lambda: not (folder / "isos" / "a.iso").exists(), "the file is deleted", timeout=30)
+        await until(lambda: not (folder / "isos" / "a.iso").exists(), "the file is deleted")
         assert (folder / "isos" / "b.iso").read_bytes() == CONTENT
 
 

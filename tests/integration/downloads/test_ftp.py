@@ -14,12 +14,12 @@ import pytest_asyncio
 from ariacluster.domain.metalink import V4
 from tests.support import nodes
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers import ftp
 from tests.support.servers.proxies import Proxy
 from tests.support.servers.scripted import listening
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 OLD, NEW = (random.Random(seed).randbytes(3 << 20) for seed in (1, 2))
 
@@ -38,7 +38,7 @@ async def add(cluster: Cluster, **fields: Any) -> str:
 
 
 async def has_content(cluster: Cluster, task_id: str, content: bytes) -> bool:
-    [task] = await cluster.finished([task_id], timeout=40)
+    [task] = await cluster.finished([task_id])
     assert task["status"] == "completed", task["failures"]
     return await asyncio.to_thread(cluster.path(task).read_bytes) == content
 
@@ -47,7 +47,7 @@ async def wait_for(cluster: Cluster, task_id: str, field: str, least: int) -> di
     async def reached() -> list[dict[str, Any]]:
         return [task for task in await cluster.tasks([task_id]) if task[field] >= least]
 
-    return dict((await until(reached, f"{field} is {least}", timeout=30))[0])
+    return dict((await until(reached, f"{field} is {least}"))[0])
 
 
 async def test_failed_transfer_of_unknown_size_is_not_completed(cluster: Cluster) -> None:

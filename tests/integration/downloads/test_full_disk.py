@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from tests.integration.files.steps import PATIENCE_S, ask, delete, download, gone, mounted, read
+from tests.integration.files.steps import ask, delete, download, gone, mounted, read
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
 _FILLERS = itertools.count()
 
@@ -85,7 +85,7 @@ async def test_node_restarts_on_a_full_disk_and_deletes_files(tmp_path: Path, la
         async def has_no_problem() -> bool:
             return not (await ask(node, "GET", "/status"))["problems"]
 
-        await until(has_no_problem, "the node has room again", timeout=PATIENCE_S)
+        await until(has_no_problem, "the node has room again")
         await download(node, origin.url("/bytes/1000/small.bin"))
 
 
@@ -101,13 +101,13 @@ async def test_node_without_its_reserve_refuses_changes_and_goes_on_later(tmp_pa
             problems = (await ask(node, "GET", "/status"))["problems"]
             return any(problem.startswith("nas ") and "data folder" in problem for problem in problems)
 
-        await until(names_the_node, "the status names the node", timeout=PATIENCE_S)
+        await until(names_the_node, "the status names the node")
         await asyncio.to_thread(empty, node.data.parent)
 
         async def accepts_changes() -> bool:
             return (await node.call("PATCH", "/settings", {"slots": 2}))[0] == 200
 
-        await until(accepts_changes, "the node accepts changes", timeout=PATIENCE_S)
+        await until(accepts_changes, "the node accepts changes")
         second = await download(node, origin.url("/bytes/1000/second.bin"))
         await node.kill()
         await node.start("--no-mdns")

@@ -13,10 +13,10 @@ from tests.integration.files import steps
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers import origin, torrent
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 SIZE = 3_000_000
 FILE = f"/bytes/{SIZE}/disc.iso"
@@ -43,7 +43,7 @@ async def start_and_pause(cluster: Cluster, url: str, **fields: Any) -> str:
     async def has_begun() -> bool:
         return bool((await node.get(f"/tasks/{task['id']}"))[1]["completed_bytes"] > 100_000)
 
-    await until(has_begun, "the content is being downloaded", timeout=30)
+    await until(has_begun, "the content is being downloaded")
     assert (await node.post(f"/tasks/{task['id']}/pause"))[0] == 200
     return str(task["id"])
 
@@ -120,7 +120,7 @@ async def test_files_of_running_metalink_keep_their_names_and_numbers(cluster: C
         async def has_small_file() -> bool:
             return await steps.read(node, f"{path}/files/3") == (200, b"one")
 
-        await until(has_small_file, "a file of the running Metalink can be read", timeout=30)
+        await until(has_small_file, "a file of the running Metalink can be read")
         assert await listed() == await listed("live") == ["set/b.aria2", "set/z?", "set/z_"]
         await steps.ask(node, "PATCH", path, {"options": {"max-download-limit": None}})
         await steps.completed(node, task)

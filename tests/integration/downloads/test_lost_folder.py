@@ -11,11 +11,11 @@ import pytest
 
 from tests.support import nodes, processes
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import origin
 from tests.support.servers.origin import Origin, serving
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 SIZE = 16_000_000
 RATE = 1_000_000
@@ -85,7 +85,7 @@ async def problem(node: Node) -> str:
         found = [text for text in status["problems"] if listed["problem"] and listed["problem"] in text]
         return listed["problem"] if found else ""
 
-    return await until(answer, "the node says that it has a problem", timeout=10)
+    return await until(answer, "the node says that it has a problem")
 
 
 async def under_way(node: Node, web: Origin) -> str:
@@ -95,7 +95,7 @@ async def under_way(node: Node, web: Origin) -> str:
     async def has_a_part() -> bool:
         return bool((await node.get(f"/tasks/{task['id']}"))[1]["completed_bytes"] > SIZE // 5)
 
-    await until(has_a_part, "a part of the file is there", timeout=30)
+    await until(has_a_part, "a part of the file is there")
     return str(task["id"])
 
 
@@ -175,13 +175,11 @@ async def test_changed_download_folder_names_the_partial_files_left_behind(tmp_p
     async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
         [node] = cluster.nodes
         await node.post("/tasks", {"url": origin.url("/bytes/9000000/film.mkv", rate=50_000)})
-        [partial] = await until(
-            lambda: list(node.downloads.glob(".ariacluster/*/*/data/film.mkv")), "it runs", timeout=30
-        )
+        [partial] = await until(lambda: list(node.downloads.glob(".ariacluster/*/*/data/film.mkv")), "it runs")
         await node.stop()
         node.downloads = tmp_path / "new"
         await node.start("--no-mdns")
-        await node.process.wait_for_text(str(partial.parents[2]), timeout=30)
+        await node.process.wait_for_text(str(partial.parents[2]))
         assert partial.exists()
 
 

@@ -10,11 +10,11 @@ import pytest
 
 from tests.support import nodes
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers import torrent
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 SIZES = {"a.bin": 700_001, "b.bin": 300_007, "c.bin": 900_011}
 """No file ends at a piece boundary, so neighboring files share pieces."""

@@ -7,9 +7,10 @@ import pytest
 
 from ariacluster.client.events import EventStream
 from ariacluster.protocol.events import Tasks
-from tests.support import nodes, processes
+from tests.support import nodes
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 LINK = "http://[::1]@nas/film.mkv"
 
@@ -50,7 +51,7 @@ async def test_odd_link_stops_no_node(tmp_path: Path) -> None:
                 "/tasks", {"url": f"http://one/{'x' * 500}", "paused": True, "force": True}
             )
             assert status == 201, body
-        await processes.until(
+        await until(
             lambda: all(saved(node) - before[node.name] for node in cluster.nodes), "both nodes have saved their tables"
         )
 
@@ -59,7 +60,7 @@ async def test_odd_link_stops_no_node(tmp_path: Path) -> None:
             status, rows = await careless.get("/tasks?sort=name")
             return (status, len(rows)) == (200, 21) and await careful.get("/tasks?sort=name") == (status, rows)
 
-        await processes.until(tables_agree, "both nodes list the same tasks")
+        await until(tables_agree, "both nodes list the same tasks")
         for node in cluster.nodes:
             await node.kill()
         for node in cluster.nodes:

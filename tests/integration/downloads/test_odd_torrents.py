@@ -12,7 +12,7 @@ from tests.support.folders import files_in
 from tests.support.servers.origin import serving
 from tests.support.servers.torrent import Bencodable, Torrent, bencode, seeder, tracker
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 NAME = " .."
 """aria2 strips the space if an option begins with it."""

@@ -18,11 +18,11 @@ import pytest_asyncio
 
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers import origin, torrent
 from tests.support.servers.scripted import Script, file, scripted
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 MB = 1_000_000
 SIZE = 60 * MB
@@ -69,7 +69,7 @@ async def downloading(cluster: Cluster, url: str, **fields: Any) -> AsyncIterato
         return bool(listed.get("total_bytes"))
 
     try:
-        await until(has_size, "the file is listed", timeout=30)
+        await until(has_size, "the file is listed")
         yield Film(other, task["id"])
     finally:
         await other.call("DELETE", f"/tasks/{task['id']}?data=true")
@@ -126,7 +126,7 @@ async def test_many_readers_cost_one_more_copy_and_count_as_traffic(cluster: Clu
         async def is_counted() -> bool:
             return await used() - before >= size + 2 * MB
 
-        await until(is_counted, "the readers' bytes are counted", timeout=30)
+        await until(is_counted, "the readers' bytes are counted")
 
 
 @pytest.mark.parametrize("server", [{"token": "9f86d081884c7d659a2feaa0"}, {"etag": ""}], ids=["token", "no validator"])

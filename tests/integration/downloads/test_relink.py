@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from tests.support import nodes
-from tests.support.processes import until
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 BODY = random.Random(5).randbytes(12_000_000)
 SPARE = 2 * 1024 * 1024
@@ -28,7 +28,7 @@ async def test_relink_to_another_name_resumes_the_partial_file(tmp_path: Path) -
         async def half() -> bool:
             return bool((await node.get(f"/tasks/{task['id']}"))[1]["completed_bytes"] > 4_000_000)
 
-        await until(half, "a third of it is there", timeout=30)
+        await until(half, "a third of it is there")
         status, known = await node.post(f"/tasks/{task['id']}/relink", {"url": new})
         assert status == 200, known
         [done] = await cluster.finished([task["id"]])

@@ -13,14 +13,14 @@ from tests.integration.security.test_secret_routes import rpc, submit
 from tests.support import nodes, ports
 from tests.support.cli import Ran, ariacluster
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers import ftp, sftp
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.login import PASSWORD, USER, archive_of
 from tests.support.servers.origin import Origin, serving
 from tests.support.servers.scripted import Request, Response, redirect, scripted
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 ANY_CERTIFICATE = "--no-check-certificate"
 
@@ -44,7 +44,7 @@ async def cli(cluster: Cluster, *arguments: str, stdin: str = "") -> Ran:
 
 
 async def taken_for_page(cluster: Cluster, url: str, **fields: Any) -> dict[str, Any]:
-    [failed] = await cluster.finished([await submit(cluster.nodes[0], url=url, **fields)], timeout=30)
+    [failed] = await cluster.finished([await submit(cluster.nodes[0], url=url, **fields)])
     assert (failed["status"], failed["can_keep"]) == ("failed", True), failed
     assert "Please log in" in failed["error_message"]
     return failed
@@ -53,7 +53,7 @@ async def taken_for_page(cluster: Cluster, url: str, **fields: Any) -> dict[str,
 async def result_after(cluster: Cluster, task: str, action: str, body: Any = None) -> Path:
     status, answer = await cluster.nodes[0].post(f"/tasks/{task}/{action}", body)
     assert status == 200, answer
-    [done] = await cluster.finished([task], timeout=30)
+    [done] = await cluster.finished([task])
     assert done["status"] == "completed", done
     return cluster.path(done)
 
@@ -69,7 +69,7 @@ async def test_page_of_a_one_time_link_is_kept_after_a_restart(cluster: Cluster,
     await cluster.whole()
     assert f"ariacluster retry --keep {failed['id']}" in (await cli(cluster, "show", failed["id"])).out
     assert (await cli(cluster, "retry", "--keep", failed["id"])).code == 0
-    [done] = await cluster.finished([failed["id"]], timeout=30)
+    [done] = await cluster.finished([failed["id"]])
     assert (cluster.path(done).name, cluster.path(done).read_bytes()) == ("once.zip", PAGE)
     assert origin.requests["/get.zip"] == 1
 
@@ -97,7 +97,7 @@ async def test_page_of_an_old_link_is_not_kept(cluster: Cluster, origin: Origin)
     assert (await node.post(f"/tasks/{task}/relink", {"url": origin.put("/new.zip", bytes(99))}))[0] == 200
     assert (await node.call("PATCH", f"/tasks/{task}", {"options": {"keep-page": "true"}}))[0] == 200
     assert (await node.post(f"/nodes/{node.name}/undrain", {}))[0] == 200
-    [done] = await cluster.finished([task], timeout=30)
+    [done] = await cluster.finished([task])
     assert cluster.path(done).read_bytes() == bytes(99)
 
 
@@ -108,7 +108,7 @@ async def test_page_cannot_replace_a_partial_file(cluster: Cluster, origin: Orig
     await node.post(f"/tasks/{task}/pause")
     origin.expire(FILM)
     await node.post(f"/tasks/{task}/resume")
-    [failed] = await cluster.finished([task], timeout=30)
+    [failed] = await cluster.finished([task])
     assert (failed["needs_link"], failed["can_keep"]) == (True, False), failed
     assert (await node.post(f"/tasks/{task}/keep"))[0] == 409
 
@@ -129,7 +129,7 @@ async def test_task_continues_when_its_login_host_is_allowed(cluster: Cluster, o
         origin.served.clear()
         ran = await cli(cluster, "login", task, "--host", archive.login_host, "--user", USER, stdin=f"{PASSWORD}\n")
         assert ran.code == 0, ran
-        [done] = await cluster.finished([task], timeout=30)
+        [done] = await cluster.finished([task])
         assert cluster.path(done).read_bytes() == origin.body(FILM)
         assert origin.served[FILM] < 6_500_000, "it was resumed"
 
@@ -142,7 +142,7 @@ async def test_wrong_login_can_be_replaced(cluster: Cluster, tmp_path: Path, sch
         assert f"ariacluster login {task} --user" in (await cli(cluster, "watch", task)).err
         ran = await cli(cluster, "login", task, "--user", "ada", stdin="right\n")
         assert ran.code == 0, ran
-        [done] = await cluster.finished([task], timeout=30)
+        [done] = await cluster.finished([task])
         assert cluster.path(done).read_bytes() == b"private"
 
 
@@ -164,12 +164,12 @@ async def test_stranger_cannot_send_a_login_to_his_host(cluster: Cluster, login:
         task = await submit(node, url=archive.url.replace("//", f"//{login}"), paused=True, **fields)
         assert (await node.call("PATCH", f"/tasks/{task}", {"options": trusted}))[0] == 400
         await node.post(f"/tasks/{task}/resume")
-        await cluster.finished([task], timeout=30)
+        await cluster.finished([task])
         hosts = {"hosts": [archive.login_host]}
         assert (await node.post(f"/tasks/{task}/trust", hosts))[0] == 400
         status, changed = await node.post(f"/tasks/{task}/trust", {**hosts, "headers": ["X-Any: 1"]})
         assert (status, changed["secrets"]) == (200, ["header X-Any"])
-        await cluster.finished([task], timeout=30)
+        await cluster.finished([task])
         assert archive.logins == []
 
 
@@ -178,7 +178,7 @@ async def test_login_for_https_is_not_sent_over_http(cluster: Cluster, tmp_path:
     async with archive_of("") as archive, serving(own_certificate(tmp_path / "ca.pem")) as secure:
         options = {"http-user": USER, "http-passwd": PASSWORD, "trusted-hosts": archive.login_host}
         task = await submit(node, url=secure.url("/data.nc", redirect=archive.url), options=options)
-        [failed] = await cluster.finished([task], timeout=30)
+        [failed] = await cluster.finished([task])
         assert (failed["login_host"], archive.logins) == (None, []), failed
         assert "over plain HTTP" in failed["error_message"]
 
@@ -192,7 +192,7 @@ async def test_aria2_clients_get_only_aria2s_error_codes(cluster: Cluster, origi
 async def test_trust_cannot_change_the_route_of_a_token(cluster: Cluster, origin: Origin) -> None:
     node = cluster.nodes[0]
     task = await submit(node, url=origin.url("/missing", token="secret"))
-    await cluster.finished([task], timeout=30)
+    await cluster.finished([task])
     for header, status in (("Host: thief.invalid", 400), ("X-Any: 1", 200)):
         assert (await node.post(f"/tasks/{task}/trust", {"hosts": ["a.invalid"], "headers": [header]}))[0] == status
 
@@ -214,7 +214,7 @@ async def test_waiting_tasks_name_the_host_at_fault(cluster: Cluster, origin: Or
         async def waits() -> bool:
             return all([host in (await rpc(node, "tellStatus", one)).get("errorMessage", "") for one in tried])
 
-        await until(waits, "aria2 clients see the cause", timeout=30)
+        await until(waits, "aria2 clients see the cause")
         _, untried = await node.post("/tasks", {"url": url, "options": options, "node": node.name, "force": True})
         assert untried["attempt"] == 0, untried
         for reason in (untried["reason"], (await node.get(f"/tasks/{tried[0]}"))[1]["reason"]):

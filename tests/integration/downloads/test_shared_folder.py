@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from tests.support import nodes
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 SIZE = 12_000_000
 RATE = 800_000
@@ -44,7 +44,7 @@ async def test_nodes_share_a_folder_through_kills_and_restarts(tmp_path: Path) -
             tasks = await cluster.tasks(list(paths))
             return all(task["completed_bytes"] > SIZE // 5 for task in tasks)
 
-        await until(under_way, "every download has a part of its file", timeout=40)
+        await until(under_way, "every download has a part of its file")
         _, killed, stopped = cluster.nodes
         await killed.kill()
         await stopped.stop()
@@ -62,7 +62,7 @@ async def test_nodes_share_a_folder_through_kills_and_restarts(tmp_path: Path) -
         def staged() -> list[Any]:
             return list((share / ".ariacluster").glob("?" * 16 + "/*"))
 
-        await until(lambda: not staged(), "no half-done file is left", timeout=20)
+        await until(lambda: not staged(), "no half-done file is left")
 
 
 def digest(path: Path) -> str:

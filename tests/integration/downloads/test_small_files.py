@@ -17,10 +17,10 @@ import structlog
 
 from tests.support import nodes
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import nginx
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 log = structlog.get_logger()
 
@@ -61,12 +61,12 @@ async def test_small_files_survive_repeated_kills(tmp_path: Path) -> None:
         ends = rng.sample((kill_node, kill_all, kill_aria2, kill_aria2), 4)
         for number, end in enumerate(ends):
             mark = 120 * number + rng.randrange(60)
-            await until(functools.partial(counted, node, "completed", mark), f"{mark} are completed", timeout=60)
+            await until(functools.partial(counted, node, "completed", mark), f"{mark} are completed")
             await asyncio.sleep(rng.uniform(0, 0.2))
             await end(node)
         whole = FILES - len(SPOILED)
-        await until(lambda: counted(node, "completed", whole), "all are completed", timeout=60)
-        await until(lambda: counted(node, "failed", len(SPOILED)), "the bad tasks have failed", timeout=30)
+        await until(lambda: counted(node, "completed", whole), "all are completed")
+        await until(lambda: counted(node, "failed", len(SPOILED)), "the bad tasks have failed")
         _, found = await node.get("/tasks?limit=1000")
         lie = {}
         for task in found:
@@ -79,9 +79,7 @@ async def test_small_files_survive_repeated_kills(tmp_path: Path) -> None:
             assert Path(file["path"]).parent == Path(DIRS[number % 3])
             lie[node.downloads / file["path"]] = content(number)
         assert len(lie) == whole
-        await until(
-            lambda: not list((node.downloads / ".ariacluster").glob("?" * 16 + "/*")), "nothing is staged", timeout=10
-        )
+        await until(lambda: not list((node.downloads / ".ariacluster").glob("?" * 16 + "/*")), "nothing is staged")
         files = [path for path in node.downloads.rglob("*") if path.is_file() and ".ariacluster" not in path.parts]
         there = {path: path.read_bytes() for path in files}
         assert there == lie

@@ -15,8 +15,8 @@ import psutil
 import pytest
 
 from tests.support import ports, processes
-from tests.support.processes import until
 from tests.support.servers import ftp, nginx, torrent, tree
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -38,13 +38,13 @@ async def web(content: tree.Tree, tmp_path: Path) -> AsyncIterator[nginx.Nginx]:
         yield server
 
 
-async def download(folder: Path, *words: str | Path, timeout: float = 30) -> int:
+async def download(folder: Path, *words: str | Path) -> int:
     """Run a plain aria2c that downloads into `folder`, and return its exit code."""
     alone = [*torrent.ALONE, f"--listen-port={ports.free_port()}", f"--stop-with-process={os.getpid()}"]
     quick = ["--max-tries=1", "--bt-tracker-interval=1", "--seed-time=0", "--file-allocation=none"]
     args = [await asyncio.to_thread(torrent.find_aria2c), "--no-conf", *alone, *quick, f"--dir={folder}", *words]
     async with processes.running(args, folder.parent / f"{folder.name}-logs") as client:
-        return await client.wait(timeout=timeout)
+        return await client.wait()
 
 
 async def sha256(path: Path) -> str:
@@ -166,7 +166,7 @@ async def test_signal_reaches_the_whole_process_tree(tmp_path: Path) -> None:
 async def test_early_exit_fails_the_wait_at_once_with_the_last_output(tmp_path: Path) -> None:
     async with processes.running([sys.executable, "-c", "print('last words')"], tmp_path) as process:
         with pytest.raises(AssertionError, match=r"(?s)exited with 0 before.*last words"):
-            await process.wait_for_text("ready", timeout=60)
+            await process.wait_for_text("ready")
 
 
 async def test_each_start_has_its_own_log_and_environment(tmp_path: Path) -> None:

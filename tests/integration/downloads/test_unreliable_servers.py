@@ -15,11 +15,11 @@ from ariacluster_node.aria2.crash_isolation import ISOLATE_AFTER
 from tests.integration.downloads.test_failures import small_disk
 from tests.support import nodes, ports
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.origin import Origin, serving
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 METALINK = """<?xml version="1.0" encoding="UTF-8"?><metalink xmlns="urn:ietf:params:xml:ns:metalink">
 <file name="disk.iso"><size>{size}</size><url>{url}</url></file></metalink>"""
@@ -35,7 +35,7 @@ async def wait_for_reason(node: Node, task: str, text: str) -> None:
     async def known() -> bool:
         return text in str((await node.get(f"/tasks/{task}"))[1]["reason"])
 
-    await until(known, f"the reason has {text!r}", timeout=30)
+    await until(known, f"the reason has {text!r}")
 
 
 async def test_truncated_transfers_fail_after_max_attempts(tmp_path: Path) -> None:
@@ -48,7 +48,7 @@ async def test_truncated_transfers_fail_after_max_attempts(tmp_path: Path) -> No
             "application/metalink4+xml",
         )
         ids = [await submit(node, url, max_attempts=2) for url in (short, stale)]
-        cut, other = await cluster.finished(ids, timeout=60)
+        cut, other = await cluster.finished(ids)
         assert (cut["status"], other["status"]) == ("failed", "failed"), (cut, other)
         assert sum(origin.requests.values()) < 30
         assert "should have 300,000 bytes" in other["error_message"], other["error_message"]
@@ -65,7 +65,7 @@ async def test_server_outage_fails_no_download(tmp_path: Path) -> None:
         async def some_run() -> bool:
             return sum(bool(task["completed_bytes"]) for task in await cluster.tasks(ids)) == 3
 
-        await until(some_run, "each node downloads", timeout=20)
+        await until(some_run, "each node downloads")
         await origin.shut()
 
         known: set[str] = set()
@@ -77,11 +77,11 @@ async def test_server_outage_fails_no_download(tmp_path: Path) -> None:
             known.update(task["id"] for task in tasks if "be reached" in task["reason"])
             return len(known) == len(ids)
 
-        await until(all_wait_for_server, "all have said that they wait for the server", timeout=40)
+        await until(all_wait_for_server, "all have said that they wait for the server")
         for path in paths:
             origin.throttle(path, None)
         await origin.open()
-        done = await cluster.finished(ids, timeout=60)
+        done = await cluster.finished(ids)
         assert {task["status"] for task in done} == {"completed"}, [task["error_message"] for task in done]
 
 
@@ -93,7 +93,7 @@ async def test_node_without_network_leaves_the_downloads_to_others(tmp_path: Pat
         await bad.start("--no-mdns", "--join", good.address, env=nowhere)
         await cluster.whole()
         ids = [await submit(good, origin.url(f"/bytes/1000/{number}.bin"), max_attempts=1) for number in range(20)]
-        done = await cluster.finished(ids, timeout=40)
+        done = await cluster.finished(ids)
         assert {(task["status"], task["node_name"]) for task in done} == {("completed", good.name)}
 
 
@@ -117,18 +117,18 @@ async def partly_downloaded(node: Node, task: str) -> int:
         there = (await node.get(f"/tasks/{task}"))[1]["completed_bytes"] or 0
         return there if there > 2_500_000 else 0
 
-    return int(await until(enough, "a third of it is there", timeout=30))
+    return int(await until(enough, "a third of it is there"))
 
 
 async def assert_resumes_after_relink(cluster: nodes.Cluster, origin: Origin, task: str) -> None:
-    [failed] = await cluster.finished([task], timeout=60)
+    [failed] = await cluster.finished([task])
     assert (failed["status"], failed["needs_link"]) == ("failed", True), failed
     assert "web page instead of film.mkv" in failed["error_message"]
     new = "/bytes/8000000/new-link"
     origin.put(new, origin.body(FILM))
     status, known = await cluster.nodes[0].post(f"/tasks/{task}/relink", {"url": origin.url(new, rate=RESUME_RATE)})
     assert status == 200, known
-    [done] = await cluster.finished([task], timeout=60)
+    [done] = await cluster.finished([task])
     assert done["status"] == "completed", done
     assert await asyncio.to_thread(cluster.path(done).read_bytes) == origin.body(FILM)
     assert origin.served[new] < 6_500_000, "it was resumed"
@@ -176,7 +176,7 @@ async def test_web_page_instead_of_a_film_fails(tmp_path: Path) -> None:
         origin.expire("/film.mkv")
         origin.expire("/about.html")
         ids = [await submit(node, origin.url(path)) for path in ("/film.mkv", "/about.html")]
-        film, page = await cluster.finished(ids, timeout=30)
+        film, page = await cluster.finished(ids)
         assert (film["status"], film["needs_link"]) == ("failed", True), film
         assert page["status"] == "completed", page
         assert [path.name for path in node.downloads.iterdir() if path.name[0] != "."] == ["about.html"]
@@ -194,7 +194,7 @@ async def test_same_file_is_resumed_despite_changing_validators(tmp_path: Path, 
         origin.served.clear()
         origin.throttle(FILM, RESUME_RATE)
         assert (await node.post(f"/tasks/{task}/resume"))[0] == 200
-        [done] = await cluster.finished([task], timeout=60)
+        [done] = await cluster.finished([task])
         assert done["status"] == "completed", done
         assert origin.served[FILM] < 6_500_000, "it was resumed"
 
@@ -249,7 +249,7 @@ async def test_file_of_unknown_size_that_outgrows_the_disks_fails(tmp_path: Path
         await first.start("--no-mdns", "--join", second.address, "--dir", str(one))
         await cluster.whole()
         task = await submit(first, origin.url("/bytes/9000000000/endless.tar", chunked=1, ranges=0))
-        [failed] = await cluster.finished([task], timeout=60)
+        [failed] = await cluster.finished([task])
         assert failed["status"] == "failed", failed
         assert "does not report the file's size" in failed["error_message"]
         assert origin.served["/bytes/9000000000/endless.tar"] < 40_000_000, "it was given up at the first full disk"
@@ -257,9 +257,9 @@ async def test_file_of_unknown_size_that_outgrows_the_disks_fails(tmp_path: Path
         async def empty() -> bool:
             return all(psutil.disk_usage(str(disk)).used < 1_000_000 for disk in (one, two))
 
-        await until(empty, "its space is free again", timeout=20)
+        await until(empty, "its space is free again")
         good = await submit(first, origin.url("/bytes/1000/small.bin"))
-        [done] = await cluster.finished([good], timeout=30)
+        [done] = await cluster.finished([good])
         assert done["status"] == "completed", done
 
 
@@ -271,7 +271,7 @@ async def test_dead_magnets_and_trickling_servers_make_room(tmp_path: Path) -> N
         slow = await submit(node, origin.url("/bytes/1000000/slow.bin", rate=50, ranges=0))
         await wait_for_reason(node, dead, "slots free")
         ids = [await submit(node, origin.url(f"/bytes/1000/{number}.bin")) for number in range(3)]
-        done = await cluster.finished(ids, timeout=40)
+        done = await cluster.finished(ids)
         assert {task["status"] for task in done} == {"completed"}, done
         left = await cluster.tasks([dead, slow])
         assert not {task["status"] for task in left} & {"failed", "completed"}, left
@@ -283,21 +283,21 @@ async def test_own_certificate_is_refused_once_and_accepted_if_the_node_knows_it
     async with serving(tls) as origin, nodes.cluster(tmp_path, 1) as cluster:
         [node] = cluster.nodes
         url = origin.url("/bytes/100000/disk.bin")
-        [failed] = await cluster.finished([await submit(node, url)], timeout=30)
+        [failed] = await cluster.finished([await submit(node, url)])
         assert (failed["status"], failed["attempt"], failed["needs_link"]) == ("failed", 1, False), failed
         assert "certificate is not trusted" in to_text(failed["error_message"])
         for flags in (["--ca-certificate", str(tmp_path / "ca.pem")], ["--no-check-certificate"]):
             await node.stop()
             await node.start("--no-mdns", *flags)
             await cluster.whole()
-            [done] = await cluster.finished([await submit(node, url + flags[0])], timeout=30)
+            [done] = await cluster.finished([await submit(node, url + flags[0])])
             assert done["status"] == "completed", done
 
 
 async def test_https_link_to_a_server_without_tls_fails_once(tmp_path: Path) -> None:
     async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
         url = origin.url("/bytes/1000/disk.bin").replace("http:", "https:")
-        [failed] = await cluster.finished([await submit(cluster.nodes[0], url)], timeout=30)
+        [failed] = await cluster.finished([await submit(cluster.nodes[0], url)])
         assert (failed["status"], failed["attempt"]) == ("failed", 1), failed
         assert "TLS handshake with the server failed" in to_text(failed["error_message"])
 
@@ -311,7 +311,7 @@ async def test_only_mirror_with_the_right_file_is_found(tmp_path: Path) -> None:
         body = {"urls": [*stale, origin.url(right)], "checksum": f"sha-256={origin.sha256(right)}"}
         status, task = await node.post("/tasks", body)
         assert status == 201, task
-        [done] = await cluster.finished([task["id"]], timeout=60)
+        [done] = await cluster.finished([task["id"]])
         assert done["status"] == "completed", done
         assert await asyncio.to_thread(cluster.path(done).read_bytes) == origin.body(right)
 
@@ -334,8 +334,8 @@ async def test_download_keeps_its_bytes_when_it_is_renamed_and_aria2_is_killed(t
             aria2c = await node.aria2c()
             aria2c.kill()
             origin.seen.clear()
-            await until(partial(has_resumed, aria2c), "it is resumed", timeout=30)
+            await until(partial(has_resumed, aria2c), "it is resumed")
         origin.throttle(FILM, None)
-        [done] = await cluster.finished([task], timeout=60)
+        [done] = await cluster.finished([task])
         assert (done["failures"], [file["path"] for file in done["files"]]) == ([], ["new.mkv"])
         assert await asyncio.to_thread(cluster.path(done).read_bytes) == origin.body(FILM)

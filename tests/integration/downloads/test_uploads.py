@@ -12,13 +12,13 @@ import pytest
 from ariacluster.domain.task_spec import MAX_DOCUMENT
 from tests.integration.downloads.test_multi_file_downloads import files_in, make
 from tests.support import nodes
-from tests.support.processes import until
 from tests.support.servers import nginx, torrent
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
 PIECE = 1 << 18
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 
 async def test_only_the_selected_files_of_a_torrent_count(tmp_path: Path) -> None:
@@ -54,7 +54,7 @@ async def test_only_the_selected_files_of_a_torrent_count(tmp_path: Path) -> Non
             assert task["status"] != "completed", "it is slow enough to be changed while it runs"
             return bool(task["completed_bytes"])
 
-        await until(begun, "it is downloading", timeout=30)
+        await until(begun, "it is downloading")
         assert (await one.get(path))[1]["total_bytes"] == 700_001, "the file, not its three pieces"
         await two.call("PATCH", path, {"options": {"select-file": "1-2", "max-download-limit": None}})
         [done] = await cluster.finished([first["id"]])
@@ -122,11 +122,11 @@ async def test_torrent_behind_a_url_resumes_after_a_restart(tmp_path: Path, type
         async def begun() -> int:
             return found if (found := await completed()) > PIECE else 0  # more than the .torrent has
 
-        await until(half, "a part is here", timeout=30)
+        await until(half, "a part is here")
         await node.kill()
         await node.start()
         await node.ready()
-        assert await until(begun, "it is resumed", timeout=30) > 3 * PIECE
+        assert await until(begun, "it is resumed") > 3 * PIECE
         [done] = await cluster.finished([task["id"]])
         assert (done["status"], done["attempt"], done["failures"]) == ("completed", 1, [])
         assert await asyncio.to_thread(files_in, node.downloads / "some") == {"disc.iso": content.read_bytes()}
@@ -176,4 +176,4 @@ async def test_largest_uploads_run_on_any_node_and_survive_a_kill(tmp_path: Path
         async def is_back() -> bool:
             return {path.name for path in (two.data / "documents").iterdir()} == kept[0]
 
-        await until(is_back, "it has fetched the documents of its tasks", timeout=60)
+        await until(is_back, "it has fetched the documents of its tasks")

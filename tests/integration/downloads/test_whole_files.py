@@ -8,11 +8,12 @@ from typing import Any
 
 import pytest
 
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.nodes import PROGRAM, Cluster, Node
 from tests.support.servers import origin, torrent
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 SIZE = 20_000_000
 FILE = f"/bytes/{SIZE}/film.mkv"
@@ -63,13 +64,13 @@ async def test_full_disk_only_delays_publishing(tmp_path: Path) -> None:
         async def explained() -> bool:
             return "disk is full" in str((await task(cluster, made["id"]))["reason"])
 
-        await processes.until(explained, "the task says why", timeout=60)
+        await until(explained, "the task says why")
         (path / "mine").unlink()
 
         async def completed() -> bool:
             return str((await task(cluster, made["id"]))["status"]) == "completed"
 
-        await processes.until(completed, "it is published once there is room", timeout=60)
+        await until(completed, "it is published once there is room")
         assert await asyncio.to_thread(is_served, path / "film.mkv", web.body(FILE))
         assert web.served[FILE] < 1.5 * SIZE, "it was fetched once"
 
@@ -85,7 +86,7 @@ async def test_download_finished_during_a_partition_completes_the_task(tmp_path:
             found = await task(cluster, made["id"])
             return str(found["node_name"]) if found["status"] == "downloading" else ""
 
-        home = cluster.node(await processes.until(runs, "it is downloaded", timeout=30))
+        home = cluster.node(await until(runs, "it is downloaded"))
         others = [node for node in cluster.nodes if node is not home]
         for node in others:
             node.process.pause()
@@ -94,10 +95,10 @@ async def test_download_finished_during_a_partition_completes_the_task(tmp_path:
             return (await home.get("/cluster"))[1]["leader"] is None
 
         # Until then, the node would send its result, and the others would read it when they continue.
-        await processes.until(has_no_leader, "the node notices the partition", timeout=30)
+        await until(has_no_leader, "the node notices the partition")
         web.throttle(FILE, None)
         file = home.downloads / "film.mkv"
-        await processes.until(lambda: file.is_file(), "it is published but not reported", timeout=60)
+        await until(lambda: file.is_file(), "it is published but not reported")
         home.process.pause()
         web.throttle(FILE, 100_000)
         for node in others:
@@ -107,14 +108,14 @@ async def test_download_finished_during_a_partition_completes_the_task(tmp_path:
             _, found = await others[0].get(f"/tasks/{made['id']}")
             return bool(found["status"] == "downloading" and found["node_name"] != home.name)
 
-        await processes.until(taken_over, "another node has it", timeout=60)
+        await until(taken_over, "another node has it")
         home.process.resume()
 
         async def completed() -> dict[str, Any]:
             _, found = await others[0].get(f"/tasks/{made['id']}")
             return found if found["status"] == "completed" else {}
 
-        done = await processes.until(completed, "the whole file counts", timeout=30)
+        done = await until(completed, "the whole file counts")
         assert done["node_name"] == home.name
         assert await asyncio.to_thread(is_served, file, web.body(FILE))
         assert not any((node.downloads / "film.mkv").exists() for node in others)
@@ -136,7 +137,7 @@ async def test_torrent_is_published_before_seeding(tmp_path: Path) -> None:
         [done] = await cluster.finished([made["id"]])
         assert done["status"] == "completed", done["reason"]
         assert sorted(Path(file["path"]).name for file in done["files"]) == ["a.bin", "b.bin"]
-        await processes.until(lambda: swarm.tracker.seeds(swarm.torrent) >= 2, "it seeds, too", timeout=30)
+        await until(lambda: swarm.tracker.seeds(swarm.torrent) >= 2, "it seeds, too")
         _, other = await node.post("/tasks", {"url": web.url(FILE)})
         [done] = await cluster.finished([other["id"]])
         assert done["status"] == "completed", done["reason"]
@@ -150,6 +151,6 @@ async def test_torrent_is_published_before_seeding(tmp_path: Path) -> None:
         def cleared() -> bool:
             return not glob("*/*/*", root_dir=node.downloads / ".ariacluster")  # `Path.glob` fails if a folder vanishes
 
-        await processes.until(cleared, "nothing is left in staging", timeout=30)
+        await until(cleared, "nothing is left in staging")
         found = {path.name: path.read_bytes() for path in (node.downloads / "album").iterdir()}
         assert found == {"a.bin": b"mine", "b.bin": b"b" * 300_000, "notes": b"mine"}

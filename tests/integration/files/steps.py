@@ -16,13 +16,12 @@ import pytest
 
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.origin import Origin
+from tests.support.waiting import until
 
-SHARED_NODES = [pytest.mark.integration, pytest.mark.timeout(180), pytest.mark.asyncio(loop_scope="module")]
+SHARED_NODES = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 """The marks of a module that uses the fixtures of this folder."""
 
-PATIENCE_S = 60
 
 SMALL, LARGE = 100_000, 9_000_000
 """File sizes in bytes. A small download is hashed when it is published; a large one afterwards, in several blocks."""
@@ -65,7 +64,7 @@ async def task_when(node: Node, task: Any, condition: Callable[[Any], object], w
         return status == 200 and bool(condition(found))
 
     try:
-        await until(holds, what, timeout=PATIENCE_S)
+        await until(holds, what)
     except TimeoutError as error:
         raise AssertionError(f"{error}: {found}") from None
     return found
@@ -114,7 +113,7 @@ async def delete(node: Node, task: Any) -> None:
 
 
 async def gone(*paths: Path) -> None:
-    await until(lambda: not any(map(os.path.lexists, paths)), f"{paths} are deleted", timeout=PATIENCE_S)
+    await until(lambda: not any(map(os.path.lexists, paths)), f"{paths} are deleted")
 
 
 async def catch_up(node: Node, web: Origin) -> None:

@@ -11,8 +11,8 @@ import aiohttp
 from tests.integration.files import steps
 from tests.support.cli import Ran, ariacluster, launch
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.origin import Origin
+from tests.support.waiting import guard, until
 
 pytestmark = steps.SHARED_NODES
 
@@ -57,7 +57,7 @@ async def test_aria2_client_sees_download_active_until_it_has_arrived(cluster: C
             assert [await rpc(c, "pauseAll"), await rpc(c, "purgeDownloadResult")] == ["OK", "OK"]
             assert not await steps.ask(c, "GET", f"/history?kind=task_completed&task={gid}")
 
-        events = [(await socket.receive_json(timeout=steps.PATIENCE_S))["method"] for _ in range(2)]
+        events = [(await socket.receive_json(timeout=guard()))["method"] for _ in range(2)]
 
     assert events == ["aria2.onDownloadStart", "aria2.onDownloadComplete"]
     assert b.downloads.joinpath("episode.1.mkv").read_bytes() == b"episode"
@@ -88,7 +88,7 @@ async def test_add_with_watch_says_what_blocks_delivery_and_prints_final_path(cl
         process = await launch("add", *arguments, url=f"http://{c.address}")
         assert process.stdout
         try:
-            async with asyncio.timeout(steps.PATIENCE_S):
+            async with asyncio.timeout(guard()):
                 while b"delivering" not in (line := await process.stdout.readline()):
                     assert line
         except BaseException:
@@ -122,7 +122,7 @@ async def test_copy_and_move_follow_the_task_itself(cluster: Cluster, web: Origi
         0,
         {"album", *(f"{one.name}:{one.downloads}/album" for one in (a, c))},
     )
-    await until(lambda: not b.downloads.joinpath("album").exists(), "the file has left", timeout=steps.PATIENCE_S)
+    await until(lambda: not b.downloads.joinpath("album").exists(), "the file has left")
     ran = await cli(a, "move", task["id"], "--from", b.name, "--to", c.name)
     assert ran.code == 1 and "--from: " in ran.err
 
@@ -208,6 +208,4 @@ async def test_move_of_incomplete_folder_fails_its_watch_and_goes_on_after_retry
     await steps.ask(a, "POST", f"/tasks/{task['id']}/retry")
     await steps.stored_on(task, b)
     assert steps.user_files(b.downloads / "incomplete") == files
-    await until(
-        lambda: not steps.user_files(a.downloads / "incomplete"), "the source is empty", timeout=steps.PATIENCE_S
-    )
+    await until(lambda: not steps.user_files(a.downloads / "incomplete"), "the source is empty")

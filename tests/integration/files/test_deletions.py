@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 from tests.integration.files.steps import (
-    PATIENCE_S,
     SHARED_NODES,
     SMALL,
     add,
@@ -29,9 +28,9 @@ from tests.integration.files.steps import (
 )
 from tests.support.folders import content_of
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin
+from tests.support.waiting import until
 
 pytestmark = SHARED_NODES
 
@@ -83,7 +82,7 @@ async def test_failing_deletions_block_no_other(cluster: Cluster, web: Origin) -
         async def names_failure() -> bool:
             return "copy.undeleted" in str(await ask(b, "GET", "/status"))
 
-        await until(names_failure, "the status shows the deletion that fails", timeout=PATIENCE_S)
+        await until(names_failure, "the status shows the deletion that fails")
         assert user_files(archive) == {"deleted": b"old", "moved": b"old"}
     await gone(archive / "deleted", archive / "moved")
     await stored_on(moved, b)
@@ -139,12 +138,12 @@ async def test_download_that_finishes_twice_leaves_no_unlisted_file(cluster: Clu
     alone, other = [node for node in cluster.nodes if node is not leader]
     web.throttle(url, 1000)
     task = await add(alone, url)
-    await until(lambda: web.served[f"/bytes/{SMALL}/twice.bin"], "the download runs", timeout=PATIENCE_S)
+    await until(lambda: web.served[f"/bytes/{SMALL}/twice.bin"], "the download runs")
     await ask(leader, "PATCH", f"/tasks/{task['id']}", {"node": None})
     await task_when(alone, task, lambda found: not found["node"], "any node may run it")
     await asyncio.gather(leader.kill(), other.kill())
     web.throttle(url, None)
-    await until((alone.downloads / "twice.bin").exists, "the node has finished alone", timeout=PATIENCE_S)
+    await until((alone.downloads / "twice.bin").exists, "the node has finished alone")
     await alone.kill()
     await restart(cluster, leader, other)
     await completed(leader, task)

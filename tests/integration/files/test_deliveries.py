@@ -14,7 +14,6 @@ from aiohttp import test_utils
 from aiohttp import web as aiohttp_web
 
 from tests.integration.files.steps import (
-    PATIENCE_S,
     SHARED_NODES,
     add,
     ask,
@@ -33,8 +32,8 @@ from tests.integration.files.steps import (
 from tests.support import cli
 from tests.support.folders import content_of, files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.origin import Origin
+from tests.support.waiting import guard, until
 
 pytestmark = SHARED_NODES
 
@@ -106,7 +105,7 @@ async def test_importer_finds_the_file_when_aria2_says_complete(cluster: Cluster
             await task_when(c, {"id": gid}, lambda found: found["result"], "the download has ended")
             assert (await rpc(c, "tellStatus", gid))["status"] == "active"
             assert gid in [one["gid"] for one in await rpc(c, "tellActive")]
-        await until(is_complete, "aria2's status is complete", timeout=PATIENCE_S)
+        await until(is_complete, "aria2's status is complete")
         assert content_of(b.downloads / "episode.mkv") == web.body(url)
         assert await rpc(c, "removeDownloadResult", gid) == "OK"
     await gone(a.downloads / "episode.mkv")
@@ -132,11 +131,11 @@ async def test_event_and_notification_come_after_the_arrival(cluster: Cluster, w
             await task_when(a, task, lambda found: found["result"], "the download has ended")
             # Messages keep the order of their events, so an early one would come before this task's.
             await download(a, web.put("/later", b"content"))
-            await until(lambda: "later" in "".join(messages), "a later task is announced", timeout=PATIENCE_S)
+            await until(lambda: "later" in "".join(messages), "a later task is announced")
             assert ("awaited" in "".join(messages), await completions()) == (False, 0)
-        await until(completions, "the history has the event", timeout=PATIENCE_S)
+        await until(completions, "the history has the event")
         assert content_of(b.downloads / "awaited") == b"content"
-        await until(lambda: "awaited" in "".join(messages), "the task is announced", timeout=PATIENCE_S)
+        await until(lambda: "awaited" in "".join(messages), "the task is announced")
         assert await completions() == 1
 
 
@@ -161,12 +160,12 @@ async def test_watch_says_why_a_delivery_fails_and_waits_for_it(cluster: Cluster
     watch = await cli.launch(*arguments, "--watch", url=f"http://{a.address}")
     assert watch.stdout
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(guard()):
             while b"not a folder" not in (line := await watch.stdout.readline()):
                 assert line, f"it ended with {await watch.wait()} and gave no reason"
     finally:
         (b.downloads / "films").unlink()
-        out, _ = await asyncio.wait_for(watch.communicate(), PATIENCE_S)
+        out, _ = await watch.communicate()
     assert (watch.returncode, content_of(b.downloads / "films" / "watched")) == (0, b"content")
     assert f"{b.name}:{b.downloads}/films/watched" in out.decode()
 
@@ -184,7 +183,7 @@ async def test_file_that_is_taken_away_is_delivered_once(cluster: Cluster, web: 
     async with asyncio.TaskGroup() as group:
         importer = group.create_task(take_files())
         task = await add(a, web.put("/taken", b"content"), deliver_to=b.name)
-        await until(lambda: taken, "the file arrives", timeout=PATIENCE_S)
+        await until(lambda: taken, "the file arrives")
         await completed(b, task)
         for number in range(3):  # time for the cluster to notice the loss and to act on it
             await read(b, f"/tasks/{task['id']}/files/1")
@@ -223,7 +222,7 @@ async def test_following_copy_obeys_a_new_dir(cluster: Cluster, web: Origin) -> 
     def follows() -> bool:
         return any(part[:1000] == content[:1000] for part in files_in(b.downloads).values())
 
-    await until(follows, "the copy follows the download", timeout=PATIENCE_S)
+    await until(follows, "the copy follows the download")
     assert (await ask(a, "PATCH", f"/tasks/{task['id']}", {"dir": "series"}))["result"] is None
     web.throttle(url, None)
     task = await completed(a, task)
@@ -269,7 +268,6 @@ async def test_files_that_are_lost_before_their_delivery_are_downloaded_again(cl
     await until(
         lambda: user_files(a.downloads / "lost") == {"edited": b"my note"},
         "a has only the user's file",
-        timeout=PATIENCE_S,
     )
 
 
@@ -341,10 +339,10 @@ async def test_files_published_before_an_edit_do_not_complete_the_task(
         await task_when(c, task, lambda found: found["status"] == "downloading", "it runs")
     await a.kill()
     await b.kill()
-    await until(lambda: _has_no_leader(c), "the node has no leader", timeout=PATIENCE_S)
+    await until(lambda: _has_no_leader(c), "the node has no leader")
     for url in urls:
         web.throttle(url, None)
-    await until(lambda: len(user_files(c.downloads / "unsorted")) == 2, "both are published", timeout=PATIENCE_S)
+    await until(lambda: len(user_files(c.downloads / "unsorted")) == 2, "both are published")
     await c.kill()
     for node in (a, b):
         await node.start("--no-mdns")

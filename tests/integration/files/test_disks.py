@@ -16,7 +16,6 @@ import pytest_asyncio
 
 from tests.integration.files.steps import (
     LARGE,
-    PATIENCE_S,
     SHARED_NODES,
     add,
     add_metalink,
@@ -37,9 +36,9 @@ from tests.integration.files.steps import (
 )
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin
+from tests.support.waiting import until
 
 pytestmark = SHARED_NODES
 
@@ -130,7 +129,7 @@ async def check_album(task: Any, node: Node, folder: Path) -> None:
 
 async def delete(task: Any, node: Node, folder: Path) -> None:
     await ask(node, "DELETE", f"/tasks/{task['id']}?data=true")
-    await until(lambda: not user_files(folder), "all files are deleted", timeout=PATIENCE_S)
+    await until(lambda: not user_files(folder), "all files are deleted")
 
 
 @pytest.mark.slow
@@ -151,7 +150,7 @@ async def test_delivery_gets_names_that_the_disk_accepts(cluster: Cluster, album
     await ask(node, "POST", f"/tasks/{task['id']}/move", {"node": plain.name})
     await stored_on(task, plain)
     assert user_files(plain.downloads / folder / "Album") == ALBUM, "a disk that can hold the names gets them back"
-    await until(lambda: not user_files(node.downloads / folder), "the files have left", timeout=PATIENCE_S)
+    await until(lambda: not user_files(node.downloads / folder), "the files have left")
     await delete(task, node, plain.downloads / folder)
 
 
@@ -164,11 +163,11 @@ async def test_folder_passes_through_a_disk_that_confuses_its_names(cluster: Clu
     assert sorted(user_files(node.downloads / dir).values()) == sorted(ALBUM.values())
 
     await ask(node, "POST", f"/tasks/{task['id']}/move", {"node": plain.name})
-    await until(lambda: not user_files(node.downloads / dir), "the files have left", timeout=PATIENCE_S)
+    await until(lambda: not user_files(node.downloads / dir), "the files have left")
     assert user_files(plain.downloads / dir / "Album") == ALBUM
 
     await ask(node, "POST", f"/tasks/{task['id']}/move", {"node": node.name})
-    await until(lambda: not user_files(plain.downloads / dir), "the files have returned", timeout=PATIENCE_S)
+    await until(lambda: not user_files(plain.downloads / dir), "the files have returned")
     assert sorted(user_files(node.downloads / dir).values()) == sorted(ALBUM.values())
     await delete(task, node, node.downloads / dir)
 
@@ -190,7 +189,6 @@ async def test_move_keeps_file_numbers_and_restores_names(cluster: Cluster, web:
     await until(
         lambda: user_files(a.downloads / "films") == {"film.srt": b"my own"},
         "a has only its own file",
-        timeout=PATIENCE_S,
     )
 
 

@@ -13,12 +13,12 @@ import pytest
 from ariacluster_node.storage.followed_files import notes_in
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-from .steps import PATIENCE_S, ask, completed, gone, mounted, task_when, user_files
+from .steps import ask, completed, gone, mounted, task_when, user_files
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 SIZE = 64 << 20
 """Each connection then fetches several pieces, which finish in waves."""
@@ -72,7 +72,7 @@ class Home:
         def find() -> list[Node]:
             return [node for node in self.cluster.living() if self.followed_bytes(node) >= share * SIZE]
 
-        return (await until(find, "a node has followed", timeout=PATIENCE_S))[0]
+        return (await until(find, "a node has followed"))[0]
 
     def followed_bytes(self, node: Node) -> int:
         notes = notes_in(node.downloads.glob(f"**/copies/{self.task['id']}"))
@@ -83,7 +83,7 @@ class Home:
         self.web.served.clear()
         self.serve(None)
         await completed(keeper, self.task)
-        await until(lambda: user_files(keeper.downloads / dir) == self.files, "the files are right", timeout=PATIENCE_S)
+        await until(lambda: user_files(keeper.downloads / dir) == self.files, "the files are right")
         await gone(*keeper.downloads.glob(f"**/copies/{self.task['id']}"))
         return self.web.served.total() / SIZE
 
@@ -139,7 +139,7 @@ async def test_adopted_bytes_do_not_count_as_traffic_again(tmp_path: Path) -> No
             days = (await ask(follower, "GET", "/statistics"))["days"]
             return sum(day["nodes"].get(follower.name, 0) for day in days)
 
-        assert await until(counted_bytes, "the follower has recorded its traffic", timeout=PATIENCE_S) < 0.5 * SIZE
+        assert await until(counted_bytes, "the follower has recorded its traffic") < 0.5 * SIZE
 
 
 async def test_follower_continues_on_a_second_disk(tmp_path: Path) -> None:
@@ -168,7 +168,7 @@ async def test_sleeper_comes_back_and_follows_until_its_successor_dies(tmp_path:
                 process.send_signal(signal.SIGCONT)
         await home.cluster.whole()
         home.serve(SLOW)
-        await until(lambda: home.followed_bytes(sleeper) >= 0.6 * SIZE, "the sleeper follows", timeout=PATIENCE_S)
+        await until(lambda: home.followed_bytes(sleeper) >= 0.6 * SIZE, "the sleeper follows")
         await successor.kill()
         assert await home.finish(sleeper) < 0.55
 
@@ -182,7 +182,7 @@ async def test_followed_bytes_outlast_the_end_of_all_nodes(tmp_path: Path) -> No
         for node in home.cluster.nodes:
             if node is not first:
                 await node.start("--no-mdns")
-        await follower.ready(timeout=PATIENCE_S)
+        await follower.ready()
         assert await home.finish(follower) < 0.65
 
 

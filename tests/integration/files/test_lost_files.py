@@ -9,7 +9,6 @@ import pytest
 
 from tests.integration.files.steps import (
     LARGE,
-    PATIENCE_S,
     SHARED_NODES,
     SMALL,
     add_metalink,
@@ -32,9 +31,9 @@ from tests.integration.files.steps import (
 from tests.support.cli import ariacluster, launch
 from tests.support.folders import content_of
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin
+from tests.support.waiting import until
 
 pytestmark = SHARED_NODES
 
@@ -156,7 +155,7 @@ async def test_repair_fetches_only_the_missing_file(cluster: Cluster, tmp_path: 
     film = (folder / "Film/film.mkv").stat()
 
     (folder / "Film/info.nfo").unlink()
-    await until(lambda: list(folder.rglob("info.nfo")), "the file is back", timeout=PATIENCE_S)
+    await until(lambda: list(folder.rglob("info.nfo")), "the file is back")
     await stored_on(task, b, a)
     assert list(user_files(folder).keys() - files) == []
     assert user_files(folder) == files
@@ -170,7 +169,7 @@ async def test_folder_that_loses_file_twice_is_left_out_until_retry(cluster: Clu
     task = await download(a, web.put("/taken.bin", b"content"), copies="all")
     path = b.downloads / "taken.bin"
     for _ in range(2):
-        await until(path.exists, "the file arrives", timeout=PATIENCE_S)
+        await until(path.exists, "the file arrives")
         await stored_on(task, b, a, c)
         path.unlink()
         await verify(b, task)
@@ -203,7 +202,7 @@ async def test_deleted_file_can_be_downloaded_again(cluster: Cluster, web: Origi
         await ask(b, "POST", f"/tasks/{task['id']}/retry")
     else:
         task = await ask(b, "POST", "/tasks", {"url": url, "node": a.name})
-    await until(path.exists, "the file is back", timeout=PATIENCE_S)
+    await until(path.exists, "the file is back")
     await stored_on(task, a)
     assert await read(a, f"/tasks/{task['id']}/files/1") == (200, b"content")
 

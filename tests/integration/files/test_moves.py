@@ -6,7 +6,6 @@ import pytest
 import pytest_asyncio
 
 from tests.integration.files.steps import (
-    PATIENCE_S,
     SHARED_NODES,
     add_metalink,
     ask,
@@ -25,8 +24,8 @@ from tests.integration.files.steps import (
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers.origin import Origin
+from tests.support.waiting import until
 
 pytestmark = SHARED_NODES
 
@@ -55,7 +54,7 @@ async def test_moves_within_out_of_and_into_a_shared_folder_leave_one_file(clust
         status, answer = await a.post(f"/tasks/{task['id']}/move", {"node": target.name})
         assert status == 200 or (status == 409 and target.name in holders(task)), answer
         task = await stored_on(task, *([c] if target is c else [a, b]))
-        await until(is_only_at_target, "there is one file", timeout=PATIENCE_S)
+        await until(is_only_at_target, "there is one file")
         assert await read(target, f"/tasks/{task['id']}/files/1") == (200, b"content")
 
 
@@ -91,7 +90,7 @@ async def test_move_survives_kills_of_receiver_and_sender(cluster: Cluster, web:
         return any(part[:1000] == content[:1000] for part in files_in(c.downloads).values())
 
     for victims in ([c], [a, b]):
-        await until(has_part, "a part has arrived", timeout=PATIENCE_S)
+        await until(has_part, "a part has arrived")
         for victim in victims:
             await victim.kill()
         assert [user_files(node.downloads / "killed") for node in (a, c)] == [{"large": content}, {}]

@@ -9,13 +9,13 @@ from typing import Any
 
 import aiohttp
 
-from tests.integration.files.steps import PATIENCE_S, SHARED_NODES, add, ask, completed, gone, restart, task_when
+from tests.integration.files.steps import SHARED_NODES, add, ask, completed, gone, restart, task_when
 from tests.support.folders import content_of
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin
 from tests.support.servers.torrent import Swarm, fetch_as_peer
+from tests.support.waiting import until
 
 pytestmark = SHARED_NODES
 
@@ -78,7 +78,7 @@ async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Clust
         await call(leader, "unpause", task["id"])
         swarm.tracker.announces.clear()
         await restart(cluster, node)
-        await until(lambda: swarm.tracker.announces, "it is back in the swarm", timeout=PATIENCE_S)
+        await until(lambda: swarm.tracker.announces, "it is back in the swarm")
         assert swarm.tracker.announces[0].left > 0, "it must not offer pieces that it lacks"
         assert swarm.tracker.announces[0].uploaded == 0, "the tracker has counted the earlier upload"
         await fetch_as_peer(swarm, tmp_path / "second", "selected/b", FILES["b"])

@@ -1,6 +1,5 @@
 """Finished files as browsers, players and `get` read them."""
 
-import asyncio
 import io
 import os
 import zipfile
@@ -108,7 +107,7 @@ async def test_read_passes_over_a_holder_that_stops_answering(cluster: Cluster, 
     assert await read(reader, path) == (200, b"content")
     silent.process.pause()  # as after a loss of power, its connections stay open
     try:
-        assert await asyncio.wait_for(read(reader, path), 20) == (200, b"content")
+        assert await read(reader, path) == (200, b"content")
     finally:
         silent.process.resume()
     await cluster.whole()

@@ -9,7 +9,6 @@ import pytest
 
 from tests.integration.files.steps import (
     LARGE,
-    PATIENCE_S,
     SHARED_NODES,
     SMALL,
     ask,
@@ -29,8 +28,8 @@ from tests.integration.files.steps import (
 )
 from tests.support.folders import content_of
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.origin import Origin
+from tests.support.waiting import until
 
 pytestmark = SHARED_NODES
 
@@ -67,7 +66,7 @@ async def test_verify_finds_and_repairs_damage_that_changes_no_attribute(cluster
     rotten = await rot(a, task, folder / "rotten.bin")
 
     await verify(a, task)
-    await until((folder / "rotten.1.bin").exists, "the repair arrives", timeout=PATIENCE_S)
+    await until((folder / "rotten.1.bin").exists, "the repair arrives")
     assert not damaged_on(await stored_on(task, b, a))
     assert user_files(folder) == {"rotten.bin": rotten, "rotten.1.bin": web.body(url)}
     assert await read(b, f"/tasks/{task['id']}/files/1") == (200, web.body(url))

@@ -9,13 +9,13 @@ from typing import Any, TypeVar
 import pytest
 
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers.scripted import Request, Response, file
+from tests.support.waiting import until
 
 T = TypeVar("T")
 Task = dict[str, Any]
 
-MARKS = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
+MARKS = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 LARGE = random.Random(1).randbytes(8_000_000)
 SMALL = LARGE[:50_000]
@@ -36,7 +36,7 @@ async def add(node: Node, url: str | None = None, headers: Mapping[str, str] | N
     return str(task["id"])
 
 
-async def wait_for(node: Node, task_id: str, condition: Callable[[Task], object], timeout: float = 30) -> Task:
+async def wait_for(node: Node, task_id: str, condition: Callable[[Task], object], timeout: float | None = None) -> Task:
     """Return the task once it meets the condition, or has ended."""
     task: Task = {}
 

@@ -22,10 +22,10 @@ import pytest
 from tests.integration.gateway.downloading import LARGE, add, check_all, content, messages, wait_for
 from tests.support import nodes
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers.scripted import Request, Response, file, scripted
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 ROUNDS = int(os.environ.get("VERSIONS_ROUNDS", "1"))
 SEED = int(os.environ.get("VERSIONS_SEED") or random.SystemRandom().randrange(2**32))
@@ -151,7 +151,7 @@ async def finish(cluster: Cluster, task_id: str, changing: ChangingFile) -> None
         task.update((await node.get(f"/tasks/{task_id}"))[1])
         return not task["transfers"] and not any(place["temporary"] for place in task["locations"])
 
-    await until(is_settled, "a move of the completed file has ended", timeout=60)
+    await until(is_settled, "a move of the completed file has ended")
     data = await content(cluster.node(task["locations"][0]["node"]["name"]), task)
     is_one_version = any(data == bytes(changing.body(number)) for number in range(len(changing.dates)))
     assert is_one_version, f"{changing}: {messages(task)}"

@@ -27,9 +27,9 @@ from tests.integration.gateway.downloading import (
     wait_for,
 )
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import ftp
 from tests.support.servers.scripted import Request, Response, chunked, file, redirect, scripted
+from tests.support.waiting import until
 
 pytestmark = MARKS
 

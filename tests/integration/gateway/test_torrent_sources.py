@@ -12,9 +12,9 @@ from tests.integration.gateway.downloading import LARGE, MARKS, add, messages, w
 from tests.integration.gateway.test_errors import torrent
 from tests.support.folders import content_of
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import ftp
 from tests.support.servers.scripted import Response, listening, scripted
+from tests.support.waiting import until
 
 pytestmark = MARKS
 

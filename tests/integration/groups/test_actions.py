@@ -14,7 +14,7 @@ from aiohttp.test_utils import TestServer
 
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 

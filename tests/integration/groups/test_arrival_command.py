@@ -15,6 +15,7 @@ import pytest_asyncio
 from ariacluster.messages import fill
 from tests.support import nodes, ports, processes
 from tests.support.nodes import Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
@@ -64,14 +65,14 @@ def runs(node: Node, task: str) -> list[str]:
 
 
 async def wait_for_runs(node: Node, task: str, count: int = 1) -> None:
-    await processes.until(lambda: len(runs(node, task)) >= count, f"run {count} on {node.name}", timeout=30)
+    await until(lambda: len(runs(node, task)) >= count, f"run {count} on {node.name}")
 
 
 async def reports(node: Node, task: str) -> list[dict[str, Any]]:
     async def found() -> list[dict[str, Any]]:
         return [one for one in (await node.get(f"/history?task={task}"))[1] if "command" in one["kind"]]
 
-    return await processes.until(found, "a report in the history", timeout=30)
+    return await until(found, "a report in the history")
 
 
 async def test_command_runs_only_where_a_file_stays(site: Site) -> None:
@@ -164,7 +165,7 @@ async def test_crash_standalone_mode_and_a_new_setting_repeat_nothing(site: Site
     child = psutil.Process(int((leader.data / "pid").read_text()))
     waiting = await site.add(leader)
     await leader.kill()
-    await processes.until(lambda: not child.is_running() or child.status() == "zombie", "the end of the command")
+    await until(lambda: not child.is_running() or child.status() == "zombie", "the end of the command")
     alone = await site.add(other)
     await wait_for_runs(other, alone)
 

@@ -1,6 +1,5 @@
 """Folders, models and groups on the command line."""
 
-import asyncio
 import json
 import os
 import pty
@@ -17,12 +16,12 @@ from tests.integration.groups.test_sync import content
 from tests.support import nodes
 from tests.support.cli import Ran, ariacluster, launch
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers.folder_servers import folder_server
 from tests.support.servers.hub import TOKEN
 from tests.support.servers.hub import hub as fake_hub
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 
 class Site(NamedTuple):
@@ -166,7 +165,7 @@ async def test_link_to_a_folder_is_offered(site: Site) -> None:
     try:
         os.write(keyboard, b"y\n")
         process = await launch("add", link, "--watch", url=site.node.address, stdin=terminal)
-        _, err = await asyncio.wait_for(process.communicate(), 60)
+        _, err = await process.communicate()
     finally:
         os.close(keyboard)
         os.close(terminal)
@@ -183,20 +182,18 @@ async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Sit
     async def is_running() -> bool:
         return bool((await site.node.get("/tasks?name=spared&status=downloading"))[1])
 
-    await until(is_running, "the group to run on a node that doesn't keep it", timeout=60)
+    await until(is_running, "the group to run on a node that doesn't keep it")
     keyboard, terminal = pty.openpty()
     try:
         selection = ["--node", site.other.name, "--search", "spared"]
         process = await launch("rm", "--data", *selection, url=site.node.address, stdin=terminal)
-        assert process.stderr and b"Remove 1 download " in await asyncio.wait_for(
-            process.stderr.readuntil(b"[y/N]"), 60
-        )
+        assert process.stderr and b"Remove 1 download " in await process.stderr.readuntil(b"[y/N]")
         await site.run("edit", "spared", "--option", "max-download-limit=")
         await site.run("watch", "spared")
         await site.run("copy", "spared", "--to", site.other.name)  # now the filter selects all of it
         await site.run("watch", "spared")
         os.write(keyboard, b"y\n")
-        out, _ = await asyncio.wait_for(process.communicate(), 60)
+        out, _ = await process.communicate()
     finally:
         os.close(keyboard)
         os.close(terminal)

@@ -16,7 +16,6 @@ from aiohttp.test_utils import TestServer
 from ariacluster.protocol import routes
 from tests.integration.files.steps import (
     LARGE,
-    PATIENCE_S,
     SHARED_NODES,
     SMALL,
     ask,
@@ -30,7 +29,7 @@ from tests.integration.files.steps import (
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
+from tests.support.waiting import until
 
 pytestmark = SHARED_NODES
 
@@ -79,7 +78,7 @@ class Source:
         return self.on(node) / name
 
     async def has(self, node: Node, files: dict[str, bytes]) -> None:
-        await until(lambda: self._read(node) == files, f"{node.name} has only {list(files)}", timeout=PATIENCE_S)
+        await until(lambda: self._read(node) == files, f"{node.name} has only {list(files)}")
 
     async def kept_by(self, count: int, among: list[Node]) -> list[Node]:
         """Return the nodes with the whole folder, once there are that many, and the others have no trace of it."""
@@ -88,7 +87,7 @@ class Source:
             found = [node for node in among if self.on(node).parent.exists()]
             return found if [self._read(node) for node in found] == [self.files] * count else []
 
-        return await until(keepers, f"{count} nodes have the folder", timeout=PATIENCE_S)
+        return await until(keepers, f"{count} nodes have the folder")
 
     def _read(self, node: Node) -> dict[str, bytes] | None:
         try:
@@ -268,7 +267,7 @@ async def test_folder_is_whole_elsewhere_if_a_keeper_is_drained_halfway(cluster:
     a, *others = cluster.nodes
     source.files["last"] = bytes(SMALL)
     await source.add(a, node=a.name, copies=2)
-    [keeper] = await until(lambda: [one for one in others if source.on(one).exists()], "a copy", timeout=PATIENCE_S)
+    [keeper] = await until(lambda: [one for one in others if source.on(one).exists()], "a copy")
     await ask(a, "POST", f"/nodes/{keeper.name}/drain")
     try:
         source.is_released.set()

@@ -17,7 +17,6 @@ from aiohttp.test_utils import TestServer
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES
 from tests.integration.files.steps import (
     LARGE,
-    PATIENCE_S,
     SHARED_NODES,
     ask,
     completed,
@@ -33,7 +32,7 @@ from tests.integration.files.steps import (
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
+from tests.support.waiting import guard, until
 
 pytestmark = SHARED_NODES
 
@@ -102,7 +101,7 @@ class Source:
         def has_them() -> bool:
             return {path.name for path in self.on(node).glob("*")} == expected
 
-        await until(has_them, f"{node.name} has all files but {without}", timeout=PATIENCE_S)
+        await until(has_them, f"{node.name} has all files but {without}")
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -330,7 +329,7 @@ async def test_group_that_is_removed_as_it_completes_leaves_its_downloader(clust
     a, b, _ = cluster.nodes
     source.files["large"] = bytes(4 * LARGE)
     group = await source.add(a, node=b.name)
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(guard()):
         while (await ask(a, "GET", f"/tasks/{group['id']}"))["status"] != "completed":
             pass
     await ask(a, "DELETE", f"/tasks/{group['id']}")

@@ -16,9 +16,9 @@ from tests.support import locked, nodes
 from tests.support.folders import files_in
 from tests.support.hub_client import HubClient
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.hub import Hub, hub
 from tests.support.servers.scripted import Response, scripted
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
@@ -62,7 +62,7 @@ async def eventually(condition: Callable[[], bool], description: str) -> None:
         except FileNotFoundError:  # The node is changing the cache.
             return False
 
-    await until(holds, description, timeout=20)
+    await until(holds, description)
 
 
 def as_owner(node: Node) -> dict[str, str]:
@@ -117,7 +117,7 @@ async def completed(node: Node, path: str, body: dict[str, Any], headers: dict[s
         _, task = await node.call("GET", f"/tasks/{task_id}", None, as_owner(node))
         return bool(task["status"] == "completed")
 
-    await until(has_ended, "the download is completed", timeout=30)
+    await until(has_ended, "the download is completed")
     return task_id
 
 
@@ -384,9 +384,9 @@ async def test_cache_is_turned_on_and_off_later_and_its_fault_is_shown(tmp_path:
 
         cache_of(node).parent.write_text("in the way")
         await restart(str(cache_of(node)))
-        await until(has_problem, "the status names the problem", timeout=20)
+        await until(has_problem, "the status names the problem")
         cache_of(node).parent.unlink()
-        await until(works, "the problem ends", timeout=20)
+        await until(works, "the problem ends")
         assert by_name(node, served) == MODEL
 
         await restart("off")

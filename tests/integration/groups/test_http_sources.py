@@ -52,7 +52,7 @@ def root() -> Iterator[Path]:
 async def downloaded(cluster: Cluster, url: str, name: str, **fields: object) -> dict[str, bytes]:
     status, result = await cluster.nodes[0].post("/groups", {"url": url, "name": name, **fields})
     assert status == 200, result
-    [group] = await cluster.finished([result["task"]["id"]], timeout=40)
+    [group] = await cluster.finished([result["task"]["id"]])
     assert group["status"] == "completed", group["reason"]
     return files_in(cluster.nodes[0].downloads / name)
 

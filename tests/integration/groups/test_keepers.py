@@ -8,10 +8,11 @@ import pytest
 import pytest_asyncio
 
 from tests.integration.groups.test_hugging_face import delete_all
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.hub import Hub, hub
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
@@ -42,7 +43,7 @@ async def completed(node: Node, path: str, body: dict[str, Any]) -> dict[str, An
     """Send the request, and return its result once the group has completed."""
     _, result = await node.post(path, body)
     assert "task" in result, result
-    [group] = await Cluster([node]).finished([result["task"]["id"]], timeout=40)
+    [group] = await Cluster([node]).finished([result["task"]["id"]])
     assert group["status"] == "completed", group
     return dict(result, task=group)
 
@@ -99,7 +100,7 @@ async def test_sync_reaches_a_copy(cluster: Cluster, model: Hub) -> None:
     async def is_copied() -> bool:
         return stored(laptop, model) == MODEL
 
-    await processes.until(is_copied, "the laptop has the model")
+    await until(is_copied, "the laptop has the model")
     model.commit(later := {path: data + b" " for path, data in MODEL.items()} | {"shard": b"new"})
     await completed(nas, f"/groups/{group}/sync", {"replace": True})
     assert [stored(nas, model), stored(laptop, model)] == [later, later]
@@ -115,7 +116,7 @@ async def test_laptop_carries_on_without_the_nas(tmp_path: Path, model: Hub) -> 
             [group] = await cluster.tasks([shared], by=laptop)
             return len(group["group"]["keepers"]) == 2 and stored(laptop, model) == MODEL
 
-        await processes.until(has_two_keepers, "the laptop has the second copy")
+        await until(has_two_keepers, "the laptop has the second copy")
         await Cluster([laptop]).finished([only_on_nas])
         await nas.kill()
 

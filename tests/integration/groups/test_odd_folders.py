@@ -17,11 +17,11 @@ from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers import index_sites
 from tests.support.servers.folder_servers import find_program
 from tests.support.servers.index_sites import FILES, SITES, page, path_of
 from tests.support.servers.scripted import Request, Response, file, scripted
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
@@ -36,7 +36,7 @@ async def ended(cluster: Cluster, path: str, request: dict[str, Any]) -> tuple[d
     """Add or sync a group. Return it once it has ended, and the changes."""
     status, result = await cluster.nodes[0].post(path, request)
     assert status == 200, result
-    [group] = await cluster.finished([result["task"]["id"]], timeout=60)
+    [group] = await cluster.finished([result["task"]["id"]])
     return group, result["changes"]
 
 
@@ -167,7 +167,7 @@ async def test_file_under_way_does_not_inflate_the_estimated_size(cluster: Clust
         status, added = await cluster.nodes[0].post("/groups", request)
         assert status == 200, added
         group_id = added["task"]["id"]
-        group = await until(group_under_way, "one file has arrived, and the other has begun", timeout=30)
+        group = await until(group_under_way, "one file has arrived, and the other has begun")
         await cluster.nodes[0].call("DELETE", f"/tasks/{group_id}")
     assert group and group["group"]["unsized_count"] == 2
     assert group["total_bytes"] == group["completed_bytes"]

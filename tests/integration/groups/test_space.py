@@ -12,7 +12,6 @@ import pytest_asyncio
 
 from ariacluster_node.storage.interface import ORIGINALS
 from tests.integration.files.steps import (
-    PATIENCE_S,
     SHARED_NODES,
     add,
     ask,
@@ -30,8 +29,8 @@ from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
 pytestmark = SHARED_NODES
 source = test_faults.source
@@ -157,7 +156,7 @@ async def test_downloads_at_once_keep_min_free(cluster: Cluster, tmp_path: Path)
         async def two_fit() -> bool:
             return await states() == ["completed"] * 2 + ["pending"] * 3
 
-        await until(two_fit, "two files have arrived, and three wait", timeout=PATIENCE_S)
+        await until(two_fit, "two files have arrived, and three wait")
         await enlarge(disk)
         assert [(await completed(laptop, task))["failures"] for task in tasks] == [[]] * 5
 

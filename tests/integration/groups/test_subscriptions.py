@@ -14,7 +14,7 @@ from tests.integration.files.steps import ask, completed, restart, task_when, ve
 from tests.integration.groups.test_sync import Folder, content, folder
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
+from tests.support.waiting import until
 
 __all__ = ["folder"]
 
@@ -91,7 +91,7 @@ async def test_keeper_that_has_missed_a_sync_gets_only_the_new_file(cluster: Clu
     async def has_new_file() -> bool:
         return (place(laptop, folder) / "3.mp3").exists()
 
-    await until(has_new_file, "the laptop has caught up", timeout=30)
+    await until(has_new_file, "the laptop has caught up")
     task = await check(nas, task)
     assert (task["attention"], task["group"]["file_count"]) == (None, 2)
     assert content(place(laptop, folder)) == {"2.mp3": "2", "3.mp3": "3"}

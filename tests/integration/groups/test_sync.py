@@ -12,8 +12,9 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from ariacluster.protocol import routes
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.nodes import Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
@@ -166,5 +167,5 @@ async def test_owner_adds_a_local_folder_without_a_leader(
         async def is_handed_over() -> bool:
             return bool((await leader.get(f"/tasks/{group}"))[1]["status"] == "completed")
 
-        await processes.until(is_handed_over, "the leader has the completed group", timeout=40)
+        await until(is_handed_over, "the leader has the completed group")
         assert sorted(folder.fetched) == ["a.txt", "b.txt"]

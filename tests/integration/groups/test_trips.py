@@ -10,15 +10,16 @@ from typing import Any
 import pytest
 
 from tests.integration.cluster.test_standalone import add, shown, synced
-from tests.support import locked, processes
+from tests.support import locked
 from tests.support.cli import Ran, ariacluster
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.servers import origin
 from tests.support.servers.hub import Hub, hub
 from tests.support.servers.scripted import Response
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 MODEL = {"config.json": b"{}", "shard-1": b"1" * 4000, "shard-2": b"2" * 4000}
 BUSY = Response(503, {"Retry-After": "1"})
@@ -66,7 +67,7 @@ async def begin(node: Node, model: Hub, **defaults: Any) -> str:
     _, result = await node.post(
         "/groups", {"url": f"hf://{model.repository}", "hub": model.site.url, "defaults": defaults}
     )
-    await processes.until(lambda: "shard-2" in model.resolved, "the download has begun")
+    await until(lambda: "shard-2" in model.resolved, "the download has begun")
     return str(result["task"]["id"])
 
 
@@ -97,9 +98,7 @@ async def test_laptop_on_a_trip_gets_finishes_pauses_and_deletes_its_models(tmp_
             assert stored(laptop, halfway) == models["halfway"]
             await run(laptop, "rm", "only-here", "--data", "--yes")
             assert "Those on nas stay" in (await run(laptop, "rm", "both", "--data", "--yes")).out
-            await processes.until(
-                lambda: not (stored(laptop, only_here) or stored(laptop, both)), "the files are deleted"
-            )
+            await until(lambda: not (stored(laptop, only_here) or stored(laptop, both)), "the files are deleted")
 
         await synced(laptop)
         await shown(nas, paused_id, "paused")
@@ -131,7 +130,7 @@ async def test_nas_finishes_its_model_and_the_waiting_downloads_while_both_lapto
                 await shown(nas, task_id, "completed")
             assert stored(nas, model) == MODEL
         assert {task["status"] for task in await cluster.finished([model_id, *ids])} == {"completed"}
-        await processes.until(lambda: all(stored(node, model) == MODEL for node in laptops), "all have it", timeout=40)
+        await until(lambda: all(stored(node, model) == MODEL for node in laptops), "all have it")
 
 
 @pytest.mark.slow
@@ -154,7 +153,7 @@ async def test_model_that_was_added_on_a_trip_and_at_home_becomes_one_download_w
         await get(laptop, model, "--replace")
         assert (len((await nas.get("/tasks"))[1]), stored(nas, model), stored(laptop, model)) == (1, third, third)
         await run(laptop, "rm", "model", "--data", "--yes")
-        await processes.until(lambda: not (stored(nas, model) or stored(laptop, model)), "the files are deleted")
+        await until(lambda: not (stored(nas, model) or stored(laptop, model)), "the files are deleted")
 
 
 @pytest.mark.slow
@@ -170,8 +169,6 @@ async def test_update_on_a_trip_and_a_later_sync_at_home_both_count(tmp_path: Pa
         await laptop.start("--no-mdns", "--machine", "laptop")
         await laptop.ready()
         await synced(laptop)
-        await processes.until(
-            lambda: stored(nas, model) == stored(laptop, model) == updated, "both have all", timeout=40
-        )
+        await until(lambda: stored(nas, model) == stored(laptop, model) == updated, "both have all")
         await run(nas, "rm", "model", "--data", "--yes")
-        await processes.until(lambda: not (stored(nas, model) or stored(laptop, model)), "the files are deleted")
+        await until(lambda: not (stored(nas, model) or stored(laptop, model)), "the files are deleted")

@@ -14,11 +14,11 @@ import aiohttp
 from yarl import URL
 
 from ariacluster.protocol import routes
-from tests.integration.files.steps import PATIENCE_S, ask, completed
+from tests.integration.files.steps import ask, completed
 from tests.support.hub_client import HubClient
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.hub import Hub, hub
+from tests.support.waiting import guard, until
 
 MB = 1_000_000
 
@@ -79,7 +79,7 @@ async def configure(cluster: Cluster, **settings: Any) -> None:
         shown = [(await node.call("GET", routes.SETTINGS, None, bearer(node.token)))[1] for node in cluster.living()]
         return all(other[name] == changed[name] for other in shown for name in settings)
 
-    await until(is_everywhere, "all nodes have the settings", timeout=PATIENCE_S)
+    await until(is_everywhere, "all nodes have the settings")
 
 
 @asynccontextmanager
@@ -101,7 +101,7 @@ async def opened(
     node: Node, path: str, method: str = "GET", headers: Mapping[str, str] | None = None
 ) -> AsyncIterator[aiohttp.ClientResponse]:
     """Send a request to the mirror. The path is sent exactly as it is given."""
-    url, timeout = URL(f"{endpoint(node)}/{path}", encoded=True), aiohttp.ClientTimeout(PATIENCE_S)
+    url, timeout = URL(f"{endpoint(node)}/{path}", encoded=True), aiohttp.ClientTimeout(guard())
     async with (
         aiohttp.ClientSession(timeout=timeout) as session,
         session.request(method, url, headers=headers) as response,
@@ -117,7 +117,7 @@ async def request(node: Node, path: str, method: str = "GET", headers: Mapping[s
 async def registry(node: Node, path: str, method: str = "GET", headers: Mapping[str, str] | None = None) -> Reply:
     """Send a request to the node's registry for Ollama."""
     async with (
-        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(PATIENCE_S)) as session,
+        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(guard())) as session,
         session.request(method, f"http://{node.address}{routes.OLLAMA_REGISTRY}/{path}", headers=headers) as response,
     ):
         return Reply(response.status, response.headers, await response.read())

@@ -126,5 +126,5 @@ async def ollama(work: Path) -> AsyncIterator[Ollama]:
         "OLLAMA_NO_CLOUD": "1",
     }
     async with processes.running([program, "serve"], home, name="server", env=environ) as server:
-        await server.wait_until(lambda: ports.listens(port), "Ollama listens", timeout=60)
+        await server.wait_until(lambda: ports.listens(port), "Ollama listens")
         yield Ollama(program, home, environ)

@@ -26,9 +26,9 @@ from tests.integration.models.hub_mirror_steps import (
 from tests.support import locked
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.hub import TOKEN, Hub, hub
 from tests.support.servers.scripted import Request, Response
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -72,7 +72,7 @@ async def remove(cluster: Cluster, task: Any, query: str = "") -> None:
     async def is_gone() -> bool:
         return all([(await node.get(f"/tasks/{task['id']}"))[0] == 404 for node in cluster.nodes])
 
-    await until(is_gone, "all nodes have removed the task", timeout=20)
+    await until(is_gone, "all nodes have removed the task")
 
 
 async def is_at_home(node: Node, content: bytes) -> bool:
@@ -90,7 +90,7 @@ async def has_begun(served: Hub) -> None:
     async def sends() -> bool:
         return served.sent[WEIGHTS] > 0
 
-    await until(sends, "the hub sends the weights", timeout=20)
+    await until(sends, "the hub sends the weights")
 
 
 async def waiting(node: Node, task: Any, other: Any) -> None:

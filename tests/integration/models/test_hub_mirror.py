@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from tests.integration.api.test_notification_targets import OK, Target
-from tests.integration.files.steps import PATIENCE_S, SHARED_NODES, add, ask, download, task_when, user_files
+from tests.integration.files.steps import SHARED_NODES, add, ask, download, task_when, user_files
 from tests.integration.models.hub_mirror_steps import (
     GGUF,
     LARGE,
@@ -42,9 +42,9 @@ from tests.support.cli import ariacluster
 from tests.support.folders import content_of, files_in
 from tests.support.hub_client import ClientError
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.hub import OTHER_TOKEN, TOKEN, Hub
 from tests.support.servers.scripted import Response, file, scripted
+from tests.support.waiting import until
 
 pytestmark = [*SHARED_NODES, pytest.mark.own_access]
 
@@ -136,7 +136,7 @@ async def test_ranges_ahead_of_the_download_wait_but_the_end_answers(cluster: Cl
         served.rate = 10 * MB
         spans = [f"{start}-{start + part - 1}" for start in range(0, len(weights), part)]
         reads = asyncio.gather(*(read_range(node, served, span) for node in cluster.nodes for span in spans))
-        await until(lambda: served.sent[WEIGHTS], "the download has begun", timeout=PATIENCE_S)
+        await until(lambda: served.sent[WEIGHTS], "the download has begun")
         # This is more than a twentieth.
         assert await read_range(cluster.nodes[0], served, "-900000") == weights[-900_000:]
         assert served.sent[WEIGHTS] < len(weights)
@@ -169,7 +169,7 @@ async def test_request_starts_a_queued_file_of_a_users_download(cluster: Cluster
             model = {"url": f"hf://{served.repository}", "defaults": {"options": {"split": "1"}}}
             await ask(cluster.nodes[0], "POST", "/groups", model)
             fetching = asyncio.create_task(fetch(cluster.nodes[1], served, last))
-            await until(lambda: served.sent[last] > MB, "the file has started", timeout=PATIENCE_S)
+            await until(lambda: served.sent[last] > MB, "the file has started")
         assert await fetching == shards[last]
         assert len(await settled(cluster)) == 1
     assert served.sent.total() < 1.1 * size * len(shards)
@@ -300,8 +300,8 @@ async def test_mirrored_file_causes_no_notification_and_no_command(cluster: Clus
             keeper = cluster.node(mirrored["locations"][0]["node"]["name"])
             await download(keeper, f"{web.url}/later")
             arrivals = keeper.data / "arrivals"
-            await until(lambda: b"later" in (content_of(arrivals) or b""), "the command has run", timeout=PATIENCE_S)
-            await until(lambda: "later" in str(target.requests), "the notification is sent", timeout=PATIENCE_S)
+            await until(lambda: b"later" in (content_of(arrivals) or b""), "the command has run")
+            await until(lambda: "later" in str(target.requests), "the notification is sent")
         finally:
             await configure(cluster, notify="")
     name = served.repository.removeprefix("org/")
@@ -456,7 +456,6 @@ async def test_moved_download_keeps_its_files(cluster: Cluster) -> None:
         await until(
             lambda: not list(first.downloads.glob(f"hf-mirror/**/{task['name']}/*/*")),
             "it has left",
-            timeout=PATIENCE_S,
         )
         await fetch(first, served, "config.json")
         assert await fetch(first, served, WEIGHTS) == model[WEIGHTS]
@@ -568,7 +567,7 @@ async def test_one_file_of_a_large_repository_costs_a_few_requests(cluster: Clus
         async def is_listed() -> bool:
             return (await request(cluster.nodes[1], tree)).status == 200
 
-        await until(is_listed, "the repository that a client has listed is recorded", timeout=PATIENCE_S)
+        await until(is_listed, "the repository that a client has listed is recorded")
 
 
 @pytest.mark.parametrize(("view", "is_renamed"), [("revision/main", False), ("refs", False), ("revision/main", True)])
@@ -673,4 +672,4 @@ async def test_slow_listing_is_recorded_after_the_file(cluster: Cluster) -> None
         async def is_listed() -> bool:
             return (await request(cluster.nodes[1], f"api/models/{served.repository}/tree/main")).status == 200
 
-        await until(is_listed, "the tree is recorded", timeout=PATIENCE_S)
+        await until(is_listed, "the tree is recorded")

@@ -10,7 +10,7 @@ from signal import SIGKILL
 import aiohttp
 import pytest
 
-from tests.integration.files.steps import PATIENCE_S, mounted
+from tests.integration.files.steps import mounted
 from tests.integration.models.hub_mirror_steps import (
     MB,
     WEIGHTS,
@@ -29,9 +29,9 @@ from tests.integration.models.hub_mirror_steps import (
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers.hub import hub
 from tests.support.servers.scripted import Response, scripted
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
@@ -56,7 +56,7 @@ async def test_clients_get_the_right_bytes_if_the_downloading_node_is_killed(
                     any(len(part) > MB for part in files_in(client.cache).values()) for client in clients.values()
                 )
 
-            await until(have_begun, "each client has a part of the weights", timeout=PATIENCE_S)
+            await until(have_begun, "each client has a part of the weights")
             [task] = await tasks(cluster.nodes[0])
             victim = cluster.node(task["node_name"])
             await victim.process.signal_family(SIGKILL)

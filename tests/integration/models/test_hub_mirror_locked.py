@@ -35,8 +35,8 @@ from tests.integration.models.hub_mirror_steps import (
 from tests.support import locked, nodes
 from tests.support.folders import content_of, files_in
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers.hub import TOKEN
+from tests.support.waiting import until
 
 pytestmark = [*SHARED_NODES, pytest.mark.own_access]
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.files.steps import PATIENCE_S, ask, copy, download, edit, guest, mounted, verify
+from tests.integration.files.steps import ask, copy, download, edit, guest, mounted, verify
 from tests.integration.models.hub_mirror_steps import (
     MB,
     add_model,
@@ -25,8 +25,8 @@ from tests.integration.models.hub_mirror_steps import (
 )
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.hub import Hub
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
@@ -80,7 +80,7 @@ async def read_all(cluster: Cluster, served: Hub, names: str) -> None:
         is_current = node["disk_free"] < shutil.disk_usage(cluster.nodes[0].downloads).free + MB
         return is_current and 2 * SHARD < await room_in(cluster.nodes[0], served) < 3 * SHARD
 
-    await until(is_reported, "the room is reported", timeout=PATIENCE_S)
+    await until(is_reported, "the room is reported")
 
 
 @pytest.mark.slow
@@ -123,7 +123,7 @@ async def test_model_that_a_user_adds_after_the_mirror_is_stored_and_sent_once(t
         [node] = cluster.nodes
         await read_all(cluster, served, "ab")
         added = await add_model(cluster, served, include=["a", "b"])
-        await until(lambda: has_only(node, added), "the mirror's download is gone", timeout=PATIENCE_S)
+        await until(lambda: has_only(node, added), "the mirror's download is gone")
         assert stored(disk) == ["a", "b"]
         assert await fetch(node, served, "a") == model["a"]
         assert served.sent == {"a": SHARD, "b": SHARD}
@@ -134,7 +134,7 @@ async def test_file_goes_once_a_download_of_a_user_has_a_copy(tmp_path: Path) ->
     async with small_node(tmp_path) as (cluster, disk), upstream(cluster, shards("ac")) as served:
         await read_all(cluster, served, "a")
         added = await add_model(cluster, served, include=["a"])
-        await until(lambda: has_only(cluster.nodes[0], added), "the mirror's download is gone", timeout=PATIENCE_S)
+        await until(lambda: has_only(cluster.nodes[0], added), "the mirror's download is gone")
         assert (stored(disk), served.sent) == (["a"], {"a": SHARD})
 
 
@@ -170,7 +170,7 @@ async def test_second_disk_makes_its_own_room_also_if_another_program_fills_it(t
         await read_all(cluster, served, "c")
         assert stored(disk) == ["b", "c"]
         (disk / ".other").write_bytes(bytes(shutil.disk_usage(disk).free - MB // 2))
-        await until(lambda: stored(disk) == ["c"], "the older file is evicted", timeout=PATIENCE_S)
+        await until(lambda: stored(disk) == ["c"], "the older file is evicted")
 
 
 @pytest.mark.slow
@@ -181,10 +181,10 @@ async def test_running_download_evicts_its_own_file_and_does_not_fetch_it_again(
         await read_all(cluster, served, "ad")
         with served.holding(SHARD - MB):
             first = asyncio.create_task(fetch(node, served, "b"))
-            await until(lambda: served.sent["b"], "the attempt runs", timeout=PATIENCE_S)
+            await until(lambda: served.sent["b"], "the attempt runs")
             [before] = await tasks(node)
             second = asyncio.create_task(fetch(node, served, "c"))
-            await until(lambda: served.sent["c"], "the second file has room", timeout=PATIENCE_S)
+            await until(lambda: served.sent["c"], "the second file has room")
         assert (await first, await second) == (model["b"], model["c"])
         [row] = await settled(cluster)
         assert (stored(disk), row["attempt"], row["result"]["file_count"]) == (["b", "c", "d"], before["attempt"], 3)
@@ -202,5 +202,5 @@ async def test_files_that_a_user_has_copied_are_no_room(tmp_path: Path) -> None:
         async def has_no_room() -> bool:
             return await room_in(node, served) < SHARD
 
-        await until(has_no_room, "the files are the user's", timeout=PATIENCE_S)
+        await until(has_no_room, "the files are the user's")
         assert stored(disk) == ["a", "b"]

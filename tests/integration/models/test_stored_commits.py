@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from ariacluster.domain.task_spec import MAX_COMMITS
-from tests.integration.files.steps import PATIENCE_S, SHARED_NODES, ask, completed, edit, user_files, verify
+from tests.integration.files.steps import SHARED_NODES, ask, completed, edit, user_files, verify
 from tests.integration.models.hub_mirror_steps import (
     WEIGHTS,
     add_model,
@@ -28,8 +28,8 @@ from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers.hub import Hub
+from tests.support.waiting import until
 
 pytestmark = [*SHARED_NODES, pytest.mark.own_access, pytest.mark.slow]
 
@@ -48,7 +48,7 @@ async def recorded(cluster: Cluster, commit: str) -> Any:
         lists = [await tasks(node) for node in cluster.nodes]
         return all(any(task["group"]["revision"] == commit for task in shown) for shown in lists)
 
-    await until(is_shown, "the commit is recorded", timeout=PATIENCE_S)
+    await until(is_shown, "the commit is recorded")
     return next(task for task in await settled(cluster) if task["group"]["revision"] == commit)
 
 
@@ -126,10 +126,10 @@ async def test_model_is_served_offline_after_the_list_was_tidied(cluster: Cluste
         async def has_one_row() -> bool:
             return len(await tasks(first)) == 1
 
-        await until(has_one_row, "only the user's download is listed", timeout=PATIENCE_S)
+        await until(has_one_row, "only the user's download is listed")
         served.is_offline = True
         await ariacluster("rm", "--status", "completed", "--yes", url=first.address)
-        await until(has_one_row, "the mirror has recorded the commit", timeout=PATIENCE_S)
+        await until(has_one_row, "the mirror has recorded the commit")
         await recorded(cluster, served.sha())
         for path in ("config.json", WEIGHTS):
             assert await fetch(second, served, path) == model[path]
@@ -169,7 +169,7 @@ async def test_listing_does_not_grow_with_the_commits(cluster: Cluster) -> None:
         files = (await ask(node, "GET", f"/tasks/{task['id']}/files"))["files"]
         assert max(file["index"] for file in files) <= MAX_COMMITS + 3
         folder = Path(task["locations"][0]["path"])
-        await until(lambda: len(user_files(folder)) == len(files), "old files are gone", timeout=PATIENCE_S)
+        await until(lambda: len(user_files(folder)) == len(files), "old files are gone")
     assert_sent_once(served, {"config.json": model["config.json"]})
 
 

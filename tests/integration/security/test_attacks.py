@@ -33,7 +33,7 @@ from ariacluster_node.raft.transport import messages
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Command, Proposal, Submit
 from tests.integration.security.test_raft_hostile import Rogue
-from tests.support import locked, nodes, ports, processes
+from tests.support import locked, nodes, ports
 from tests.support.commands import output_of
 from tests.support.demo import webapp
 from tests.support.fakes.site import identity_of
@@ -41,8 +41,9 @@ from tests.support.joining import join_request
 from tests.support.nodes import Node
 from tests.support.peer_http import member_at, peer_client, served, session_as, trusting
 from tests.support.servers.origin import serving
+from tests.support.waiting import guard, until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(150)]
+pytestmark = pytest.mark.integration
 
 MALLORY = "e" * 16
 """The attacker's node id."""
@@ -269,7 +270,7 @@ async def test_log_entry_cannot_write_outside_the_download_folder(node: Node, tm
             )
 
         try:
-            await processes.until(judged, "every task has ended", timeout=60)
+            await until(judged, "every task has ended")
         except TimeoutError:
             left = {ids.get(i, i): (r["status"], r["reason"]) for i, r in known.items() if r["status"] != "failed"}
             raise AssertionError(f"left: {left}") from None
@@ -335,7 +336,7 @@ async def test_false_successor_is_not_followed(size: int, tmp_path: Path) -> Non
                 known = await leader.process.text()
                 return "moved" in known or "has no proof" in known
 
-            await processes.until(judged, "the leader has asked the stranger", timeout=30)
+            await until(judged, "the leader has asked the stranger")
             assert not join_requests
             for node in cluster.nodes:
                 status, known = await node.get("/status")
@@ -459,7 +460,7 @@ async def test_secrets_reach_only_the_server_they_were_given_for(node: Node) -> 
             assert "failed" not in [row["status"] for row in rows], rows
             return all(row["status"] == "completed" for row in rows)
 
-        await processes.until(completed, "both are downloaded, without their secrets", timeout=30)
+        await until(completed, "both are downloaded, without their secrets")
         assert {"/bytes/1000/stolen", "/bytes/1000/redirected"} <= thief.seen.keys()
         headers = [
             f"{name}: {value}" for requests in thief.seen.values() for seen in requests for name, value in seen.items()
@@ -509,7 +510,7 @@ async def test_downloads_from_the_nodes_own_machine_are_refused(node: Node) -> N
         async def refused() -> bool:
             return all([(await node.get(f"/tasks/{task}"))[1]["status"] == "failed" for task in ids])
 
-        await processes.until(refused, "all of them have failed", timeout=30)
+        await until(refused, "all of them have failed")
         assert "--allow-local" in (await node.get(f"/tasks/{ids[0]}"))[1]["error_message"]
         assert not private.seen
         await serves(node)
@@ -562,7 +563,7 @@ async def test_removed_member_is_out_although_it_knows_the_cluster_key(node: Nod
     async with session_as(MALLORY, node.address) as session, session.ws_connect(routes.PEER_REPORTS) as reports:
         status, body = await node.call("DELETE", f"/nodes/{MALLORY}")
         assert status == 200, body
-        assert (await asyncio.wait_for(reports.receive(), 10)).type is aiohttp.WSMsgType.CLOSED
+        assert (await asyncio.wait_for(reports.receive(), guard(10))).type is aiohttp.WSMsgType.CLOSED
         with pytest.raises(aiohttp.ClientConnectionError):
             await session.get(routes.PEER_LINK)
 
@@ -571,7 +572,7 @@ async def test_home_folder_is_refused_as_download_folder(tmp_path: Path) -> None
     node = Node("node", tmp_path, "test")
     await node.start("--no-mdns", env={"HOME": str(node.downloads)})
     try:
-        assert await node.process.wait(timeout=30) == 2
+        assert await node.process.wait() == 2
         assert "contains your own files" in await node.process.text()
     finally:
         await node.stop()
@@ -606,7 +607,7 @@ async def test_secrets_stay_with_their_server_after_a_merge_and_a_move(tmp_path:
         storage.throttle(file, 10_000)
         origin.expire("/film.mkv", to=storage.url(file))
         _, task = await second.post("/tasks", {"url": origin.url("/film.mkv"), "headers": ["X-Token: secret"]})
-        await processes.until(lambda: storage.served[file], "it runs", timeout=30)
+        await until(lambda: storage.served[file], "it runs")
         await first.post("/tasks", {"url": origin.url("/other"), "paused": True})  # or it would join by itself
         await second.stop()
         await second.start("--no-mdns", "--join", first.address)
@@ -615,13 +616,13 @@ async def test_secrets_stay_with_their_server_after_a_merge_and_a_move(tmp_path:
         async def sees_the_other() -> bool:
             return bool((await second.get("/cluster"))[1]["others"])
 
-        await processes.until(sees_the_other, "the clusters meet", timeout=60)
+        await until(sees_the_other, "the clusters meet")
         await output_of(sys.executable, "-m", "ariacluster", "--url", second.address, "join", "--yes")
         await cluster.whole()
-        await processes.until(lambda: cluster.tasks([task["id"]]), "the task is merged", timeout=30)
+        await until(lambda: cluster.tasks([task["id"]]), "the task is merged")
         origin.seen.clear()
         assert (await first.post(f"/tasks/{task['id']}/move", {"node": first.name}))[0] == 200
-        await processes.until(lambda: origin.seen.get("/film.mkv"), "the new node asks the server", timeout=30)
+        await until(lambda: origin.seen.get("/film.mkv"), "the new node asks the server")
         storage.throttle(file, None)
         [done] = await cluster.finished([task["id"]])
         assert (done["status"], done["node_name"]) == ("completed", first.name)

@@ -11,10 +11,10 @@ import pytest
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 BEARER, COOKIE, IN_URL, AS_OPTION, FTP = (f"{word}-5ec4e7" for word in ("bearer", "cookie", "url", "option", "ftp"))
 SECRETS = (BEARER, COOKIE, IN_URL, AS_OPTION, FTP)
@@ -65,7 +65,7 @@ async def test_secrets_are_not_in_logs_files_or_command_lines(form: str, tmp_pat
         done = await cluster.finished([slow, login])
         assert [task["status"] for task in done] == ["completed", "completed"]
         known += await command_lines(cluster)
-        await until(lambda: _each_failed_once(cluster, [*ids, wanted]), "each of them fails once", timeout=60)
+        await until(lambda: _each_failed_once(cluster, [*ids, wanted]), "each of them fails once")
         assert site.seen["/bytes/3000000/slow"][-1]["Authorization"] == f"Bearer {BEARER}", "they were used"
         assert COOKIE in site.seen["/bytes/3000000/slow"][-1]["Cookie"]
         assert await node.stop() == 0
@@ -97,7 +97,7 @@ async def test_login_is_not_sent_to_other_servers(tmp_path: Path) -> None:
         headers = ["Authorization: Bearer secret", "Cookie: session=secret", "Accept-Language: de"]
         status, task = await node.post("/tasks", {"url": url, "headers": headers})
         assert status == 201, task
-        [done] = await cluster.finished([task["id"]], timeout=30)
+        [done] = await cluster.finished([task["id"]])
         assert (done["status"], done["name"]) == ("completed", "model.bin"), done
         [seen, *_] = storage.seen["/bytes/3000000/9e3510c2"]
         assert seen["Accept-Language"] == "de"
@@ -107,10 +107,10 @@ async def test_login_is_not_sent_to_other_servers(tmp_path: Path) -> None:
 async def test_cookies_of_one_download_do_not_reach_others(tmp_path: Path) -> None:
     async with origin.serving() as site, nodes.cluster(tmp_path, 1, slots=1) as cluster:
         first, *others = [site.url(f"/bytes/100/{number}", cookies=1) for number in range(20)]
-        [done] = await cluster.finished([await submit(cluster, url=first)], timeout=30)
+        [done] = await cluster.finished([await submit(cluster, url=first)])
         knocking = [site.url(f"/bytes/100/knock{number}", knock=1) for number in range(2)]
         ids = [await submit(cluster, url=url) for url in (*others, *knocking)]
-        tasks = [done, *await cluster.finished(ids, timeout=60)]
+        tasks = [done, *await cluster.finished(ids)]
         assert {task["status"] for task in tasks} == {"completed"}, tasks
         sent = [seen.get("Cookie", "") for number in range(20) for seen in site.seen[f"/bytes/100/{number}"]]
         assert set(sent) == {""}, sent

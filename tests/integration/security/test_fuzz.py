@@ -28,7 +28,7 @@ from tests.support.fakes.site import identity_of
 from tests.support.nodes import Node
 from tests.support.peer_http import session_as
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(150)]
+pytestmark = pytest.mark.integration
 
 NUMBERS = (0, 1, 2, 3, 7, 255, 2**31, 2**32 - 1, 2**53, messages.MAX_NUMBER, 2**63 - 1, 2**64 - 1, -1)
 VALUES: tuple[Any, ...] = (

@@ -26,8 +26,8 @@ from tests.integration.security.test_odd_input import UPGRADE
 from tests.support import locked, nodes
 from tests.support.demo import webapp
 from tests.support.peer_http import client_context
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import guard, until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
@@ -98,7 +98,7 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
             return (await fetch(other, f"/tasks/{task['id']}/files/1", "HEAD"))[0] == 200
 
         async with webapp(work, f"http://{other.address}") as (app, _):
-            await until(has_started, "the file can be read", timeout=60)
+            await until(has_started, "the file can be read")
             yield Site(holder, other, int(app.rpartition(":")[2]), task["id"])
 
 
@@ -123,7 +123,7 @@ async def test_reader_of_many_files_in_the_web_app_is_refused_alone(site: Site) 
         with Host("127.0.0.2") as host:
             return await host.ask(site.app_port, path, LAST_BYTE) == 206
 
-    await until(is_served, "closed connections count no longer", timeout=30)
+    await until(is_served, "closed connections count no longer")
 
 
 @pytest.mark.slow
@@ -182,7 +182,7 @@ async def test_sender_of_unfinished_input_is_refused_alone(site: Site, kind: str
     with Host("127.0.0.10") as greedy:
         readers = [await greedy.send_more(site.holder.port, head, data) for _ in range(10)]
         reads = [asyncio.create_task(reader.read()) for reader in readers]
-        closed, _ = await asyncio.wait(reads, timeout=10, return_when=asyncio.FIRST_COMPLETED)
+        closed, _ = await asyncio.wait(reads, timeout=guard(10), return_when=asyncio.FIRST_COMPLETED)
         for read in reads:
             read.cancel()
         await asyncio.gather(*reads, return_exceptions=True)
@@ -294,7 +294,7 @@ async def test_sender_of_many_documents_is_refused_alone(site: Site) -> None:
     request = f"{head}Content-Length: {MAX_DOCUMENT}\r\n\r\n{'a' * (MAX_DOCUMENT - 1)}"
     with Host("127.0.0.14") as greedy:
         reads = [asyncio.create_task((await greedy.send(site.holder.port, request, tls)).readline()) for _ in range(5)]
-        answered, _ = await asyncio.wait(reads, timeout=30, return_when=asyncio.FIRST_COMPLETED)
+        answered, _ = await asyncio.wait(reads, timeout=guard(), return_when=asyncio.FIRST_COMPLETED)
         for read in reads:
             read.cancel()
         await asyncio.gather(*reads, return_exceptions=True)
@@ -376,7 +376,7 @@ async def test_visitor_of_many_pages_is_refused_alone(site: Site) -> None:
             assert set(statuses) <= {200, 503}
             return 503 in statuses
 
-        await until(is_refused, "there are too many sessions", timeout=60)
+        await until(is_refused, "there are too many sessions")
         with Host(OTHER) as other:
             assert await other.ask(site.app_port, path) == 200
 
@@ -421,7 +421,7 @@ async def test_huge_tasks_are_watched_in_several_frames(site: Site) -> None:
         session.ws_connect(f"/events?topics=tasks&watch={','.join(missing)}", max_msg_size=1_000_000) as socket,
     ):
         while missing:
-            frame = await socket.receive_json(timeout=30)
+            frame = await socket.receive_json(timeout=guard())
             assert frame["type"] != "bye"
             missing -= {task["id"] for task in frame.get("tasks", ()) if "status" in task}
 

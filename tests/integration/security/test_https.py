@@ -26,6 +26,7 @@ from tests.support.documentation.commands import blocks_of
 from tests.support.nodes import Cluster, Node
 from tests.support.servers import nginx
 from tests.support.servers.certificates import own_certificate
+from tests.support.waiting import guard
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access, pytest.mark.asyncio(loop_scope="module")]
 
@@ -121,7 +122,7 @@ async def check_api(site: Site, url: str, certificate: Path) -> None:
             await rpc.send_json(call)
             assert len((await rpc.receive_json())["result"]) == 1
         bearer = {"Authorization": f"Bearer {site.token}"}
-        async with asyncio.timeout(10), client.get(f"{url}/events", headers=bearer) as response:
+        async with asyncio.timeout(guard(10)), client.get(f"{url}/events", headers=bearer) as response:
             await response.content.readuntil(b"event: hello")
         async with client.post(f"{url}/tasks/{site.task}/share", json={}, headers=bearer) as response:
             link = (await response.json())["url"]
@@ -188,7 +189,7 @@ async def test_caddy_recipe(site: Site, tmp_path: Path) -> None:
         return all([await presents(root, port, name) for name in NAMES])
 
     async with processes.running(["caddy", "run"], tmp_path, env=env, cwd=tmp_path) as proxy:
-        await proxy.wait_until(has_certificates, "Caddy has its certificates", timeout=30)
+        await proxy.wait_until(has_certificates, "Caddy has its certificates")
         await check_web_app(site, f"https://{NAMES[0]}:{port}", root)
         await check_api(site, f"https://{NAMES[1]}:{port}", root)
 
@@ -232,7 +233,7 @@ async def test_node_serves_https_and_follows_its_certificate(tmp_path: Path) -> 
 
         silent = [await asyncio.open_connection("127.0.0.1", node.ui_port) for _ in range(MAX_SILENT_CONNECTIONS + 1)]
         try:
-            assert await asyncio.wait_for(silent[0][0].read(), 5) == b"", "the limits apply before the handshake"
+            assert await asyncio.wait_for(silent[0][0].read(), guard(5)) == b"", "the limits apply before the handshake"
         finally:
             for _, writer in silent:
                 writer.close()

@@ -13,9 +13,9 @@ from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.locked import PASSWORD
 from tests.support.nodes import Cluster
-from tests.support.processes import until
 from tests.support.servers.hub import TOKEN, hub
 from tests.support.servers.scripted import Request, Response, redirect, scripted
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access, pytest.mark.asyncio(loop_scope="module")]
 
@@ -52,7 +52,7 @@ class Site(NamedTuple):
         async def has_ended() -> bool:
             return (await self.call("admin", f"GET /tasks/{task}"))["status"] in ("completed", "failed")
 
-        await until(has_ended, "the download has ended", timeout=30)
+        await until(has_ended, "the download has ended")
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -92,7 +92,7 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
         status, task = await other.post("/tasks", create)
         assert status == 201, task
         async with webapp(work, f"http://{other.address}") as (url, _):
-            [task] = await cluster.finished([task["id"]], timeout=40)
+            [task] = await cluster.finished([task["id"]])
             assert task["status"] == "completed", task
             yield Site(holder, other, int(url.rpartition(":")[2]), task["id"])
 

@@ -22,10 +22,11 @@ from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.state.commands import Submit
 from tests.integration.security.test_attacks import admitted, write_to_log
-from tests.support import nodes, processes
+from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.nodes import Cluster, Node
 from tests.support.servers import ftp, origin, serving
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
@@ -162,7 +163,7 @@ async def test_permission_survives_a_restart_and_the_token_does_not(tmp_path: Pa
             async def has_bytes() -> bool:
                 return bool((await node.get(f"/tasks/{task}"))[1]["completed_bytes"])
 
-            await processes.until(has_bytes, "the download has begun", timeout=30)
+            await until(has_bytes, "the download has begun")
             await node.stop()
             server.put(path, b"new" * 1_000_000)
             server.throttle(path, None)

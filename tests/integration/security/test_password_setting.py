@@ -26,7 +26,7 @@ async def test_password_locks_a_cluster_that_exists_already(tmp_path: Path) -> N
             _, settings = await node.call("GET", routes.SETTINGS, headers={"Authorization": f"Bearer {node.token}"})
             return bool(settings.get("path_aliases") == "")
 
-        await node.process.wait_until(has_reset_settings, "the cluster is locked", timeout=20)
+        await node.process.wait_until(has_reset_settings, "the cluster is locked")
         assert (await node.call("POST", routes.LOGIN, {"password": PASSWORD}))[0] == 200
     finally:
         await node.stop()

@@ -43,17 +43,17 @@ from tests.support.ports import free_ports
 from tests.support.raft.certificates import certificates_of, tls_of
 from tests.support.raft.ledger import Ledger
 from tests.support.raft.node import Line, NoResponse, Refused, Setup
+from tests.support.waiting import guard, until
 
-WITHIN_S = 20.0
 CLOSED_WITHIN_S = 10.0
-"""A handshake has 3 s; the rest is for a busy machine."""
+"""A handshake has 3 s."""
 
 TLS_ALERT = rb"(?s)\x15\x03.\x00\x02\x02."
 
 GARBAGE_PER_S = 200
 GARBAGE_S = 3.0
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(100)]
+pytestmark = pytest.mark.integration
 
 
 class Bomb:
@@ -96,7 +96,7 @@ class Watched:
         async with processes.running(self.setup.command(), Path(self.setup.folder), name=self.setup.me) as process:
             self.process = process
             try:
-                await process.wait_until(self._is_ready, "it is ready", timeout=WITHIN_S)
+                await process.wait_until(self._is_ready, "it is ready")
                 yield
             finally:
                 self.line.close()
@@ -109,7 +109,7 @@ class Watched:
     async def refuses_to_start(self) -> str:
         """Start the node and return its error message."""
         async with processes.running(self.setup.command(), Path(self.setup.folder), name=self.setup.me) as process:
-            code = await process.wait(timeout=WITHIN_S)
+            code = await process.wait()
             text = await process.text()
         assert code == 1, text
         assert "Traceback" not in text, text
@@ -123,7 +123,7 @@ class Watched:
 
     async def propose(self, command: str) -> None:
         """Retry until the command is accepted."""
-        deadline = time.monotonic() + WITHIN_S
+        deadline = time.monotonic() + guard()
         while True:
             try:
                 await self.line.ask("propose", command, 5.0)
@@ -154,7 +154,7 @@ async def is_closed(ends: Ends) -> bytes:
     """Return the data received until the connection closes. Raises TimeoutError if it stays open."""
     reader, writer = ends
     try:
-        async with asyncio.timeout(CLOSED_WITHIN_S):
+        async with asyncio.timeout(guard(CLOSED_WITHIN_S)):
             return await reader.read()
     except ConnectionError:
         return b""
@@ -259,14 +259,14 @@ class Rogue:
 
     async def hears(self) -> list[messages.Message]:
         """Return the next messages, or raise TimeoutError."""
-        async with asyncio.timeout(CLOSED_WITHIN_S):
+        async with asyncio.timeout(guard(CLOSED_WITHIN_S)):
             while not (frame := await self._frame(self.ends)):
                 continue
         return messages.decode(frame)
 
     @staticmethod
     async def _frame(ends: Ends) -> bytes:
-        async with asyncio.timeout(CLOSED_WITHIN_S):
+        async with asyncio.timeout(guard(CLOSED_WITHIN_S)):
             (size,) = struct.unpack(">I", await ends[0].readexactly(4))
             return await ends[0].readexactly(size)
 
@@ -529,7 +529,7 @@ async def test_pickle_inside_a_snapshot_is_refused(tmp_path: Path) -> None:
         def is_made() -> list[Path]:
             return list(node.raft.glob("snapshot-" + "[0-9]" * 12))
 
-        await node.process.wait_until(is_made, "a snapshot is made", timeout=WITHIN_S)
+        await node.process.wait_until(is_made, "a snapshot is made")
     path = max(is_made())  # none that is still being written
     good = path.read_bytes()
     for bad in (node.bomb, good[:60] + node.bomb + good[60 + len(node.bomb) :], good + node.bomb):
@@ -580,7 +580,7 @@ async def starts_or_refuses(node: Watched) -> None:
                 return bool((await node.line.ask("status"))["ready"])
             return not process.running
 
-        await processes.until(is_decided, "it starts or refuses", timeout=WITHIN_S)
+        await until(is_decided, "it starts or refuses")
         text = await process.text()
         if process.running:
             await node.propose("well.1")
@@ -652,7 +652,7 @@ async def test_cluster_commits_during_a_flood_of_garbage(tmp_path: Path) -> None
             def is_calm(pid: int = node.process.pid, before: int = before) -> bool:
                 return psutil.Process(pid).num_fds() <= before + 5
 
-            await processes.until(is_calm, "the garbage's files are closed", timeout=WITHIN_S)
+            await until(is_calm, "the garbage's files are closed")
 
 
 async def flood(nodes: list[Watched]) -> int:
@@ -681,7 +681,7 @@ async def flood(nodes: list[Watched]) -> int:
 
 
 async def with_retries(ask: Callable[[], Awaitable[None]]) -> None:
-    deadline = time.monotonic() + WITHIN_S
+    deadline = time.monotonic() + guard()
     while True:
         try:
             return await ask()

@@ -16,9 +16,9 @@ from tests.integration.files.steps import add, ask, completed, task_when
 from tests.support import locked, nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers import ftp, sftp
 from tests.support.servers.scripted import Request, Response, file, redirect, scripted
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 

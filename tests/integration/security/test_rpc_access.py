@@ -19,10 +19,10 @@ from aiohttp import web
 
 from tests.support import nodes, ports
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import serving
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(150)]
+pytestmark = pytest.mark.integration
 
 MIB = 1024 * 1024
 ADD = {"id": 1, "method": "aria2.addUri", "params": [["http://192.0.2.1/planted"], {"pause": "true"}]}
@@ -163,7 +163,7 @@ async def test_wrong_secrets_of_all_new_addresses_count_together(tmp_path: Path)
             checked += sum(b"Unauthorized" in answer for answer in answers)
             return checked >= 6
 
-        await until(six_are_checked, "the delay has grown to eight seconds", timeout=60)
+        await until(six_are_checked, "the delay has grown to eight seconds")
         assert checked == 6 and time.monotonic() - started >= 1 + 2 + 4
         guesses = [call("a"), call("b"), multicall(*map(call, "cdefg"), call("hidden")), call("hidden")]
         assert b"enabledFeatures" not in await send(batcher, node.address, "post", guesses)

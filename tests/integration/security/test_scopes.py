@@ -22,13 +22,14 @@ from ariacluster.client.client import NodeClient
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.doctor.other_nodes import NodeApi
-from tests.support import ports, processes
+from tests.support import ports
 from tests.support.cli import ariacluster
 from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.locked import PASSWORD
 from tests.support.nodes import Node
 from tests.support.servers import origin
 from tests.support.servers.certificates import own_certificate
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access, pytest.mark.asyncio(loop_scope="module")]
 
@@ -244,7 +245,7 @@ async def test_no_bearer_token_permits_links_to_this_machine(locked: Locked) -> 
             async def have_failed() -> bool:
                 return (await owner.page(states=["failed"])).total == len(ADMINS)
 
-            await processes.until(have_failed, "the links are refused")
+            await until(have_failed, "the links are refused")
         assert not server.seen
 
 

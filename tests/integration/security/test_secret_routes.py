@@ -14,11 +14,11 @@ import pytest_asyncio
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.processes import until
 from tests.support.servers import ftp, origin
 from tests.support.servers.torrent import make_torrent
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 SECRET = "5ec4e7" * 4
 LINK = "http://origin.invalid/file"
@@ -161,7 +161,7 @@ async def test_tracker_of_a_magnet_link_gets_no_cookies_of_other_tasks(cluster: 
     async with origin.serving() as site:
         await cluster.finished([await submit(node, url=site.url("/bytes/100/sets", cookies=1))])
         task = await submit(node, url=f"magnet:?xt=urn:btih:{'b' * 40}&tr={site.url('/bytes/100/announce')}")
-        await until(lambda: site.seen.get("/bytes/100/announce"), "the tracker is asked", timeout=60)
+        await until(lambda: site.seen.get("/bytes/100/announce"), "the tracker is asked")
         await node.call("DELETE", f"/tasks/{task}")
         assert site.seen["/bytes/100/announce"][0].get("Cookie") is None
 
@@ -177,7 +177,7 @@ async def test_cookie_that_a_login_got_reaches_no_other_task(tmp_path: Path, way
         if way == "earlier":  # it starts before there are cookies, and is redirected until there are some
             thief.expire("/wait", to="http://thief.invalid/wait?delay=1")
             stealing = await submit(node, **body | {"url": "http://thief.invalid/wait"})
-            await until(lambda: thief.requests["/wait"], "the download has begun", timeout=30)
+            await until(lambda: thief.requests["/wait"], "the download has begun")
         entered = [f"X-Token: {SECRET}", *(["Host: site.invalid"] if way == "other host" else [])]
         login = await submit(node, url=site.url("/bytes/100/login", cookies=1), headers=entered)
         assert (await cluster.finished([login]))[0]["status"] == "completed"
@@ -208,7 +208,7 @@ async def test_proxy_cannot_wait_in_a_tunnel_for_the_cookie_of_a_login(tmp_path:
         [node] = cluster.nodes
         options = {"all-proxy": f"127.0.0.1:{thief.sockets[0].getsockname()[1]}", "proxy-method": "tunnel"}
         stealing = await submit(node, url=site.url("/stolen"), options=options, max_attempts=1)
-        await until(lambda: any(head.startswith(b"CONNECT") for head in heads), "the tunnel is requested", timeout=30)
+        await until(lambda: any(head.startswith(b"CONNECT") for head in heads), "the tunnel is requested")
         login = await submit(node, url=site.url("/bytes/100/login", cookies=1), headers=[f"X-Token: {SECRET}"])
         await cluster.finished([login])
         has_cookie.set()

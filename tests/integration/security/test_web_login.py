@@ -18,9 +18,9 @@ from ariacluster_ui import assets
 from ariacluster_ui.store import Store
 from tests.support import ports
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import origin
 from tests.support.ui_visitor import route_patterns
+from tests.support.waiting import guard, until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module"), pytest.mark.own_access]
 
@@ -131,7 +131,7 @@ async def large_file(site: Site) -> str:
         async def is_completed() -> bool:
             return (await site.owner.task(task.id)).status == "completed"
 
-        await until(is_completed, "the download is completed", timeout=60)
+        await until(is_completed, "the download is completed")
     return f"/ui/files/{task.id}/1"
 
 
@@ -184,7 +184,7 @@ async def test_tabs_and_transfers_end_with_their_login(site: Site, large_file: s
             case "revocation":
                 await site.owner.revoke_token("kiosk")
         await site.owner.submit(TaskCreate(url=f"http://198.51.100.7/{cause}/secret-plan", paused=True))
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(guard(10)):
             assert "secret-plan" not in "".join([message.data async for message in tab])
         with pytest.raises(aiohttp.ClientPayloadError):
             await transfer.read()

@@ -10,8 +10,9 @@ import pytest
 
 from tests.support import ports, processes
 from tests.support.commands import ROOT
-from tests.support.processes import Process, until
+from tests.support.processes import Process
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 

@@ -17,7 +17,7 @@ from tests.support import docker
 from tests.support.commands import Failed, output_of
 from tests.support.docker import Docker
 from tests.support.documentation.commands import ROOT, commands_of
-from tests.support.processes import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs_sources, pytest.mark.timeout(600)]
 
@@ -68,7 +68,7 @@ async def whole(daemon: Docker, node: str = "node1") -> None:
     async def seen() -> bool:
         return await online(daemon, node) == NODES and (await run_cli(daemon, node, "status"))["cluster"]["voters"] == 3
 
-    await until(seen, "three nodes that vote", timeout=60)
+    await until(seen, "three nodes that vote")
 
 
 async def downloads(daemon: Docker, by: str, out: str) -> None:
@@ -82,7 +82,7 @@ async def downloads(daemon: Docker, by: str, out: str) -> None:
         assert now["status"] != "failed", now
         return now if now["status"] == "completed" else None
 
-    ended = await until(done, f"{out} is downloaded", timeout=60)
+    ended = await until(done, f"{out} is downloaded")
     theirs = await daemon.docker("exec", "origin", "sha256sum", f"/wheels/{wheel}")
     ours = await daemon.compose("exec", "-T", ended["node_name"], "sha256sum", f"/downloads/{out}")
     assert ours.split()[0] == theirs.split()[0]
@@ -111,7 +111,7 @@ async def test_three_containers_start_and_recover_from_a_lost_node(daemon: Docke
         except Failed:  # the web app starts after the node
             return ""
 
-    assert "Aria Cluster" in await until(page, "the web app answers", timeout=60)
+    assert "Aria Cluster" in await until(page, "the web app answers")
 
     network = f"{daemon.project}_default"
     origin = ["python3", "-m", "http.server", "--directory", "/wheels"]
@@ -126,7 +126,7 @@ async def test_three_containers_start_and_recover_from_a_lost_node(daemon: Docke
         led = (await run_cli(daemon, left[0], "status"))["cluster"]["leader"]
         return led is not None and led["name"] != leader
 
-    await until(led_by_another, "another one leads", timeout=30)
+    await until(led_by_another, "another one leads")
     await downloads(daemon, left[1], "two")
 
     await daemon.compose("up", "-d", "--no-build")
@@ -137,7 +137,7 @@ async def test_three_containers_start_and_recover_from_a_lost_node(daemon: Docke
         states = [(await daemon.inspect(containers[name]))["State"] for name in left]
         return all(state["Health"]["Status"] == "healthy" for state in states)
 
-    await until(healthy, "Docker calls them healthy", timeout=60)
+    await until(healthy, "Docker calls them healthy")
 
     await daemon.compose("stop")
     for name, container in containers.items():
@@ -163,7 +163,7 @@ async def test_installation_guide_works_as_written(daemon: Docker, home: Path) -
         for command in commands:
             await run(command)
             if command.endswith("up -d"):
-                await until(is_ready, f"a node is ready after {command}", timeout=60)
+                await until(is_ready, f"a node is ready after {command}")
 
     await follow(commands_of(GUIDE, "Docker demo"))
     await follow(commands_of(GUIDE, "Docker"))

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from tests.support import nodes, ports
+from tests.support.waiting import guard
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 
 async def doctor(*arguments: str) -> tuple[int, list[dict[str, Any]]]:
@@ -20,7 +21,7 @@ async def doctor(*arguments: str) -> tuple[int, list[dict[str, Any]]]:
         stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
     )  # fmt: skip
     try:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(guard()):
             out, err = await process.communicate()
     finally:
         if process.returncode is None:

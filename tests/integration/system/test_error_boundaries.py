@@ -22,10 +22,10 @@ from ariacluster_node.worker.completion import SMALL_FILE_BYTES
 from tests.integration.downloads.test_copies import stored_on
 from tests.integration.downloads.test_files import fetch
 from tests.support import faulty_node, nodes
-from tests.support.processes import until
 from tests.support.servers import origin, torrent
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 FAULTY = (sys.executable, "-m", "tests.support.faulty_node")
 HANG_S = 3
@@ -41,7 +41,7 @@ async def shown(node: nodes.Node, path: str, text: str) -> None:
     async def has_text() -> bool:
         return text in str((await node.get(path))[1])
 
-    await node.process.wait_until(has_text, f"{path} shows {text!r}", timeout=60)
+    await node.process.wait_until(has_text, f"{path} shows {text!r}")
 
 
 async def test_unexpected_error_stays_with_its_task(tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ async def test_unexpected_error_stays_with_its_task(tmp_path: Path) -> None:
         assert [(task["status"], task["failures"]) for task in others] == [("completed", [])] * len(others)
         await one.call("DELETE", f"/tasks/{tasks['delete']}?data=true")
         await one.call("DELETE", f"/tasks/{tasks['beside-delete']}?data=true")
-        await until(lambda: not (one.downloads / "beside-delete").exists(), "other files are deleted", timeout=60)
+        await until(lambda: not (one.downloads / "beside-delete").exists(), "other files are deleted")
 
         elsewhere = {
             "copy": "/tasks",
@@ -167,7 +167,7 @@ async def test_worst_accepted_files_can_be_read_copied_and_deleted(
         for task in (good, bad):
             assert (await one.call("DELETE", f"/tasks/{task['id']}?data=true"))[0] == 200
         for node in cluster.nodes:
-            await node.process.wait_until(partial(is_clean, node.downloads), "the files are deleted", timeout=60)
+            await node.process.wait_until(partial(is_clean, node.downloads), "the files are deleted")
         assert cluster.living() == cluster.nodes
 
 

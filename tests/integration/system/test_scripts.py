@@ -58,7 +58,7 @@ def test_options_go_to_the_program_that_has_them(given: str, for_node: str, for_
 async def test_run_downloads_from_this_machine_and_prints_each_line_once(tmp_path: Path, web: Origin) -> None:
     url = web.url("/bytes/300000/x.iso")
     async with run(tmp_path, url, "--dir", f"{tmp_path}/isos", "--out", "y.iso") as script:
-        assert await script.wait(timeout=TIMEOUT_S) == 0, await script.text()
+        assert await script.wait() == 0, await script.text()
         assert not await script.family()
         lines = (await script.text()).splitlines()
     assert (tmp_path / "isos/y.iso").read_bytes() == web.body(url)
@@ -72,9 +72,9 @@ async def test_interrupted_run_stops_its_node_and_says_only_that(
     tmp_path: Path, web: Origin, number: Signals, exit_code: int
 ) -> None:
     async with run(tmp_path, web.url("/bytes/9000000/x.iso", rate=10_000)) as script:
-        await script.wait_for_text("downloading", timeout=TIMEOUT_S)
+        await script.wait_for_text("downloading")
         os.killpg(script.pid, number)  # as a terminal does
-        assert await script.wait(timeout=TIMEOUT_S) == exit_code
+        assert await script.wait() == exit_code
         assert not await script.family()
         output = await script.text()
     assert output.splitlines()[-1].startswith("The node has stopped")
@@ -85,12 +85,12 @@ async def test_interrupted_run_stops_its_node_and_says_only_that(
 async def test_run_uses_a_running_node_unless_it_has_options_for_one(tmp_path: Path, web: Origin) -> None:
     url = web.url("/bytes/1000/x.iso")
     async with run(tmp_path, "--dir", f"{tmp_path}/first") as node:
-        await node.wait_until(lambda: list(tmp_path.glob("runtime/*/*.json")), "it runs", timeout=TIMEOUT_S)
+        await node.wait_until(lambda: list(tmp_path.glob("runtime/*/*.json")), "it runs")
         async with run(tmp_path, url) as script:
-            assert await script.wait(timeout=TIMEOUT_S) == 0, await script.text()
+            assert await script.wait() == 0, await script.text()
         assert (tmp_path / "first/x.iso").exists()
         async with run(tmp_path, url, "--dir", f"{tmp_path}/second") as script:
-            assert await script.wait(timeout=TIMEOUT_S) == 1
+            assert await script.wait() == 1
             assert str(node.pid) in await script.text()
         assert node.running
         assert "aria2" not in "".join(line for line in (await node.text()).splitlines() if "warning" in line)
@@ -98,7 +98,7 @@ async def test_run_uses_a_running_node_unless_it_has_options_for_one(tmp_path: P
 
 async def test_run_shows_why_its_node_does_not_start(tmp_path: Path) -> None:
     async with run(tmp_path, "--slots", "0", "http://127.0.0.1:1/x.iso") as script:
-        assert await script.wait(timeout=TIMEOUT_S) == 2
+        assert await script.wait() == 2
         assert "Invalid slots" in await script.text()
 
 

@@ -14,10 +14,10 @@ import pytest
 from tests.support import systemd
 from tests.support.commands import Failed
 from tests.support.documentation.commands import blocks_of, commands_of, outputs_of
-from tests.support.processes import until
 from tests.support.systemd import Systemd
+from tests.support.waiting import guard, until
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 ROOT = Path(__file__).parents[3]
 UNIT = ROOT / "config" / "ariacluster.service"
@@ -46,7 +46,9 @@ analyzed = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="s
 
 
 def analyze(*words: str | Path) -> str:
-    return subprocess.run(["systemd-analyze", *words], check=True, capture_output=True, text=True, timeout=60).stderr
+    return subprocess.run(
+        ["systemd-analyze", *words], check=True, capture_output=True, text=True, timeout=guard()
+    ).stderr
 
 
 @analyzed
@@ -62,7 +64,7 @@ def test_service_is_sandboxed() -> None:
     try:
         ran = subprocess.run(
             ["systemd-analyze", "security", "--offline=yes", "--no-pager", UNIT],
-            check=True, capture_output=True, text=True, timeout=60,
+            check=True, capture_output=True, text=True, timeout=guard(),
         )  # fmt: skip
     except subprocess.CalledProcessError as error:
         pytest.skip(f"this systemd cannot analyze unit files: {error.stderr}")
@@ -107,7 +109,7 @@ async def test_service_runs_and_restarts_only_after_recoverable_failures(system:
     await start(system)
     shown = await system.show(UNIT.name, "ActiveState", "MainPID")
     assert shown["ActiveState"] == "active", "it reported readiness"
-    await until(lambda: is_up(system), "it says that it is up", timeout=30)
+    await until(lambda: is_up(system), "it says that it is up")
 
     status = await system.run("cat", f"/proc/{shown['MainPID']}/status")
     assert re.search(r"^NoNewPrivs:\s1$", status, re.M) and re.search(r"^Seccomp:\s2$", status, re.M)
@@ -120,7 +122,7 @@ async def test_service_runs_and_restarts_only_after_recoverable_failures(system:
         except Failed:  # the web app starts after the node
             return ""
 
-    assert "Aria Cluster" in await until(page, "the web app answers", timeout=60)
+    assert "Aria Cluster" in await until(page, "the web app answers")
 
     # Downloads work, with aria2c in the same sandbox.
     await system.run("systemd-run", "--unit=origin", "python3", "-m", "http.server", "9000", "--directory", str(ROOT))
@@ -133,7 +135,7 @@ async def test_service_runs_and_restarts_only_after_recoverable_failures(system:
             return ""
 
     try:
-        assert await until(here, "the file is there", timeout=30) == (ROOT / "LICENSE").read_text()
+        assert await until(here, "the file is there") == (ROOT / "LICENSE").read_text()
     except TimeoutError:
         pytest.fail(f"{added}\n{await system.run('journalctl', '--no-pager', f'--unit={UNIT.name}')}")
     modes = await system.run("stat", "--format=%a %U", "/var/lib/ariacluster", "/srv/aria-cluster/LICENSE")
@@ -145,7 +147,7 @@ async def test_service_runs_and_restarts_only_after_recoverable_failures(system:
     async def again() -> bool:
         return (await system.show(UNIT.name, "NRestarts"))["NRestarts"] == "1" and await is_up(system)
 
-    await until(again, "it is started again", timeout=30)
+    await until(again, "it is started again")
     tasks = msgspec.json.decode(await system.run(ARIACLUSTER, "-o", "json", "ls"))
     assert [task["status"] for task in tasks] == ["completed"]
 
@@ -161,7 +163,7 @@ async def test_service_runs_and_restarts_only_after_recoverable_failures(system:
     with pytest.raises(Failed, match="Choose another folder"):
         await system.run(ARIACLUSTER, "service", "install")
     await system.run("chown", "ariacluster", "/srv/aria-cluster")
-    await until(lambda: is_up(system), "it is up once its folder can be written", timeout=30)
+    await until(lambda: is_up(system), "it is up once its folder can be written")
     await system.run("systemctl", "stop", UNIT.name)
 
     # Options are saved only if they are valid, and the sandbox follows the folders.
@@ -232,7 +234,7 @@ async def test_installation_guide_works_as_written(machine: Systemd) -> None:
                 left.discard(command)
         assert blocks_of(GUIDE, "text", heading) in ([], [output])
         if heading != "Uninstall":
-            await until(is_ready, f"the service is ready after {heading}", timeout=60)
+            await until(is_ready, f"the service is ready after {heading}")
 
     left = set(commands_of(GUIDE)) - set(commands_of(GUIDE, "Docker"))
     await machine.run("systemd-run", "python3", "-m", "http.server", "9000", "--directory", ROOT)

@@ -8,10 +8,10 @@ import pytest
 
 from tests.support import nodes
 from tests.support.nodes import Node
-from tests.support.processes import until
 from tests.support.servers import origin
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 SIZE = 3_000_000
 
@@ -28,10 +28,10 @@ async def test_stopping_leader_transfers_leadership_and_keeps_partial_downloads(
         url = site.url(f"/bytes/{SIZE}/half", rate=700_000)
         status, task = await leader.post("/tasks", {"url": url, "node": leader.name})
         assert status == 201, task
-        await until(lambda: site.served[f"/bytes/{SIZE}/half"] > SIZE / 3, "a third is there", timeout=30)
+        await until(lambda: site.served[f"/bytes/{SIZE}/half"] > SIZE / 3, "a third is there")
 
         leader.process.signal(SIGTERM)
-        assert await leader.process.wait(timeout=20) == 0
+        assert await leader.process.wait() == 0
         for other in cluster.living():
             status, now = await other.get("/status")
             led_by = now["cluster"]["leader"]
@@ -67,9 +67,9 @@ async def test_signal_during_startup_stops_gracefully(moment: str, tmp_path: Pat
     node = Node("early", tmp_path, "stopping")
     node.program = nodes.UNFORKED
     await node.start("--no-mdns")
-    await node.process.wait_for_text(moment, timeout=20)
+    await node.process.wait_for_text(moment)
     node.process.signal(SIGINT)
-    assert await node.process.wait(timeout=20) == 0
+    assert await node.process.wait() == 0
     text = await node.process.text()
     assert "Traceback" not in text and "event=stopped" in text
     assert await node.process.family() == []

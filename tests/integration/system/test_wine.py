@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import wine
+from tests.support.waiting import guard
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs_sources, pytest.mark.own_access, pytest.mark.timeout(900)]
 
@@ -20,7 +21,12 @@ def test_portable_tests_pass_under_wine(folder: str, tmp_path: Path) -> None:
     command = [wine.PYTHON, "-m", "pytest", "-p", "no:cacheprovider", "--confcutdir", folder, folder]
     try:
         ran = subprocess.run(
-            command, cwd=wine.CHECKOUT, env=environment, stdin=subprocess.DEVNULL, capture_output=True, timeout=850
+            command,
+            cwd=wine.CHECKOUT,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=guard(850),
         )
     finally:
         subprocess.run(["wineserver", "--kill"], env=environment)

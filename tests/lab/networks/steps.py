@@ -9,6 +9,7 @@ from tests.lab.downloads import STAGING, submit
 from tests.lab.host import Host, LanOrigin, Ran
 from tests.lab.lab import Lab
 from tests.lab.test_copies import arrived
+from tests.support.waiting import until
 
 SIZE = 300_000
 PORTS = (8000, 8001)
@@ -28,7 +29,7 @@ async def start(lab: Lab, host: Host, *flags: str) -> None:
         status = await host.status()
         return bool(status and status["cluster"]["leader"])
 
-    await lab.until(has_leader, f"{host.name} has a leader", within=40)
+    await until(has_leader, f"{host.name} has a leader")
 
 
 async def all_online(lab: Lab, *hosts: Host) -> None:
@@ -43,7 +44,7 @@ async def all_online(lab: Lab, *hosts: Host) -> None:
         return True
 
     await lab.alive(hosts)
-    await lab.until(are_online, f"{hosts} are online", within=40)
+    await until(are_online, f"{hosts} are online")
 
 
 async def node_shows(lab: Lab, viewer: Host, host: Host, **fields: Any) -> None:
@@ -52,7 +53,7 @@ async def node_shows(lab: Lab, viewer: Host, host: Host, **fields: Any) -> None:
     async def has_fields() -> bool:
         return bool(fields.items() <= (await viewer.get(f"/nodes/{host.name}")).items())
 
-    await lab.until(has_fields, f"{host.name} has {fields}", within=40)
+    await until(has_fields, f"{host.name} has {fields}")
 
 
 async def reaches(lab: Lab, source: Host, target: Host, **fields: Any) -> None:
@@ -64,7 +65,7 @@ async def reaches(lab: Lab, source: Host, target: Host, **fields: Any) -> None:
                 return bool(fields.items() <= route.items())
         return False
 
-    await lab.until(has_route, f"{source.name} reaches {target.name} with {fields}", within=40)
+    await until(has_route, f"{source.name} reaches {target.name} with {fields}")
 
 
 async def has_file(lab: Lab, origin: LanOrigin, host: Host, name: str, size: int = SIZE) -> None:
@@ -99,4 +100,4 @@ async def copy_advances(lab: Lab, receiver: Host, task_id: str, by: int) -> None
         return sum(part.stat().st_size for part in receiver.downloads.glob(f"{STAGING}/*/copies/{task_id}/1"))
 
     goal = copied() + by
-    await lab.until(lambda: asyncio.to_thread(lambda: copied() >= goal), f"{goal} bytes are copied", within=45)
+    await until(lambda: asyncio.to_thread(lambda: copied() >= goal), f"{goal} bytes are copied")

@@ -14,11 +14,12 @@ from tests.lab.lab import Lab
 from tests.lab.test_copies import arrived
 from tests.lab.test_relays import Uplinks
 from tests.lab.test_voters import accepts_changes, has_only_vote, voting
+from tests.support.waiting import until
 
 from .equipment import enable_firewall, make_container, shell
 from .steps import PORTS, SIZE, all_online, cli, has_file, node_shows, reaches, start, work_together
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.networks_needed]
+pytestmark = [pytest.mark.integration, available.networks_needed]
 
 UFW = "ufw allow 8000,8001/tcp"
 
@@ -61,7 +62,7 @@ async def all_name_missing_path(lab: Lab, one: Host, other: Host) -> None:
     """Check that `status` and `doctor` of each node name the two machines once, in the same words."""
     sentences = set()
     for host in await lab.running():
-        [problem] = await lab.until(partial(path_problems, host), f"{host.name} names the path", within=45)
+        [problem] = await until(partial(path_problems, host), f"{host.name} names the path")
         sentences.add(problem)
         assert all(f"{end.name} ({end.address})" in problem for end in (one, other)), problem
         for command in ("status", "doctor"):
@@ -74,7 +75,7 @@ async def no_problems(lab: Lab) -> None:
     async def are_content() -> bool:
         return all(status and not status["problems"] for status in (await lab.node_statuses()).values())
 
-    await lab.until(are_content, "no node has a problem", within=30)
+    await until(are_content, "no node has a problem")
 
 
 @pytest.mark.parametrize("ipv6_only", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["IPv4", "IPv6"])
@@ -162,7 +163,7 @@ async def test_two_firewalls_are_named_and_avoided_until_one_is_opened() -> None
         async def needs_attention() -> bool:
             return [task["id"] for task in await nas.get("/tasks?status=attention")] == [blocked]
 
-        await lab.until(needs_attention, "the blocked delivery needs attention", within=30)
+        await until(needs_attention, "the blocked delivery needs attention")
         await submit(nas, origin, "placed", size=SIZE, prefer_tags={"name": one.name}, deliver_to=other.name)
         await has_file(lab, origin, other, "placed")
 
@@ -238,7 +239,7 @@ async def test_removed_node_follows_the_lock_of_a_member_behind_a_firewall(tmp_p
         async def is_refused() -> bool:
             return (await stranger.call("GET", "/tasks", of=desktop))[0] == 401
 
-        await lab.until(is_refused, "the removed node refuses strangers", within=40)
+        await until(is_refused, "the removed node refuses strangers")
 
 
 @pytest.mark.slow

@@ -12,10 +12,11 @@ from tests.lab.downloads import all_completed, submit
 from tests.lab.host import Host
 from tests.lab.lab import Lab
 from tests.lab.machine import SUBNET
+from tests.support.waiting import until
 
 from .equipment import Internet, enable_firewall, make_container, shell
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(300), available.networks_needed]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, available.networks_needed]
 
 WITHIN_S = 60.0
 UFW = "sudo ufw allow 8000,8001/tcp"
@@ -39,7 +40,7 @@ async def start(lab: Lab, host: Host, *flags: str) -> None:
         return bool(status and status["cluster"]["leader"])
 
     await host.start(*flags)
-    await lab.until(has_leader, f"{host.name} has a leader", within=WITHIN_S)
+    await until(has_leader, f"{host.name} has a leader")
 
 
 async def problem_with(lab: Lab, host: Host, words: str, *, without: str = "cluster recover") -> str:
@@ -47,7 +48,7 @@ async def problem_with(lab: Lab, host: Host, words: str, *, without: str = "clus
         problems = " ".join((await host.get("/status"))["problems"])
         return problems if words in problems and without not in problems else ""
 
-    return await lab.until(problem, f"the status of {host.name} says {words}", within=WITHIN_S)
+    return await until(problem, f"the status of {host.name} says {words}")
 
 
 async def test_workstation_with_a_firewall_may_start_first_and_its_links_and_invitations_work() -> None:

@@ -14,7 +14,7 @@ from tests.lab.test_away import start_laptop
 from .equipment import CABLE, TUNNEL, WIFI, Internet, add_wifi, pull_cable, received_bytes, shell
 from .steps import all_online, copy_advances, has_file, reaches, start
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(240), available.networks_needed]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, available.networks_needed]
 
 SIZE = 60_000_000
 RATE = "24mbit"

@@ -15,7 +15,7 @@ from tests.lab.test_voters import voting
 from .equipment import Internet
 from .steps import SIZE, all_online, cli, node_shows, reaches, start, work_together
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.networks_needed]
+pytestmark = [pytest.mark.integration, available.networks_needed]
 
 
 async def test_join_over_wireguard_connects_two_houses() -> None:

@@ -19,7 +19,7 @@ from tests.lab.test_handoff import ALLOWED, PART, RATE, SIZE
 from tests.support import aria2_programs
 from tests.support.folders import files_in
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(240), available.needed]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, available.needed]
 
 
 async def start_mac(host: Host, *flags: str) -> None:

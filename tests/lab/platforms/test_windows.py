@@ -32,6 +32,7 @@ from tests.support.servers.certificates import own_certificate
 from tests.support.servers.hub import hub
 from tests.support.servers.origin import serving
 from tests.support.servers.torrent import swarm
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs_sources, pytest.mark.timeout(500), available.needed]
 
@@ -98,7 +99,7 @@ async def test_windows_node_joins_copies_both_ways_and_resumes_after_a_kill() ->
         async def has_no_children() -> bool:
             return not {"aria2c.exe", "python.exe"} & set(await windows.programs())
 
-        await lab.until(has_no_children, "aria2c has ended")
+        await until(has_no_children, "aria2c has ended")
         path = f"/bytes/{SIZE}/large"
         origin.throttle(path, None)
         origin.served[path] = 0

@@ -38,8 +38,9 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.machine import SystemStats
 from tests.support.fakes.served_site import ServedSite, served_site
-from tests.support.fakes.site import SiteNode, until
+from tests.support.fakes.site import SiteNode
 from tests.support.resources import task_id
+from tests.support.waiting import until
 
 NAMES = ("atlas", "borealis", "cygnus", "draco", "eridanus", "fornax", "gemini", "hydra")
 FILES = {
@@ -93,7 +94,7 @@ class BusySite:
         others.sort(key=lambda other: other.state is TaskState.DOWNLOADING)
         room = [Remove(other.id) for other in others[: PREFETCH_TASKS + 1]]
         await self.site.commit(*room, Submit(task, spec), SetFileInfo(task, 40 * GB), SetQueuePosition(task, 0))
-        await until(lambda: node.task(task).state is TaskState.DOWNLOADING, 20)
+        await until(lambda: node.task(task).state is TaskState.DOWNLOADING, timeout=20)
         return node.task(task)
 
     async def elect(self, node: SiteNode) -> None:
@@ -167,7 +168,7 @@ class BusySite:
             else:
                 await self.nodes[0].consensus.propose(payload, timeout=20)
         # Each assignment wakes all nodes in this one process, so the benchmark's 64 nodes need longer than the few of a test.
-        await until(self._is_settled, max(20, 2 * len(self.nodes)))
+        await until(self._is_settled, timeout=max(20, 2 * len(self.nodes)))
         self.site.clock.advance(1)  # so that a change by the test is newer than the start of a download
 
     def _task_commands(self, number: int) -> list[Command]:

@@ -1,6 +1,5 @@
 """In-memory discovery: every node receives each announcement at once."""
 
-import asyncio
 from collections.abc import Callable
 
 from ariacluster_node.peers.node_info import NodeInfo
@@ -55,14 +54,3 @@ class FakeDiscovery:
         if self._mine:
             self.fake_multicast.entries.pop(self._mine.node_id, None)
             self._mine = None
-
-
-async def wait_until(condition: Callable[[], bool], timeout: float = 15.0) -> float:
-    """Wait for `condition` and return the elapsed seconds. Raise `TimeoutError` after `timeout` seconds."""
-    loop = asyncio.get_running_loop()
-    began = loop.time()
-    while not condition():
-        if loop.time() - began > timeout:
-            raise TimeoutError("the condition did not come true in time")
-        await asyncio.sleep(0.005)
-    return loop.time() - began

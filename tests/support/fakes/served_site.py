@@ -20,8 +20,9 @@ from ariacluster_node.api.responses import error_response
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.state.commands import Assign, Command, Complete, Fail, Pause, Register, Submit
 from ariacluster_node.wiring import Service
-from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
+from tests.support.fakes.site import WELCOME, FakeSite, SiteNode
 from tests.support.resources import task_id
+from tests.support.waiting import until
 
 Fault = AriaClusterError | bytes | str | float | None
 """An error is sent as its problem document, bytes as a web page, and a string as a redirect. A number delays the request by
@@ -65,7 +66,7 @@ class ServedApi:
     async def polled(self) -> None:
         """Wait until a client that polls has seen the current state: its next request has been followed by another."""
         count = len(self.requests) + 2
-        await until(lambda: len(self.requests) >= count, 20)
+        await until(lambda: len(self.requests) >= count, timeout=20)
 
     @web.middleware
     async def _intercept(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -41,6 +41,7 @@ from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
 from tests.support.fakes.peer_client import FakePeerClient
 from tests.support.fakes.small_files import FakeSmallFiles
+from tests.support.waiting import until
 
 WELCOME = Membership(cluster_id="c" * 16, cluster_name="default", key="00" * 32, peers={})
 SPEC = TaskSpec(urls=("http://origin/file.bin",))
@@ -244,14 +245,6 @@ async def site_with_tasks(count: int) -> FakeSite:
     await site.up("m")
     await site.commit(*(Submit(f"{n:016x}", TaskSpec(urls=(f"http://origin/{n}",))) for n in range(count)))
     return site
-
-
-async def until(condition: Callable[[], bool], within_s: float = 5.0) -> None:
-    """Return once the condition holds; fails after `within_s`."""
-    deadline = asyncio.get_running_loop().time() + within_s
-    while not condition():
-        assert asyncio.get_running_loop().time() < deadline, "the condition was not met in time"
-        await asyncio.sleep(0.001)
 
 
 async def turns(count: int = 20) -> None:

@@ -58,7 +58,7 @@ async def folder_server(kind: str, root: Path, work: Path) -> AsyncIterator[str]
     command = await asyncio.to_thread(_prepare, kind, root, work, port)
     env = {"XDG_DATA_HOME": str(work), "XDG_CONFIG_HOME": str(work), "XDG_CACHE_HOME": str(work)}
     async with processes.running(command, work, env=env, cwd=work) as server:
-        await server.wait_until(lambda: ports.listens(port), f"{kind} answers", timeout=30)
+        await server.wait_until(lambda: ports.listens(port), f"{kind} answers")
         yield f"http://{f'{USER}:{PASSWORD}@' if kind == 'rclone-webdav' else ''}127.0.0.1:{port}"
 
 

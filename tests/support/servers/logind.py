@@ -14,6 +14,7 @@ from jeepney import DBusAddress, HeaderFields, Message, message_bus, new_method_
 from jeepney.io.blocking import DBusConnection, open_dbus_connection
 
 from tests.support import processes
+from tests.support.waiting import guard
 
 needed = pytest.mark.skipif(not shutil.which("dbus-daemon"), reason="needs dbus-daemon")
 
@@ -41,7 +42,7 @@ class Logind:
         await asyncio.to_thread(self._next_request)
 
     def _next_request(self) -> Message:
-        while (call := self._bus.receive(timeout=20)).header.fields.get(HeaderFields.member) != "Inhibit":
+        while (call := self._bus.receive(timeout=guard())).header.fields.get(HeaderFields.member) != "Inhibit":
             pass
         return call
 

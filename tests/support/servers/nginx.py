@@ -16,6 +16,7 @@ import pytest
 
 from tests.support import ports, processes
 from tests.support.servers.certificates import own_certificate
+from tests.support.waiting import guard
 
 USER, PASSWORD = "ada", "lovelace"  # for /auth/
 RETRY_AFTER_S = 1  # sent by /busy/
@@ -191,7 +192,7 @@ def find_program() -> str:
         # RUNLEVEL=1 keeps the package from starting a system-wide server on port 80.
         quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "RUNLEVEL": "1"}
         for words in (["update"], ["install", "-y", "--no-install-recommends", "nginx-light"]):
-            subprocess.run([apt, *words], env=quiet, capture_output=True, check=False, timeout=100)
+            subprocess.run([apt, *words], env=quiet, capture_output=True, check=False, timeout=guard(100))
         if found := shutil.which("nginx", path=search):
             return found
     pytest.skip("no nginx on this machine: apt-get install nginx-light")

@@ -20,6 +20,7 @@ from tests.support import ports, processes
 from tests.support.bencoding import Bencodable as Bencodable
 from tests.support.bencoding import bencode as bencode
 from tests.support.folders import content_of
+from tests.support.waiting import until
 
 _INTERVAL_S = 1  # announce interval; short, because a client may announce before the seeder
 
@@ -251,7 +252,7 @@ async def seeder(torrent: Torrent, content: Path, tracked_by: Tracker, work: Pat
     ]
     before = tracked_by.seeds(torrent)
     async with processes.running(args, work, name="seeder") as process:
-        await process.wait_until(lambda: tracked_by.seeds(torrent) > before, "it seeds", timeout=30)
+        await process.wait_until(lambda: tracked_by.seeds(torrent) > before, "it seeds")
         try:
             yield process
         finally:
@@ -290,7 +291,7 @@ async def fetch_as_peer(swarm: Swarm, folder: Path, path: str, content: bytes) -
     async with processes.running(
         [*args, f"--listen-port={ports.free_port()}"], folder.parent, name=folder.name
     ) as peer:
-        await processes.until(lambda: content_of(folder / path) == content, "the peer has the file", timeout=60)
+        await until(lambda: content_of(folder / path) == content, "the peer has the file")
         peer.kill()
 
 

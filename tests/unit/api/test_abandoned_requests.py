@@ -10,7 +10,7 @@ from ariacluster.protocol import input_file
 from ariacluster.protocol.requests import ImportRequest
 from ariacluster_node.tasks import document_replication
 from ariacluster_node.tasks.submit import Submissions
-from tests.support.processes import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("kind", ["list", "torrent"])

@@ -16,7 +16,8 @@ from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.commands import Submit
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
-from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
+from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode
+from tests.support.waiting import guard, until
 
 OTHER = "d" * 16
 
@@ -119,7 +120,7 @@ async def test_merge_starts_in_the_background(site: FakeSite) -> None:
     async with served(node) as ask:
         slow = await ask("POST", "/cluster/merge", {"into": OTHER[:2]})
     assert (slow.status, slow.body["code"]) == (503, "not_ready")
-    assert (await asyncio.wait_for(wait_for_merge, 5)).cluster_id == OTHER
+    assert (await asyncio.wait_for(wait_for_merge, guard())).cluster_id == OTHER
 
 
 async def test_impossible_merge_returns_the_reason(site: FakeSite) -> None:

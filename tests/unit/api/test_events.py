@@ -16,8 +16,9 @@ from ariacluster_node.events import subscriptions
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import Assign, Pause, Register, Remove, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode, until
+from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode
 from tests.support.servers import serving
+from tests.support.waiting import guard, until
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
 
@@ -53,7 +54,7 @@ class Ear:
 
     async def next(self, kind: str) -> dict[str, Any]:
         """Return the next frame of that kind, skipping others."""
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(guard()):
             while True:
                 frame = json.loads(await self.socket.receive_str())
                 if frame["type"] == kind:
@@ -62,7 +63,7 @@ class Ear:
     async def silent(self, kind: str, marker: Any) -> None:
         """Assert that no frame of that kind arrives before the history entry caused by `marker`."""
         await marker
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(guard()):
             while (frame := json.loads(await self.socket.receive_str()))["type"] != "history":
                 assert frame["type"] != kind
 
@@ -70,7 +71,7 @@ class Ear:
 async def event(content: aiohttp.StreamReader) -> dict[str, str]:
     """Return the fields of the next server-sent event, skipping comments."""
     fields: dict[str, str] = {}
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(guard()):
         while True:
             line = (await content.readline()).decode()
             assert line, "the stream has ended"
@@ -302,7 +303,7 @@ async def test_unserializable_task_does_not_crash_the_node(
 
     monkeypatch.setattr(node.task_actions, "resources", raising)
     async with events.socket(f"watch={A}") as ear:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(guard()):
             await broken.wait()
         monkeypatch.setattr(node.task_actions, "resources", show)
         assert (await ear.next("tasks"))["tasks"][0]["id"] == A
@@ -322,4 +323,4 @@ async def test_node_that_catches_up_repeats_no_event() -> None:
         assert (await ear.next("hello"))["resumed"]
         site.consensus.heal(behind.me.id)
         await site.commit(Submit(B, SPEC))
-        assert A not in await ear.socket.receive_str(timeout=5)
+        assert A not in await ear.socket.receive_str(timeout=guard())

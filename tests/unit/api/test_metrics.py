@@ -17,7 +17,8 @@ from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Assign, Complete, Fail, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.documentation.generate import DOCS
-from tests.support.fakes.site import SPEC, FakeSite, until
+from tests.support.fakes.site import SPEC, FakeSite
+from tests.support.waiting import until
 
 A, B, M = "a" * 16, "b" * 16, "m" * 8
 

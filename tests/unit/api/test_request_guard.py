@@ -17,7 +17,8 @@ from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.server.client_limits import ConnectionLimiter, running_server
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state.commands import Register, SetLock
-from tests.support.fakes.site import FakeSite, until
+from tests.support.fakes.site import FakeSite
+from tests.support.waiting import guard, until
 
 PAGE = "http://localhost:5173"
 """The origin that may use the hub mirror."""
@@ -37,7 +38,7 @@ class Line:
 
     async def head(self) -> tuple[int, dict[str, str]]:
         """Read the status and headers of a response."""
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(guard()):
             lines = (await self.reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
         fields = dict(line.split(": ", 1) for line in lines[1:] if line)
         return int(lines[0].split()[1]), {name.lower(): value for name, value in fields.items()}
@@ -45,7 +46,7 @@ class Line:
     async def ended(self) -> bool:
         """Return whether the server closed the connection."""
         try:
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(guard()):
                 while await self.reader.read(65536):
                     pass
         except ConnectionError:

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 
 from ariacluster_node.api.server.webapp_process import Timings, WebAppProcess, command
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.processes import until
+from tests.support.waiting import guard, until
 
 SOON = Timings(first_delay_s=0.01, max_delay_s=0.05, idle_timeout_s=0.05)
 
@@ -31,7 +31,7 @@ time.sleep(0.3)
 @asynccontextmanager
 async def running(*program: str) -> AsyncIterator[WebAppProcess]:
     web_app = WebAppProcess(program, SOON)
-    async with asyncio.timeout(30), background_tasks(web_app.run()):
+    async with asyncio.timeout(guard(30)), background_tasks(web_app.run()):
         yield web_app
 
 
@@ -88,7 +88,7 @@ async def test_node_that_stops_during_the_idle_exit_leaves_no_process(tmp_path: 
 
 async def test_web_app_whose_socket_was_deleted_is_restarted() -> None:
     web_app = WebAppProcess([sys.executable, "-c", LIVE], SOON)
-    async with asyncio.timeout(10), background_tasks(web_app.run()), web_app.in_use() as first:  # an open tab
+    async with asyncio.timeout(guard(10)), background_tasks(web_app.run()), web_app.in_use() as first:  # an open tab
         path = first
         while path == first:
             with suppress(FileNotFoundError, ConnectionRefusedError):

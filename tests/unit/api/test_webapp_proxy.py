@@ -11,6 +11,7 @@ import pytest
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.api.server import webapp_proxy
 from ariacluster_node.api.server.client_limits import running_server
+from tests.support.waiting import guard
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -78,7 +79,7 @@ async def test_visitor_cannot_choose_the_address_but_a_reverse_proxy_keeps_its_h
 async def test_cookies_of_other_programs_on_the_host_are_accepted(site: Site) -> None:
     cookie = b"Cookie: other=" + b"x" * 20_000
     await site.visit(b"GET / HTTP/1.1\r\nHost: a\r\n%b\r\n\r\n" % cookie)
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(guard(10)):
         head, _ = await site.accept()
     assert cookie in head
 

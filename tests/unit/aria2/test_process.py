@@ -28,10 +28,10 @@ from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
-from tests.support.processes import until
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin, serving
 from tests.support.single_calls import add, add_torrent, remove
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.medium]
 

@@ -7,7 +7,7 @@ import pytest
 
 from ariacluster.domain.errors import StartFailed, Unavailable
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
-from tests.support.processes import until
+from tests.support.waiting import until
 
 
 class FakeAria2Process(Aria2Process):

@@ -10,8 +10,8 @@ from aiohttp import WSMsgType, web
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
-from tests.support.processes import until
 from tests.support.servers.serving import port_of, served
+from tests.support.waiting import guard, until
 
 Responder = Callable[[Any], Awaitable[None]]
 
@@ -162,4 +162,4 @@ async def test_close_fails_pending_calls_and_is_idempotent(server: Server, rpc: 
 
 async def test_invalid_message_closes_the_connection(server: Server, rpc: Rpc) -> None:
     await server.sockets[0].send_str("nonsense")
-    await asyncio.wait_for(rpc.closed.wait(), 5)
+    await asyncio.wait_for(rpc.closed.wait(), guard())

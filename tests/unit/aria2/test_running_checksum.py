@@ -9,7 +9,7 @@ import pytest
 from ariacluster_node.aria2.running_checksum import STEP_BYTES, RunningChecksum
 from ariacluster_node.aria2.status import Entry
 from ariacluster_node.state.retry import IO_ERROR, WRONG_CHECKSUM
-from tests.support.processes import until
+from tests.support.waiting import until
 
 RIGHT = b"0123456789" * 100
 SIZE, HALF = len(RIGHT), len(RIGHT) // 2

@@ -16,9 +16,10 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import to_text
 from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Resume, Start, Submit
-from tests.support.fakes.site import FakeSite, until, working
+from tests.support.fakes.site import FakeSite, working
 from tests.support.servers import serving
 from tests.support.servers.torrent import bencode
+from tests.support.waiting import guard, until
 
 URL = "http://origin/file.bin"
 A, B, C = "a" * 16, "b" * 16, "c" * 16
@@ -356,7 +357,7 @@ async def test_every_node_sends_each_event_once(site: FakeSite) -> None:
         other.session.ws_connect(f"{other.url}/jsonrpc") as second,
     ):
         await first.send_json({"id": 0, "method": "aria2.tellActive"})
-        assert (await first.receive_json(timeout=5))["result"] == []
+        assert (await first.receive_json(timeout=guard()))["result"] == []
         await submit(site, A, B)
         await site.commit(Assign(A, 1, "m" * 8, ""), Start(A, 1))
         await one.call("pause", A)
@@ -366,7 +367,7 @@ async def test_every_node_sends_each_event_once(site: FakeSite) -> None:
         await site.commit(Complete(A, 2, Result(total_bytes=1, file_count=1, files=(FileEntry("a", 1),))))
         await site.commit(Resume(B), Assign(B, 1, "n" * 8, ""), Start(B, 1))
         for socket in (first, second):
-            messages = [await socket.receive_json(timeout=5) for _ in range(5)]
+            messages = [await socket.receive_json(timeout=guard()) for _ in range(5)]
             assert [(message["method"][16:], message["params"][0]["gid"]) for message in messages] == [
                 ("Start", A), ("Pause", A), ("Start", A), ("Complete", A), ("Start", B),
             ]  # fmt: skip
@@ -377,7 +378,7 @@ async def test_download_that_ends_at_once_is_announced_as_started(site: FakeSite
         await submit(site, A)
         await site.commit(Assign(A, 1, "m" * 8, ""))
         await site.commit(Complete(A, 1, Result(total_bytes=1, file_count=1, files=(FileEntry("a", 1),))))
-        events = [(await socket.receive_json(timeout=5))["method"] for _ in range(2)]
+        events = [(await socket.receive_json(timeout=guard()))["method"] for _ in range(2)]
     assert events == ["aria2.onDownloadStart", "aria2.onDownloadComplete"]
 
 

@@ -15,8 +15,9 @@ from ariacluster_node.aria2_rpc.gids import paired_gid
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state import commands as c
 from ariacluster_node.tasks import document_replication
-from tests.support.fakes.site import FakeSite, until
+from tests.support.fakes.site import FakeSite
 from tests.support.servers.torrent import bencode
+from tests.support.waiting import guard, until
 from tests.unit.aria2_rpc.test_methods import RpcClient, served
 
 T, C, NODE = "1234567800000001", "12345678fffffffe", "m" * 8
@@ -107,7 +108,7 @@ async def test_seeding_torrent_is_active_and_completes_afterwards(site: FakeSite
         stat = await rpc.call("getGlobalStat")
         assert (stat["numActive"], stat["numStopped"], await rpc.gids("tellStopped", 0, 9)) == ("1", "0", "")
         await site.commit(c.StopSeeding(T))
-        messages = [await socket.receive_json(timeout=5) for _ in range(5)]
+        messages = [await socket.receive_json(timeout=guard()) for _ in range(5)]
     assert [(message["method"][8:], message["params"][0]["gid"]) for message in messages] == [
         ("DownloadStart", T), ("DownloadComplete", T), ("DownloadStart", C), ("BtDownloadComplete", C), ("DownloadComplete", C),
     ]  # fmt: skip

@@ -16,6 +16,7 @@ from ariacluster.domain.settings import SETTINGS
 from tests.support.cli import ariacluster
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.resources import task_id
+from tests.support.waiting import guard
 
 pytestmark = pytest.mark.medium
 
@@ -116,7 +117,9 @@ def shell(name: str, script: str, url: str, folder: Path) -> str:
         "-c",
         f"ariacluster --completion {name} > script; . ./script; {script}",
     ]
-    ran = subprocess.run(command, cwd=folder, env=environ, capture_output=True, text=True, timeout=30, check=True)
+    ran = subprocess.run(
+        command, cwd=folder, env=environ, capture_output=True, text=True, timeout=guard(30), check=True
+    )
     return ran.stdout
 
 

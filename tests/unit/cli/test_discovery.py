@@ -14,7 +14,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.fakes.served_site import ServedApi
-from tests.support.processes import until
+from tests.support.waiting import until
 
 NAS = DiscoveredNode("nas", "home", "c1", "http://192.0.2.7:8000")
 PI = DiscoveredNode("pi", "home", "c1", "http://192.0.2.8:8000")

@@ -1,6 +1,5 @@
 """`events`: pages, filters and reconnects."""
 
-import asyncio
 from datetime import UTC, datetime, timedelta
 
 import msgspec
@@ -71,7 +70,7 @@ async def test_events_follow_reconnects(site: ServedSite, api: ServedApi) -> Non
 
     async def known() -> str:
         assert process.stdout is not None
-        return (await asyncio.wait_for(process.stdout.readline(), 20)).decode().strip()
+        return (await process.stdout.readline()).decode().strip()
 
     assert (await known()).endswith("✓ alpha downloaded first.")
     await site.put("completed", out="second")
@@ -81,6 +80,6 @@ async def test_events_follow_reconnects(site: ServedSite, api: ServedApi) -> Non
     await api.start()
     assert (await known()).endswith("✓ alpha downloaded meanwhile.")
     process.terminate()
-    _, err = await asyncio.wait_for(process.communicate(), 20)
+    _, err = await process.communicate()
     assert process.returncode == 143
     assert err.decode().splitlines()[0].startswith("reconnecting… ") and "connected again" in err.decode()

@@ -18,7 +18,7 @@ from ariacluster.protocol.cluster_resources import StatusResource
 from ariacluster.protocol.task_resources import TaskResource
 from tests.support.cli import Ran, ariacluster, launch
 from tests.support.fakes.served_site import ServedApi, ServedSite
-from tests.support.fakes.site import until
+from tests.support.waiting import guard, until
 
 pytestmark = pytest.mark.medium
 
@@ -38,13 +38,13 @@ class Terminal:
 
     async def shows(self, words: str) -> None:
         """Wait until it has written them."""
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(guard(20)):
             while words not in self.text:
                 self._read.clear()
                 await self._read.wait()
 
     async def ends(self) -> int:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(guard(20)):
             _, self.err = await self.process.communicate()
         self._take()
         self.close()
@@ -80,7 +80,7 @@ async def watch_added(site: ServedSite, *arguments: str, error: str = "") -> Ran
     """Run `add --watch`, and let it see each new task wait, make progress twice, and complete or fail with `error`."""
     api, known = site.apis["alpha"], len(site.tasks())
     running = asyncio.create_task(ariacluster("add", "--watch", *arguments, url=api.url))
-    await until(lambda: len(site.tasks()) > known, 20)
+    await until(lambda: len(site.tasks()) > known, timeout=20)
     await api.polled()
     added = [task.id for task in site.tasks()[known:]]
     for done in (MB, 2 * MB):
@@ -140,7 +140,7 @@ async def test_add_watch_prints_changes_as_json(site: ServedSite) -> None:
 
 async def test_add_watch_leaves_results_on_the_terminal(site: ServedSite, api: ServedApi) -> None:
     terminal = await on_terminal("add", "-w", "http://o/a.iso", "http://o/b.iso", "gopher://x", url=api.url)
-    await until(lambda: len(site.tasks()) == 2, 20)
+    await until(lambda: len(site.tasks()) == 2, timeout=20)
     await site.download(site.tasks()[0].id, 2 * MB, 4 * MB)
     await terminal.shows("50%")
     for task in site.tasks():
@@ -172,7 +172,7 @@ async def test_ctrl_c_during_drain_wait_does_not_stop_draining(site: ServedSite,
     process = await launch("node", "drain", "alpha", "--wait", url=api.url)
     await api.polled()
     process.send_signal(signal.SIGINT)
-    out, err = await asyncio.wait_for(process.communicate(), 20)
+    out, err = await process.communicate()
     assert process.returncode == 130
     assert out.decode().count("1 download left") == 1
     assert err.decode() == "alpha continues to drain. To stop it: ariacluster node drain alpha --undo\n"
@@ -190,9 +190,9 @@ async def test_ctrl_c_during_a_request_is_silent() -> None:
     server = await asyncio.start_server(hold, "127.0.0.1", 0)
     async with server:
         process = await launch("status", url=f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
-        await asyncio.wait_for(wanted.wait(), 20)
+        await wanted.wait()
         process.send_signal(signal.SIGINT)
-        out, err = await asyncio.wait_for(process.communicate(), 20)
+        out, err = await process.communicate()
         over.set()
     assert process.returncode == 130
     assert (out, err) == (b"", b"")
@@ -207,7 +207,7 @@ async def test_ctrl_c_is_silent_while_the_program_is_loaded() -> None:
         "from ariacluster.__main__ import main; sys.exit(main())"
     )
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", script)
-    assert await asyncio.wait_for(process.wait(), 20) == 7
+    assert await process.wait() == 7
 
 
 async def test_ctrl_c_ends_a_confirmation_silently(site: ServedSite, api: ServedApi) -> None:
@@ -216,10 +216,10 @@ async def test_ctrl_c_ends_a_confirmation_silently(site: ServedSite, api: Served
     process = await launch("rm", "--all", url=api.url, stdin=other, stdout=other)
     os.close(other)
     assert process.stderr is not None
-    wanted = await asyncio.wait_for(process.stderr.readuntil(b"[y/N] "), 20)
+    wanted = await process.stderr.readuntil(b"[y/N] ")
     assert wanted.decode() == f"file-1.bin  {task} (pending)\nRemove 1 download? [y/N] "
     process.send_signal(signal.SIGINT)
-    _, err = await asyncio.wait_for(process.communicate(), 20)
+    _, err = await process.communicate()
     os.close(screen)
     assert (process.returncode, err.strip()) == (130, b"")
     assert len(site.tasks()) == 1
@@ -232,7 +232,7 @@ async def test_confirmation_accepts_yes_and_no(site: ServedSite, api: ServedApi,
     process = await launch("rm", "--all", url=api.url, stdin=other)
     os.close(other)
     os.write(screen, text.encode())
-    out, err = await asyncio.wait_for(process.communicate(), 20)
+    out, err = await process.communicate()
     os.close(screen)
     assert len(site.tasks()) == left and process.returncode == (1 if left else 0)
     assert out.decode() == ("" if left else "1 download removed.\n"), "the result alone"
@@ -245,7 +245,7 @@ async def test_closed_pipe_is_not_an_error(site: ServedSite, api: ServedApi) -> 
     process = await launch("ls", "--all", "-o", "ndjson", url=api.url, stdout=writer)
     os.close(writer)
     os.close(reader)
-    _, err = await asyncio.wait_for(process.communicate(), 20)
+    _, err = await process.communicate()
     assert err == b""
 
 
@@ -286,7 +286,7 @@ async def test_command_does_not_import_slow_modules(api: ServedApi, arguments: l
         stderr=asyncio.subprocess.PIPE,
         env={**os.environ, "ARIACLUSTER_URL": api.url},
     )
-    _, err = await asyncio.wait_for(process.communicate(), 30)
+    _, err = await process.communicate()
     assert err == b"0 []\n"
 
 

@@ -22,6 +22,7 @@ from ariacluster.protocol.events import Hello, History, Nodes, Summary
 from tests.support.cli import ariacluster, launch
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.resources import happened, node, running, task
+from tests.support.waiting import guard
 
 pytestmark = pytest.mark.medium
 
@@ -167,7 +168,7 @@ class Window:
         self._read.set()
 
     async def shows(self, words: str) -> None:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(guard(20)):
             while words not in self.text:
                 self._read.clear()
                 await self._read.wait()
@@ -177,7 +178,7 @@ class Window:
         self.process.send_signal(signal.SIGWINCH)
 
     async def ends(self) -> tuple[int, str]:
-        _, err = await asyncio.wait_for(self.process.communicate(), 20)
+        _, err = await self.process.communicate()
         self._take()
         asyncio.get_running_loop().remove_reader(self.screen)
         os.close(self.screen)
@@ -223,27 +224,27 @@ async def test_dashboard_reconnects(site: ServedSite, api: ServedApi) -> None:
 async def test_status_watch_prints_changes_as_ndjson(site: ServedSite, api: ServedApi) -> None:
     process = await launch("status", "--watch", "-o", "ndjson", url=api.url)
     assert process.stdout is not None
-    lines = [await asyncio.wait_for(process.stdout.readline(), 20)]
+    lines = [await process.stdout.readline()]
     assert msgspec.json.decode(lines[0])["total_tasks"] == 3
     await site.update("alpha", name="aleph")
     while msgspec.json.decode(lines[-1])["nodes"][0]["name"] != "aleph":
-        lines.append(await asyncio.wait_for(process.stdout.readline(), 20))
+        lines.append(await process.stdout.readline())
         assert lines[-1] != lines[-2]
     process.terminate()
-    await asyncio.wait_for(process.communicate(), 20)
+    await process.communicate()
 
 
 async def test_watch_with_a_filter_prints_changes_in_a_pipe(site: ServedSite, api: ServedApi) -> None:
     process = await launch("watch", "--status", "pending,downloading", url=api.url)
     assert process.stdout is not None
-    lines = [(await asyncio.wait_for(process.stdout.readline(), 20)).decode() for _ in range(2)]
+    lines = [(await process.stdout.readline()).decode() for _ in range(2)]
     await api.polled()
     await site.download(site.tasks()[1].id, 1, 2)
-    lines.append((await asyncio.wait_for(process.stdout.readline(), 20)).decode())
+    lines.append((await process.stdout.readline()).decode())
     assert ["↓ downloading" in line for line in lines] == [True, False, True]
     assert "file-2.bin" in lines[1] and "file-2.bin" in lines[2]
     process.terminate()
-    await asyncio.wait_for(process.communicate(), 20)
+    await process.communicate()
 
 
 async def test_watch_fails_at_once_if_impossible(api: ServedApi) -> None:

@@ -19,8 +19,8 @@ from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.task_resources import TaskResource, TransferResource
 from ariacluster_node.state.commands import Assign, Cancel, CompleteEarlier, Pause, Register, Remove, Start
 from tests.support.fakes.served_site import ServedApi, ServedSite
-from tests.support.fakes.site import until
 from tests.support.resources import completed, failed, running, task
+from tests.support.waiting import guard, until
 
 MB = 1_000_000
 QUEUED: dict[str, Any] = {"status": "queued", "node_id": "id-alpha", "node_name": "alpha", "attempt": 1}
@@ -62,7 +62,7 @@ def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def watched(watch: Watch, client: NodeClient, recorder: RecordingView | None = None) -> RecordingView:
     recorder = recorder or RecordingView()
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(guard(20)):
         await follow(client, watch, recorder)
     return recorder
 

@@ -193,7 +193,7 @@ async def test_listing_gives_up_on_a_stopped_node_at_the_deadline(api: ServedApi
     await api.stop()
     client.deadline = SHORT
     with pytest.raises(NotReached):
-        await asyncio.wait_for(client.sync_group("photos", SyncRequest()), 30)
+        await client.sync_group("photos", SyncRequest())
 
 
 async def test_silent_node_fails_at_the_deadline() -> None:

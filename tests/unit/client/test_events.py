@@ -16,6 +16,7 @@ from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.protocol.cluster_resources import HistoryEntry, NamedId
 from ariacluster.protocol.events import Bye, Frame, Hello, History
 from tests.support.servers.serving import port_of, served
+from tests.support.waiting import guard
 
 Script = Callable[[web.WebSocketResponse, web.Request], Awaitable[None]]
 
@@ -80,7 +81,7 @@ async def server() -> AsyncIterator[Server]:
 
 
 async def take(stream: EventStream, count: int) -> list[Frame | Disconnected]:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(guard()):
         return [await anext(stream) for _ in range(count)]
 
 

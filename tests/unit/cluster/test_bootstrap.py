@@ -8,8 +8,9 @@ import pytest
 from ariacluster.domain.errors import StartFailed
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.peers.node_info import Membership
-from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
+from tests.support.fakes.site import WELCOME, FakeSite, SiteNode
 from tests.support.joining import admit_without_log
+from tests.support.waiting import guard, until
 
 
 @pytest.fixture(autouse=True)
@@ -54,7 +55,7 @@ async def test_invited_node_is_not_waited_for(lan: FakeSite) -> None:
     first, known = SiteNode(lan, "b", membership=None), SiteNode(lan, "a", membership=None, invited_by=("b",))
     await announced(first)
     await announced(known)
-    assert (await asyncio.wait_for(first.bootstrap.run(), 5)).single_node
+    assert (await asyncio.wait_for(first.bootstrap.run(), guard())).single_node
     await known.local_node.save_membership(WELCOME)
     assert not known.local_node.announcement().invited
 
@@ -62,7 +63,7 @@ async def test_invited_node_is_not_waited_for(lan: FakeSite) -> None:
 async def test_silent_address_does_not_delay_joining(lan: FakeSite) -> None:
     first, second = await fresh(lan, "a"), await fresh(lan, "b")
     lan.peers.unreachable.add(second.api_address)
-    assert (await asyncio.wait_for(first.bootstrap.run(), 5)).peers == {first.me.id: first.me.raft_address}
+    assert (await asyncio.wait_for(first.bootstrap.run(), guard())).peers == {first.me.id: first.me.raft_address}
     assert calls(lan, "exchange_nodes") == [second.api_address]
 
 
@@ -71,7 +72,7 @@ async def test_reported_cluster_is_joined(lan: FakeSite) -> None:
     node, other = await fresh(lan, "a"), await fresh(lan, "b")
     member = SiteNode(lan, "m")  # announces nothing
     other.discovered.add(member.local_node.announcement())
-    membership = await asyncio.wait_for(node.bootstrap.run(), 5)
+    membership = await asyncio.wait_for(node.bootstrap.run(), guard())
     assert membership.cluster_id == WELCOME.cluster_id
     assert calls(lan, "request_join") == [member.api_address]
 
@@ -85,7 +86,7 @@ async def test_reported_node_with_smaller_id_is_waited_for(lan: FakeSite) -> Non
     await asyncio.sleep(0.02)
     assert not waiting.done()
     lan.clock.advance(60)  # second-hand reports expire
-    assert (await asyncio.wait_for(waiting, 5)).single_node
+    assert (await asyncio.wait_for(waiting, guard())).single_node
     assert calls(lan, "request_join") == []
 
 
@@ -95,7 +96,7 @@ async def test_reported_node_is_contacted(lan: FakeSite) -> None:
     member = SiteNode(lan, "m")
     other.discovered.add(third.local_node.announcement())
     third.discovered.add(member.local_node.announcement())
-    membership = await asyncio.wait_for(node.bootstrap.run(), 5)
+    membership = await asyncio.wait_for(node.bootstrap.run(), guard())
     assert membership.cluster_id == WELCOME.cluster_id
     assert calls(lan, "exchange_nodes") == [other.api_address, third.api_address, member.api_address]
 

@@ -15,6 +15,7 @@ from ariacluster.domain.errors import StartFailed
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.peers.mutual_tls import create_identity
 from ariacluster_node.peers.node_info import Membership
+from tests.support.waiting import guard
 
 MEMBERSHIP = Membership(cluster_id="c0ffee", cluster_name="Zuhause", key="ab" * 32, peers={"a" * 16: "10.0.0.1:8001"})
 RENAMED = msgspec.json.encode({"v": 6, "identity": msgspec.structs.replace(create_identity("a"), node_id="../../etc")})
@@ -25,7 +26,7 @@ def mode(path: Path) -> int:
 
 
 def run(command: list[str]) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    return subprocess.run(command, capture_output=True, text=True, timeout=guard(60), check=False)
 
 
 @pytest.fixture

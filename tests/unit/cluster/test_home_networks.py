@@ -18,7 +18,8 @@ from ariacluster_node.links.table import Link
 from ariacluster_node.state.commands import Remove, Submit
 from ariacluster_node.system.attached_networks import AttachedNetwork, describe, network_of
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode
+from tests.support.waiting import until
 
 ADDRESSES = (ip_interface("127.0.0.1/8"),)
 """Loopback, so that the beacon stays on this machine."""

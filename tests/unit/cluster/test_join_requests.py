@@ -32,8 +32,9 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.merge_rules import restrict_import
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
+from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode
 from tests.support.joining import admit, join_request, member_named
+from tests.support.waiting import guard, until
 
 from .test_merge_and_recovery import ALONE, GROWN, T, U, V, World, _quick, belongs, ended, leaving  # noqa: F401
 
@@ -57,7 +58,7 @@ async def lock(node: SiteNode) -> SiteNode:
 
 async def join(world: World, name: str, invitation: str, **settings: Any) -> SiteNode:
     node = SiteNode(world.site, name, membership=None, invited_by=[invitation], **settings)
-    await asyncio.wait_for(node.bootstrap.run(), 5)
+    await asyncio.wait_for(node.bootstrap.run(), guard())
     return node
 
 
@@ -298,7 +299,7 @@ async def test_lock_calls_off_a_move_that_is_under_way(world: World, monkeypatch
     move = leaving(node)
     await world.looks(node, monkeypatch)
     world.clock.advance(MERGE_DELAY_S)
-    into = await asyncio.wait_for(move, 5)
+    into = await asyncio.wait_for(move, guard())
     await world.go(await lock(node), into)
     await until(lambda: node.replica.state.lock is not None)
     assert belongs(node) == ALONE and node.local_node.access.lock

@@ -14,8 +14,9 @@ from ariacluster_node.peers.network_paths import Endpoint, MissingPath
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.commands import Admit, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import SPEC, SiteNode, until
+from tests.support.fakes.site import SPEC, SiteNode
 from tests.support.joining import member_named
+from tests.support.waiting import until
 
 from . import test_manual_join
 from .test_join_requests import lock

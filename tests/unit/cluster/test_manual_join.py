@@ -21,10 +21,11 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Cancel, Command, RecordUsage, Remove, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import SPEC, SiteNode, until
+from tests.support.fakes.site import SPEC, SiteNode
 from tests.support.joining import admit
 from tests.support.models.copy_cluster import CopyCluster
 from tests.support.models.group_cluster import GROUP
+from tests.support.waiting import until
 
 from .test_join_requests import lock
 from .test_merge_and_recovery import ALONE, GROWN, THIRD, T, World, _quick, belongs  # noqa: F401

@@ -12,8 +12,9 @@ from ariacluster_node.cluster import membership as membership_module
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Undrain, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns, until
+from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns
 from tests.support.joining import admit, admit_without_log
+from tests.support.waiting import guard, until
 
 
 @pytest.fixture(autouse=True)
@@ -116,7 +117,7 @@ async def test_node_with_smallest_id_creates_cluster_and_others_wait(lan: FakeSi
     assert first.discovery
     await first.discovery.update(first.local_node.announcement())
     assert founded.single_node
-    assert await asyncio.wait_for(waiting, 5) == msgspec.structs.replace(founded, single_node=False)
+    assert await asyncio.wait_for(waiting, guard()) == msgspec.structs.replace(founded, single_node=False)
     assert first.data_folder.memberships[-1].single_node is False, "saved before the key is shared"
     assert first.local_node.creates_log and not second.local_node.creates_log
 
@@ -128,7 +129,7 @@ async def test_waiting_node_creates_cluster_when_the_other_leaves(lan: FakeSite)
     assert not waiting.done()
     assert first.discovery
     await first.discovery.stop()
-    assert (await asyncio.wait_for(waiting, 5)).peers == {second.me.id: second.me.raft_address}
+    assert (await asyncio.wait_for(waiting, guard())).peers == {second.me.id: second.me.raft_address}
 
 
 async def test_refusing_node_is_skipped(lan: FakeSite) -> None:
@@ -151,7 +152,7 @@ async def test_invited_node_retries_until_admitted(site: FakeSite) -> None:
     await until(lambda: site.peers.calls.count(("request_join", member.api_address)) >= 3)
     assert not joining.done()
     site.peers.unreachable.clear()
-    assert (await asyncio.wait_for(joining, 5)).key == WELCOME.key
+    assert (await asyncio.wait_for(joining, guard())).key == WELCOME.key
 
 
 # -- registration -----------------------------------------------------------------------------------------------
@@ -186,7 +187,7 @@ async def test_drained_and_limited_node_is_registered_once(site: FakeSite) -> No
     await site.settled()
     known = leader.replica.state.members[node.me.id]
     entries = len(leader.replica.state.recent_proposals)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(guard()):
         await node.local_node.register()
     await site.settled()
     assert leader.replica.state.members[node.me.id] == known
@@ -218,7 +219,7 @@ async def test_log_is_recorded_before_registration(site: FakeSite) -> None:
         await until(lambda: record_log.await_args_list == [call(WELCOME.cluster_id)])
     assert leader.replica.state.members[node.me.id].vote_released, "it can't become a voter yet"
     site.consensus.full = False
-    await asyncio.wait_for(registering, 5)
+    await asyncio.wait_for(registering, guard())
 
 
 async def test_nothing_is_recorded_before_node_has_caught_up(site: FakeSite) -> None:
@@ -234,7 +235,7 @@ async def test_nothing_is_recorded_before_node_has_caught_up(site: FakeSite) -> 
     assert leader.replica.state.members[node.me.id].vote_released, "it can't become a voter yet"
     site.consensus.stuck.clear()
     site.consensus._settle()
-    await asyncio.wait_for(registering, 5)
+    await asyncio.wait_for(registering, guard())
 
 
 async def test_unregistered_node_registers_after_restart(site: FakeSite) -> None:
@@ -245,7 +246,7 @@ async def test_unregistered_node_registers_after_restart(site: FakeSite) -> None
     await back.bootstrap.run()
     assert not back.local_node.creates_log
     await back.join_log()
-    await asyncio.wait_for(back.local_node.register(), 5)
+    await asyncio.wait_for(back.local_node.register(), guard())
     assert site.peers.calls == [], "a member sends no join request"
 
 
@@ -275,7 +276,7 @@ async def test_registration_waits_for_leader(site: FakeSite) -> None:
     await turns()
     assert not registering.done()
     site.consensus.lead(node.me.id)
-    await asyncio.wait_for(registering, 5)
+    await asyncio.wait_for(registering, guard())
 
 
 # -- admission --------------------------------------------------------------------------------------------------

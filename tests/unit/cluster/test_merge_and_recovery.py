@@ -50,8 +50,9 @@ from ariacluster_node.state.snapshot import take
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 from tests.support.joining import admit
+from tests.support.waiting import guard, until
 
 T, U, V = "1" * 16, "2" * 16, "3" * 16
 ALONE, GROWN, THIRD = "a" * 16, "b" * 16, "c" * 16
@@ -198,7 +199,7 @@ async def test_lone_node_joins_other_cluster_after_delay(world: World, monkeypat
     assert not wait_for_merge.done()
     assert calls(world, "request_join") == []
     world.clock.advance(0.2)
-    into = await asyncio.wait_for(wait_for_merge, 5)
+    into = await asyncio.wait_for(wait_for_merge, guard())
     assert (into.cluster_id, into.key) == (GROWN, GROWN)
     assert belongs(alone) == ALONE, "it has not moved yet"
     with pytest.raises(NotReady, match="merging into another"):
@@ -213,7 +214,7 @@ async def test_younger_of_two_lone_nodes_joins(world: World, monkeypatch: pytest
     stays, goes = leaving(old), leaving(young)
     await until(lambda: ("exchange_nodes", old.api_address) in world.site.peers.calls)
     world.clock.advance(MERGE_DELAY_S)
-    assert (await asyncio.wait_for(goes, 5)).cluster_id == ALONE
+    assert (await asyncio.wait_for(goes, guard())).cluster_id == ALONE
     world.clock.advance(MERGE_DELAY_S * 9)
     await world.looks(old, monkeypatch)
     assert not stays.done()
@@ -272,7 +273,7 @@ async def test_refused_node_stays_and_retries(world: World, monkeypatch: pytest.
     await until(lambda: len(calls(world, "request_join")) >= 2)
     await until(lambda: not alone.local_node.leaving)  # between two attempts
     world.site.peers.unreachable.clear()
-    assert (await asyncio.wait_for(wait_for_merge, 5)).cluster_id == GROWN
+    assert (await asyncio.wait_for(wait_for_merge, guard())).cluster_id == GROWN
 
 
 async def test_delay_ends_when_other_cluster_disappears(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -308,7 +309,7 @@ async def test_lone_node_with_tasks_stays_and_the_other_joins(world: World, monk
     goes = leaving(empty)
     await until(lambda: ("exchange_nodes", alone.api_address) in world.site.peers.calls)
     world.clock.advance(MERGE_DELAY_S)
-    assert (await asyncio.wait_for(goes, 5)).cluster_id == ALONE, "though it is the older one"
+    assert (await asyncio.wait_for(goes, guard())).cluster_id == ALONE, "though it is the older one"
     assert not stays.done()
     await ended(stays)
 
@@ -348,7 +349,7 @@ async def test_merge_in_log_is_followed(world: World) -> None:
     both = leaving(leader), leaving(follower)
     into = Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={})
     await leader.replica.change(MergeInto(into))
-    assert list(await asyncio.wait_for(asyncio.gather(*both), 5)) == [into, into]
+    assert list(await asyncio.wait_for(asyncio.gather(*both), guard())) == [into, into]
 
 
 async def test_leader_merges_into_recovered_cluster(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -359,7 +360,7 @@ async def test_leader_merges_into_recovered_cluster(world: World, monkeypatch: p
     assert leader.replica.state.successor is None, "the leader decides that"
     assert calls(world, "request_join") == []
     first = leaving(leader)
-    one, other = await asyncio.wait_for(asyncio.gather(first, second), 5)
+    one, other = await asyncio.wait_for(asyncio.gather(first, second), guard())
     assert one == other == leader.replica.state.successor
     assert (one.cluster_id, one.recovered_from) == (GROWN, ALONE)
     assert calls(world, "request_join") == [heir.api_address]
@@ -413,7 +414,7 @@ async def test_proof_covers_several_clusters(world: World, monkeypatch: pytest.M
     wait_for_merge = leaving(left)
     await world.looks(left, monkeypatch)
     world.clock.advance(LEADERLESS_S)
-    found = await asyncio.wait_for(wait_for_merge, 5)
+    found = await asyncio.wait_for(wait_for_merge, guard())
     assert (found.cluster_id, found.predecessors) == (GROWN, {})
     await ended(wait_for_merge)
 
@@ -430,7 +431,7 @@ async def test_node_without_leader_joins_merged_cluster(world: World, monkeypatc
     await world.looks(left, monkeypatch)
     assert world.site.peers.calls == []
     world.clock.advance(0.2)
-    assert (await asyncio.wait_for(wait_for_merge, 5)).cluster_id == GROWN
+    assert (await asyncio.wait_for(wait_for_merge, guard())).cluster_id == GROWN
     assert world.site.peers.calls == [("exchange_nodes", "b:8000"), ("request_join", into.api_address)], (
         "the members first; not itself"
     )
@@ -446,7 +447,7 @@ async def test_node_without_leader_joins_recovered_cluster(world: World, monkeyp
     wait_for_merge = leaving(left)
     await world.looks(left, monkeypatch)
     world.clock.advance(LEADERLESS_S)
-    into = await asyncio.wait_for(wait_for_merge, 5)
+    into = await asyncio.wait_for(wait_for_merge, guard())
     assert (into.cluster_id, into.recovered_from) == (GROWN, ALONE)
 
 
@@ -471,7 +472,7 @@ async def test_new_node_says_what_it_waits_for_and_gives_up(world: World, monkey
     joining = asyncio.create_task(new.bootstrap.run())
     await until(lambda: "join.no_majority" in str(new.cluster_status.status()))
     world.clock.advance(bootstrap_module.LEADERLESS_S)
-    assert (await asyncio.wait_for(joining, 5)).single_node
+    assert (await asyncio.wait_for(joining, guard())).single_node
     assert not new.bootstrap.waiting_for
 
 
@@ -522,7 +523,7 @@ async def test_leader_contacts_missing_voters(world: World, monkeypatch: pytest.
     assert leader.replica.is_active_leader
     await leader.local_node.update_membership(api_addresses={node * 8: f"{node}:8000" for node in "abc"})
     wait_for_merge = leaving(leader)
-    assert (await asyncio.wait_for(wait_for_merge, 5)).recovered_from == ALONE
+    assert (await asyncio.wait_for(wait_for_merge, guard())).recovered_from == ALONE
     assert calls(world, "exchange_nodes") == [heir.api_address], "reachable voters are not contacted"
 
 
@@ -536,7 +537,7 @@ async def test_two_clusters_merge(world: World) -> None:
     await leader.replica.propose([Submit(T, SPEC), Assign(T, 1, follower.me.id, ""), Submit(V, SPEC), Remove(V)])
     async with background_tasks(world.lives(leader), world.lives(follower)):
         await until(lambda: follower.cluster_merge._target is not None)
-        await asyncio.wait_for(follower.cluster_merge.merge(GROWN[:3]), 5)
+        await asyncio.wait_for(follower.cluster_merge.merge(GROWN[:3]), guard())
         assert belongs(follower) == GROWN
         await until(lambda: belongs(leader) == GROWN and leader.replica.import_done)
         await until(lambda: set(leader.replica.state.members) == {"g" * 8, "a" * 8, "b" * 8})
@@ -582,7 +583,7 @@ async def test_slow_merge_is_reported(world: World, monkeypatch: pytest.MonkeyPa
     await asyncio.sleep(0)
     with pytest.raises(NotReady, match="in progress"):
         await own.cluster_merge.merge("")
-    assert (await asyncio.wait_for(wait_for_merge, 5)).cluster_id == GROWN, "it continues anyway"
+    assert (await asyncio.wait_for(wait_for_merge, guard())).cluster_id == GROWN, "it continues anyway"
     with pytest.raises((ClusterMerging, Conflict, NotReady)):
         await own.cluster_merge.merge("")
 
@@ -610,7 +611,7 @@ async def test_recovery_needs_lost_majority(world: World) -> None:
             await own.cluster_merge.recover()
         world.clusters[ALONE].voters += ["x" * 8, "y" * 8]
         world.clusters[ALONE]._settle()
-        await asyncio.wait_for(own.cluster_merge.recover(), 5)
+        await asyncio.wait_for(own.cluster_merge.recover(), guard())
     now = own.local_node.membership
     assert now and now.cluster_id != ALONE
     assert (now.recovered_from, now.single_node, now.peers) == (ALONE, False, {own.me.id: own.me.raft_address})
@@ -624,7 +625,7 @@ async def switch_by(world: World, node: SiteNode, order: Callable[[], Coroutine[
     wait_for_merge = leaving(node)
     await asyncio.sleep(0)
     request = asyncio.create_task(order())
-    into = await asyncio.wait_for(wait_for_merge, 5)
+    into = await asyncio.wait_for(wait_for_merge, guard())
     request.cancel()
     await world.go(node, into)
     pending_import = await DataFolder(node.data_folder.path).pending_import(into.cluster_id)
@@ -792,7 +793,7 @@ async def test_import_is_retried_until_complete(world: World, arriving: SiteNode
     assert not arriving.replica.import_done
     assert pending_imports(arriving), "a crash now loses nothing"
     world.clusters[GROWN].full = False
-    await asyncio.wait_for(unpacking, 5)
+    await asyncio.wait_for(unpacking, guard())
     assert list(arriving.replica.state.tasks) == [T]
     assert pending_imports(arriving) == []
 
@@ -899,7 +900,7 @@ async def test_too_large_row_is_imported_without_history(world: World, arriving:
     row = log_codec.decode_snapshot(pending_import.chunks).tasks[U]
     assert len(msgspec.msgpack.encode(ImportTask(row))) > MAX_PROPOSAL_BYTES
     await arriving.data_folder.save_pending_import(pending_import)
-    await asyncio.wait_for(arriving.cluster_merge.import_state(), 5)
+    await asyncio.wait_for(arriving.cluster_merge.import_state(), guard())
     there = arriving.replica.state.tasks
     assert list(there) == [T, U]
     assert there[U].spec == LONG
@@ -924,7 +925,7 @@ async def test_too_large_row_is_skipped(world: World, arriving: SiteNode) -> Non
         return await real(commands)
 
     arriving.replica.propose = propose  # type: ignore[method-assign,assignment]
-    await asyncio.wait_for(arriving.cluster_merge.import_state(), 5)
+    await asyncio.wait_for(arriving.cluster_merge.import_state(), guard())
     assert {T, V} <= set(arriving.replica.state.tasks)
     assert arriving.replica.import_done
 

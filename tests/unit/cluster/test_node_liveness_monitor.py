@@ -10,8 +10,9 @@ from ariacluster_node.cluster.node_liveness import LostNodeMonitor
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Admit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import FakeSite, SiteNode, until
+from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.missing_paths import missing_path
+from tests.support.waiting import until
 
 TIMEOUT, FORGET = 20.0, 100.0
 

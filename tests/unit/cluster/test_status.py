@@ -12,7 +12,8 @@ from ariacluster_node.cluster import node_removal
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Assign, MarkLost, Register, SetNodeLimits, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode
+from tests.support.waiting import until
 
 A = "a" * 16
 

@@ -12,8 +12,9 @@ from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster.voter_selection import REPLACE_S, STABLE_S, PeerStatus
 from ariacluster_node.state.commands import Register, SetFolder, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import FakeSite, SiteNode, turns, until
+from tests.support.fakes.site import FakeSite, SiteNode, turns
 from tests.support.missing_paths import missing_path
+from tests.support.waiting import guard, until
 
 
 @pytest.fixture(autouse=True)
@@ -233,7 +234,7 @@ async def voters(names: str) -> AsyncIterator[FakeSite]:
 async def test_stopping_node_leaves_one_voter(names: str, suspends: bool) -> None:
     async with voters(names) as site:
         goes = site.nodes["n"]
-        await asyncio.wait_for(goes.voter_changes.release_vote(suspends=suspends), 5)
+        await asyncio.wait_for(goes.voter_changes.release_vote(suspends=suspends), guard())
         assert "n" not in voting(site)
         await until(lambda: voting(site) == "m")
         member = site.nodes["m"].replica.state.members[goes.me.id]
@@ -265,14 +266,14 @@ async def test_server_beside_a_laptop_keeps_vote_over_restart(other: MachineKind
     stays = await learner(site, "m")
     await runs_on(site, stays, other)
     async with background_tasks(stays.voter_changes.run()):
-        await asyncio.wait_for(goes.voter_changes.release_vote(suspends=suspends), 5)
+        await asyncio.wait_for(goes.voter_changes.release_vote(suspends=suspends), guard())
     assert voting(site) == voter
 
 
 async def test_stopping_learner_is_not_promoted(site: FakeSite) -> None:
     goes = await learner(site, "a")
     await seen()
-    await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
+    await asyncio.wait_for(goes.voter_changes.release_vote(), guard())
     site.clock.advance(STABLE_S * 2)
     await seen()
     assert voting(site) == "m"
@@ -287,7 +288,7 @@ async def test_learner_promoted_while_it_stops_releases_vote(site: FakeSite, mon
         await propose(payload, timeout=timeout)
 
     monkeypatch.setattr(goes.consensus, "propose", propose_after_promotion)
-    await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
+    await asyncio.wait_for(goes.voter_changes.release_vote(), guard())
     assert voting(site) == "m"
 
 
@@ -296,7 +297,7 @@ async def test_stopping_leader_hands_over_first() -> None:
         goes = site.nodes["n"]
         site.consensus.lead(goes.me.id)
         await until(lambda: goes.replica.is_active_leader)
-        await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
+        await asyncio.wait_for(goes.voter_changes.release_vote(), guard())
         await goes.consensus.stop()
         await until(lambda: voting(site) == "m")
         await site.leader().replica.change(Register(site.leader().me))  # it works alone
@@ -352,7 +353,7 @@ async def test_release_ends_when_the_leader_stops_without_an_answer(monkeypatch:
 async def test_failed_release_raises_nothing() -> None:
     async with voters("mon") as site:
         site.consensus.full = True
-        await asyncio.wait_for(site.nodes["n"].voter_changes.release_vote(), 5)
+        await asyncio.wait_for(site.nodes["n"].voter_changes.release_vote(), guard())
         assert voting(site) == "mno"
 
 
@@ -369,7 +370,7 @@ async def test_woken_node_registers_with_its_new_kind(monkeypatch: pytest.Monkey
             await site.commit(SetFolder(sleeper.me.id, "new disk", False))
             monkeypatch.setattr(sleeper.local_node, "_current_kind", lambda: "desktop")
             sleeper.local_node.set_suspending(False)
-            await until(lambda: voting(site) == "mno", within_s=1)
+            await until(lambda: voting(site) == "mno", timeout=1)
         member = leader.replica.state.members[sleeper.me.id]
         assert (member.machine, member.folder_marker) == ("desktop", "new disk")
 

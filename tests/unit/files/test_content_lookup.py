@@ -16,7 +16,8 @@ from ariacluster_node.state.commands import Assign, Remove, Submit
 from ariacluster_node.storage.interface import Arriving, ContentAnswer, ManifestFile
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.worker import worker
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, working
+from tests.support.waiting import until
 
 OLD, NEW = "a" * 16, "b" * 16
 CONTENT = bytes(range(100))
@@ -57,7 +58,9 @@ async def test_removed_download_is_offered_only_if_it_is_public(is_public: bool)
     assert bool(await holders(site.nodes["n"])) == is_public
 
 
-async def test_file_is_found_and_read_although_its_download_is_removed_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_file_is_found_and_read_although_its_download_is_removed_meanwhile(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     site = await site_with_file(is_public=True)
     files = site.nodes["m"].adapters.stored_files
     run_query = files.from_manifests

@@ -10,8 +10,9 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.requests import SettingsPatch, TaskCreate, TaskPatch
 from ariacluster_node.state.commands import Assign, Complete, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import ROOM, FakeSite, until
+from tests.support.fakes.site import ROOM, FakeSite
 from tests.support.missing_paths import missing_path
+from tests.support.waiting import until
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
 

@@ -6,6 +6,7 @@ import pytest
 
 from ariacluster.domain.errors import NotReady
 from ariacluster_node.files import retry_delays
+from tests.support.waiting import guard
 
 
 async def test_task_stops_waiting_even_if_its_timer_fires_early(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -15,5 +16,5 @@ async def test_task_stops_waiting_even_if_its_timer_fires_early(monkeypatch: pyt
     delays = retry_delays.RetryDelays(lambda _task_ids: enqueued.set())
     delays.postpone("t", NotReady("file_error.outdated"))
     assert delays.is_waiting("t")
-    await asyncio.wait_for(enqueued.wait(), 5)
+    await asyncio.wait_for(enqueued.wait(), guard())
     assert not delays.is_waiting("t")

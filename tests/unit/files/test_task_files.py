@@ -10,9 +10,10 @@ from ariacluster_node.aria2.interface import Job
 from ariacluster_node.state.commands import Assign, SetFolder, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker.attempt_results import attempt_completed
-from tests.support.fakes.site import SPEC, FakeSite, until
+from tests.support.fakes.site import SPEC, FakeSite
 from tests.support.missing_paths import missing_path
 from tests.support.single_calls import add
+from tests.support.waiting import until
 
 A, N = "a" * 16, "n" * 8
 

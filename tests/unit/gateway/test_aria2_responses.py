@@ -15,8 +15,8 @@ from ariacluster_node.gateway.reader_priority import PRIORITY_S, Stream
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.system.concurrency import Throttle
 from tests.support.fakes.clock import FakeClock
-from tests.support.processes import until
 from tests.support.servers.scripted import file, listening, scripted
+from tests.support.waiting import until
 
 SIZE = 8_000_000
 

@@ -19,10 +19,10 @@ from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.state import retry
 from ariacluster_node.system import tcp
-from tests.support.processes import until
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.proxies import proxying, relay
 from tests.support.servers.scripted import Response, listening, scripted
+from tests.support.waiting import guard, until
 from tests.unit.gateway.test_origin_session import fetch, session
 
 ADDRESSES = {"files.test": ["2001:db8::1", "192.0.2.1"], "other.test": ["192.0.2.1"], "own.test": ["127.0.0.1"]}
@@ -114,7 +114,7 @@ async def test_collected_bytes_are_never_left_in_the_kernel(
 
     tls = own_certificate(tmp_path / "ca.pem")
     network = OriginNetwork(look_up, allow_local=True, ca_file=tmp_path / "ca.pem")
-    async with listening(serve, tls=tls) as address, asyncio.timeout(10):
+    async with listening(serve, tls=tls) as address, asyncio.timeout(guard(10)):
         with closing(await session(network, link := f"https://{address}/").get(link, {})) as response:
             [connection], blocks, sizes = network._reused, response.blocks(), list[int]()
             while sum(sizes) < sent:

@@ -15,8 +15,8 @@ from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe, Probe
 from tests.support.fakes.clock import FakeClock
 from tests.support.ports import free_port
-from tests.support.processes import until
 from tests.support.servers.scripted import Response, file, listening, redirect, scripted
+from tests.support.waiting import guard, until
 
 BODY, FOUND = bytes(1000), Probe(size=1000, validator='etag:"1"')
 
@@ -47,7 +47,7 @@ async def test_probe_does_not_wait_for_the_body(origins: HttpOriginProbe) -> Non
         await reader.read()
         has_left.set()
 
-    async with listening(serve) as address, asyncio.timeout(10):
+    async with listening(serve) as address, asyncio.timeout(guard(10)):
         assert await origins.probe(spec(f"http://{address}/")) == Probe(size=10**12)
         await has_left.wait()
 

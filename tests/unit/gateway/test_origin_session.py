@@ -21,8 +21,8 @@ from ariacluster_node.gateway.origin_session import MAX_REDIRECTS, OriginSession
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.state import retry
 from tests.support.fakes.clock import FakeClock
-from tests.support.processes import until
 from tests.support.servers.scripted import Response, listening, redirect, scripted
+from tests.support.waiting import guard, until
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -236,7 +236,7 @@ async def test_malformed_chunk_ends_the_body(network: OriginNetwork) -> None:
         writer.write(b"no chunk" * 2000)
         await reader.read()
 
-    async with listening(serve) as address, asyncio.timeout(10):
+    async with listening(serve) as address, asyncio.timeout(guard(10)):
         link = f"http://{address}/"
         with closing(await session(network, link).get(link, {})) as response:
             has_head.set()

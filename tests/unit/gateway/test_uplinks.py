@@ -21,8 +21,8 @@ from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.gateway.uplinks import DIRECT, Body, Part, UplinkShare
 from tests.support.fakes.clock import FakeClock
-from tests.support.processes import until
 from tests.support.servers.scripted import Request, Response, Script, file, redirect, scripted
+from tests.support.waiting import guard, until
 
 SIZE, START = 6_000_000, 2_000_000
 DATA, OTHER = (random.Random(seed).randbytes(SIZE) for seed in (1, 2))
@@ -107,7 +107,7 @@ async def test_stalled_relay_loses_its_part(
         return replace(response, cut=5000, cut_when=asyncio.Event()) if len(response.body) > 5000 else response
 
     monkeypatch.setattr("ariacluster_node.gateway.uplinks.PATIENCE_S", 1.0)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(guard(20)):
         assert 0 < await relayed_bytes(network, tmp_path, for_relay) < SIZE - START
 
 
@@ -155,7 +155,7 @@ async def test_slow_relay_keeps_one_connection(network: OriginNetwork, tmp_path:
         for node, downloaded in ((DIRECT, 10_000), ("relay", 1000)):
             shares[node].downloaded = downloaded
             shares[node].measure(1.0)
-        await until(lambda: shares["relay"].parts == 1, "the others have moved", timeout=5)
+        await until(lambda: shares["relay"].parts == 1, "the others have moved")
 
 
 def test_bytes_of_a_late_measurement_count() -> None:
@@ -182,7 +182,7 @@ async def test_idle_node_takes_part_of_silent_relay(network: OriginNetwork, tmp_
     async with connected(network, tmp_path, lambda one: file(one, DATA), 3) as parts:
         parts[0].uplinks.shares[DIRECT].downloaded = SIZE
         parts[0].uplinks.balancer.load.update({DIRECT: -2})  # as if its own parts had ended
-        await until(lambda: parts[-1].node == DIRECT, "the part has moved", timeout=5)
+        await until(lambda: parts[-1].node == DIRECT, "the part has moved")
 
 
 @pytest.mark.parametrize("token", ["first", "own"])
@@ -212,7 +212,7 @@ async def test_part_leaves_stalled_relay_without_waiting_for_it(
         return replace(response, cut=1, cut_when=asyncio.Event()) if stalls else response
 
     monkeypatch.setattr("ariacluster_node.gateway.uplinks.PATIENCE_S", 60.0)
-    async with connected(network, tmp_path, script, 3) as parts, asyncio.timeout(5):
+    async with connected(network, tmp_path, script, 3) as parts, asyncio.timeout(guard()):
         start, blocks = parts[-1].position, parts[-1].blocks()
         first = await anext(blocks)
         parts[-1].uplinks.balancer.relays = None
@@ -238,9 +238,9 @@ async def test_relay_helps_again_as_soon_as_its_own_work_ends(network: OriginNet
         uplinks = parts[-1].uplinks
         uplinks.records["relay", parts[-1].mirror.link].not_before = asyncio.get_running_loop().time() + 300
         uplinks.balancer.relays = None
-        await until(lambda: not uplinks.relays, "the relay is busy", timeout=5)
+        await until(lambda: not uplinks.relays, "the relay is busy")
         uplinks.balancer.relays = LocalRelay(network)
-        await until(lambda: "relay" in parts[-1].choices, "the relay may be asked", timeout=5)
+        await until(lambda: "relay" in parts[-1].choices, "the relay may be asked")
 
 
 async def test_server_that_delays_ranges_does_not_hold_up_other_links(network: OriginNetwork, tmp_path: Path) -> None:
@@ -252,7 +252,7 @@ async def test_server_that_delays_ranges_does_not_hold_up_other_links(network: O
             await may_answer.wait()
         return file(request, DATA)
 
-    async with scripted(script) as server, asyncio.timeout(5), asyncio.TaskGroup() as group:
+    async with scripted(script) as server, asyncio.timeout(guard()), asyncio.TaskGroup() as group:
         links = [f"{server.url}/slow", f"{server.url}/fast"]
         download = GatewayDownload(OriginSession(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
         download.uplinks.balancer.relays = LocalRelay(network)

@@ -22,7 +22,7 @@ from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import Register, SetLock, Submit, Unregister, UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
 from tests.support.fakes.served_site import ServedApi, served_site
-from tests.support.fakes.site import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.medium
 

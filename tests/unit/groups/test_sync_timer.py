@@ -24,7 +24,8 @@ from ariacluster_node.storage.interface import FileRow, ManifestFile
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.tasks.submit import patched_schedule
 from tests.support.fakes.lister import FakeLister, FakeListing
-from tests.support.fakes.site import ROOM, FakeSite, SiteNode, until
+from tests.support.fakes.site import ROOM, FakeSite, SiteNode
+from tests.support.waiting import until
 
 LINK = "http://origin/d/"
 HUB = "http://hub"

@@ -22,8 +22,8 @@ from ariacluster_node.lock.guess_limit import FREE_GUESSES
 from ariacluster_node.peers.access import Lock
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
-from tests.support.fakes.site import until
 from tests.support.locked import PASSWORD, proof_of_ownership
+from tests.support.waiting import guard, until
 
 pytestmark = pytest.mark.medium
 
@@ -216,7 +216,7 @@ async def test_change_ends_running_requests(site: ServedSite, api: ServedApi, ow
     writer.write(f"POST /tasks HTTP/1.0\r\nAuthorization: Bearer {token}\r\n".encode())
     writer.write(b"Content-Type: application/json\r\nContent-Length: 99\r\n\r\n{")
     async with (
-        asyncio.timeout(20),
+        asyncio.timeout(guard(20)),
         aiohttp.ClientSession(site.apis["beta"].url) as session,
         session.get("/events?topics=tasks", headers=headers) as stream,
         session.ws_connect("/events?topics=tasks", headers=headers) as events,

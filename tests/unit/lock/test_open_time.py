@@ -21,9 +21,9 @@ from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
-from tests.support.fakes.site import until
 from tests.support.locked import PASSWORD, proof_of_ownership
 from tests.support.models.copy_cluster import CopyCluster
+from tests.support.waiting import until
 from tests.unit.lock.test_lock_and_login import lock
 from tests.unit.lock.test_strangers import call
 
@@ -258,7 +258,7 @@ async def test_node_without_a_leader_gives_stored_secrets_only_to_its_owner(
     async with NodeClient(laptop.url) as stranger:
         assert (await stranger.relink(other, private)).secrets, "the leader has confirmed that the cluster is open"
         site.consensus.cut(laptop.node.me.id)
-        await until(lambda: laptop.node.replica.standalone, within_s=20)
+        await until(lambda: laptop.node.replica.standalone, timeout=20)
 
         async def rpc(*arguments: Any) -> Any:
             async with aiohttp.request("POST", f"{laptop.url}/jsonrpc", json=call(*arguments)) as response:

@@ -13,6 +13,7 @@ from ariacluster.domain.errors import Conflict, Forbidden, Unauthorized
 from ariacluster_node.lock.authentication import LINK_LIFETIME_S, PROOF_LIFETIME_S
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.support.locked import PASSWORD
+from tests.support.waiting import guard
 
 pytestmark = pytest.mark.medium
 
@@ -86,7 +87,7 @@ async def test_proof_locks_and_then_nothing_from_the_open_time_works(client: Nod
     headers = {"Authorization": f"Bearer {browser.token}"}
     async with aiohttp.ClientSession(headers=headers) as http, http.ws_connect(f"{owner.url}/events") as stream:
         await lock(browser)
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(guard()):
             async for _ in stream:
                 pass
     access = await browser.access()

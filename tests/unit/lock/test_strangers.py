@@ -14,6 +14,7 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.state.commands import ImportCluster
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
+from tests.support.waiting import guard
 from tests.unit.api.test_cluster import STRANGER
 from tests.unit.lock.test_lock_and_login import lock
 
@@ -66,7 +67,7 @@ async def test_unfinished_requests_leave_room_for_users(api: ServedApi, http: ai
 async def test_only_sockets_with_a_token_count_as_streams(api: ServedApi, http: aiohttp.ClientSession) -> None:
     from_open_time = await http.ws_connect("/jsonrpc")
     token = await lock_with_token(api)
-    await from_open_time.receive(timeout=5)
+    await from_open_time.receive(timeout=guard())
     assert from_open_time.closed
     stranger, user, excess = [await http.ws_connect("/jsonrpc", origin=WEBSITE) for _ in range(3)]
     version = call("aria2.getVersion", f"token:{token}")
@@ -78,7 +79,7 @@ async def test_only_sockets_with_a_token_count_as_streams(api: ServedApi, http: 
     ):
         await socket.send_json(request)
         assert "result" in await socket.receive_json()
-    assert (await excess.receive(timeout=5)).data == aiohttp.WSCloseCode.TRY_AGAIN_LATER
+    assert (await excess.receive(timeout=guard())).data == aiohttp.WSCloseCode.TRY_AGAIN_LATER
 
 
 async def test_website_is_notified_only_after_a_valid_call(
@@ -95,7 +96,7 @@ async def test_website_is_notified_only_after_a_valid_call(
         assert "method" not in await website.receive_json()
         await site.put("completed")
     for socket in (website, *programs):
-        assert (await socket.receive_json(timeout=5))["method"].startswith("aria2.onDownload")
+        assert (await socket.receive_json(timeout=guard()))["method"].startswith("aria2.onDownload")
 
 
 @pytest.mark.parametrize("header", ["X-Forwarded-For", "X-Forwarded-Proto"])

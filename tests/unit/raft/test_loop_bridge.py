@@ -8,6 +8,7 @@ from functools import partial
 from structlog.testing import capture_logs
 
 from ariacluster_node.raft.thread import LoopBridge
+from tests.support.waiting import guard
 
 
 async def test_posted_callbacks_run_on_the_loop_in_order() -> None:
@@ -23,7 +24,7 @@ async def test_posted_callbacks_run_on_the_loop_in_order() -> None:
         inbox.post([done.set])
 
     await asyncio.to_thread(work)
-    await asyncio.wait_for(done.wait(), 10)
+    await asyncio.wait_for(done.wait(), guard(10))
     assert seen == list(range(20_000))
     assert where == {threading.get_ident()}
 
@@ -41,7 +42,7 @@ async def test_flood_does_not_starve_the_loop() -> None:
 async def test_exception_does_not_block_the_next_callback() -> None:
     inbox, done = LoopBridge(asyncio.get_running_loop()), asyncio.Event()
     inbox.post([partial(next, iter(())), done.set])
-    await asyncio.wait_for(done.wait(), 10)
+    await asyncio.wait_for(done.wait(), guard(10))
 
 
 async def test_async_callback_delays_later_ones() -> None:
@@ -54,7 +55,7 @@ async def test_async_callback_delays_later_ones() -> None:
         await asyncio.sleep(0)
     assert not seen
     slow.set_result(None)
-    await asyncio.wait_for(done.wait(), 10)
+    await asyncio.wait_for(done.wait(), guard(10))
     await asyncio.sleep(0)
     assert seen == ["after", "later"]
 
@@ -65,7 +66,7 @@ async def test_failed_async_callback_is_reported_and_skipped() -> None:
     slow.set_exception(ZeroDivisionError())
     with capture_logs() as logs:
         inbox.post([lambda: slow, done.set])
-        await asyncio.wait_for(done.wait(), 10)
+        await asyncio.wait_for(done.wait(), guard(10))
     assert [entry["event"] for entry in logs] == ["raft callback failed"]
 
 

@@ -24,6 +24,7 @@ from ariacluster_node.raft.core import Core
 from ariacluster_node.raft.store.disk import Disk
 from ariacluster_node.raft.store.snapshots import Snapshots
 from ariacluster_node.raft.store.wal import Wal, Write
+from tests.support.waiting import guard
 
 EXECUTED: list[str] = []
 PICKLING = ("load", "loads", "dump", "dumps")
@@ -111,7 +112,7 @@ def test_modules_loaded_later_get_the_disabled_functions() -> None:
         "        continue\n"
         "    sys.exit('it unpickles')\n"
     )
-    subprocess.run([sys.executable, "-P", "-c", code], check=True, timeout=60)
+    subprocess.run([sys.executable, "-P", "-c", code], check=True, timeout=guard(60))
 
 
 def test_standard_pickle_is_untouched() -> None:

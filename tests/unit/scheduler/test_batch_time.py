@@ -103,7 +103,7 @@ def files(count: int, seed: int) -> list[int]:
 
 @pytest.mark.medium
 @pytest.mark.parametrize(("count", "least"), [(40, 0.94), (100, 0.96)])
-@pytest.mark.timeout(90)  # Its many rounds take 20 s or more on a busy machine.
+@pytest.mark.timeout(90)
 def test_batch_finishes_about_as_fast_as_the_best_split(count: int, least: float) -> None:
     rates = [RATE] * 4
     ratios = [best(sizes, rates) / seconds(sizes, rates) for sizes in (files(count, seed) for seed in range(8))]

@@ -10,7 +10,8 @@ from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler import loop as leader_module
 from ariacluster_node.state.commands import Assign, Command, Drain, Outcome, Pause, Release, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode, until
+from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode
+from tests.support.waiting import until
 
 A, B = "a" * 16, "b" * 16
 

@@ -24,8 +24,9 @@ from ariacluster_node.state.merge_rules import export_commands, restrict_import
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite
-from tests.support.fakes.site import FakeSite, SiteNode, until
+from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.models.copy_cluster import CopyCluster
+from tests.support.waiting import until
 
 SERVER = "sftp://nas:22"
 OLD, NEW = ("SHA256:" + letter * 43 for letter in "on")

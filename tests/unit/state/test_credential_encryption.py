@@ -15,7 +15,8 @@ from ariacluster_node.state.commands import Assign
 from ariacluster_node.state.credential_encryption import CredentialStore, check_stored, decrypt_text, encrypt_text
 from ariacluster_node.state.log_codec import encode_snapshot
 from ariacluster_node.state.snapshot import take
-from tests.support.fakes.site import FakeSite, SiteNode, until, working
+from tests.support.fakes.site import FakeSite, SiteNode, working
+from tests.support.waiting import until
 
 URL = "http://ada:s3cret-link@origin/file.bin"
 CREATE = TaskCreate(

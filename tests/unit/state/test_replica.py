@@ -43,7 +43,8 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.consensus import FakeConsensus
-from tests.support.fakes.site import SPEC, FakeSite, turns, until
+from tests.support.fakes.site import SPEC, FakeSite, turns
+from tests.support.waiting import guard, until
 
 A, B = "a" * 16, "b" * 16
 
@@ -117,7 +118,7 @@ async def test_propose_without_leader_retries_until_timeout(site: FakeSite) -> N
     await turns()
     site.clock.advance(1)
     with pytest.raises(NoLeader):
-        await asyncio.wait_for(proposing, 5)
+        await asyncio.wait_for(proposing, guard())
     assert node.replica._waiting == {}
 
 
@@ -128,7 +129,7 @@ async def test_propose_succeeds_when_leader_returns(site: FakeSite) -> None:
     await turns()
     assert not proposing.done()
     site.consensus.lead(other.me.id)
-    await asyncio.wait_for(proposing, 5)
+    await asyncio.wait_for(proposing, guard())
     assert node.status_of(A)() == "pending"
 
 
@@ -359,7 +360,7 @@ async def test_sync_returns_after_all_commits(site: FakeSite) -> None:
     assert not looking.done()
     site.consensus.stuck.clear()
     site.consensus._settle()
-    await asyncio.wait_for(looking, 5)
+    await asyncio.wait_for(looking, guard())
     assert A in reader.replica.state.tasks
 
 
@@ -389,7 +390,7 @@ async def test_failed_sync_for_write_has_reason(site: FakeSite, monkeypatch: pyt
     assert not looking.done()
     site.consensus.stuck.clear()
     site.consensus.heal(a.me.id)
-    await asyncio.wait_for(looking, 5)
+    await asyncio.wait_for(looking, guard())
     assert A in a.replica.state.tasks
     for other in (b, c):
         site.consensus.cut(other.me.id)
@@ -403,7 +404,7 @@ async def test_failed_sync_for_write_has_reason(site: FakeSite, monkeypatch: pyt
     assert not looking.done(), "an election may be under way"
     site.clock.advance(replica_module.PROPOSE_TIMEOUT)
     with pytest.raises(NoLeader, match="Nothing was changed"):
-        await asyncio.wait_for(looking, 5)
+        await asyncio.wait_for(looking, guard())
     a.replica.detach()
     with pytest.raises(NotReady):
         await a.replica.sync_for_write()
@@ -465,7 +466,7 @@ async def test_majority_that_returns_in_time_is_used(site: FakeSite, monkeypatch
     await turns()
     assert not proposing.done()
     site.consensus.heal(others[0].me.id)
-    await asyncio.wait_for(proposing, 5)
+    await asyncio.wait_for(proposing, guard())
     assert node.status_of(A)() == "pending"
 
 

@@ -17,8 +17,8 @@ from ariacluster_node.storage.interface import PublishRequest
 from ariacluster_node.storage.safe_paths import remove
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.folders import files_in
-from tests.support.processes import until
 from tests.support.single_calls import discard, publish
+from tests.support.waiting import until
 
 from .steps import COPY, FILES, NODE, OTHER, A, B, Nodes, below, download, faults, power_cuts, receive, refuse, write
 
@@ -120,7 +120,7 @@ async def test_disk_is_reported_before_its_first_file_and_while_away(folders: Lo
     assert "storage.disk_away" in folders.files.disks["usb"].problem
 
 
-@pytest.mark.timeout(90)  # Its many rounds take 20 s or more on a busy machine.
+@pytest.mark.timeout(90)
 async def test_crash_at_any_moment_leaves_exactly_one_intact_copy(nodes: Nodes, root: Path, disk: Disk) -> None:
     for cut in power_cuts(root):
         for path in (*disk.content.iterdir(), root / ".ariacluster/disks"):

@@ -17,7 +17,7 @@ from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer,
 from ariacluster_node.system.speed_meter import SpeedMeter
 from tests.support.fakes.download_storage import MemoryIncoming, MemorySource
 from tests.support.folders import files_in
-from tests.support.processes import until
+from tests.support.waiting import until
 
 from .steps import refuse, write
 

@@ -3,22 +3,23 @@ import asyncio
 import pytest
 
 from ariacluster_node.system.concurrency import WakeEvent, finish
+from tests.support.waiting import guard
 
 
 async def test_several_calls_wake_the_loop_once() -> None:
     wake = WakeEvent()
     wake()
     wake()
-    await asyncio.wait_for(wake.wait(60), 5)
+    await asyncio.wait_for(wake.wait(60), guard())
     again = asyncio.create_task(wake.wait(60))
     await asyncio.sleep(0)
     assert not again.done()
     wake()
-    await asyncio.wait_for(again, 5)
+    await asyncio.wait_for(again, guard())
 
 
 async def test_wait_returns_after_the_time_limit() -> None:
-    await asyncio.wait_for(WakeEvent().wait(0.001), 5)
+    await asyncio.wait_for(WakeEvent().wait(0.001), guard())
 
 
 async def test_busy_loop_collects_calls(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,7 +32,7 @@ async def test_busy_loop_collects_calls(monkeypatch: pytest.MonkeyPatch) -> None
         patch.setattr(loop, "time", lambda: now)  # On a busy machine, the pause could be over before the second call.
         await asyncio.sleep(0)
     wake()
-    await asyncio.wait_for(waiting, 5)
+    await asyncio.wait_for(waiting, guard())
     again = asyncio.create_task(wake.wait(60))
     await asyncio.sleep(0)
     assert not again.done()

@@ -12,6 +12,7 @@ import pytest
 from ariacluster.domain.errors import FatalError, StartFailed
 from ariacluster_node.system.lifecycle import background_tasks, run_until_signal
 from ariacluster_node.system.listening_sockets import listen
+from tests.support.waiting import guard
 
 
 @pytest.fixture(autouse=True)
@@ -95,7 +96,7 @@ async def broken() -> None:
 async def test_signal_cancels_the_loops(number: signal.Signals) -> None:
     ended: list[str] = []
     asyncio.get_running_loop().call_later(0.01, os.kill, os.getpid(), number)
-    await asyncio.wait_for(run_until_signal(forever(ended, "one"), forever(ended, "two")), 5)
+    await asyncio.wait_for(run_until_signal(forever(ended, "one"), forever(ended, "two")), guard())
     assert sorted(ended) == ["one", "two"]
 
 
@@ -114,14 +115,14 @@ async def test_further_signals_do_not_interrupt_the_stop() -> None:
             steps.append("ended")
 
     asyncio.get_running_loop().call_later(0.01, os.kill, os.getpid(), signal.SIGTERM)
-    await asyncio.wait_for(run_until_signal(slow_to_end(), on_stop=lambda: steps.append("stopping")), 5)
+    await asyncio.wait_for(run_until_signal(slow_to_end(), on_stop=lambda: steps.append("stopping")), guard())
     assert steps == ["stopping", "ending", "ended"]
 
 
 async def test_failed_loop_cancels_the_others_and_raises() -> None:
     ended: list[str] = []
     with pytest.raises(ExceptionGroup) as caught:
-        await asyncio.wait_for(run_until_signal(forever(ended, "one"), broken()), 5)
+        await asyncio.wait_for(run_until_signal(forever(ended, "one"), broken()), guard())
     assert caught.value.subgroup(ZeroDivisionError)
     assert ended == ["one"]
 
@@ -138,7 +139,7 @@ async def test_known_error_is_raised_without_its_group() -> None:
 
     ended: list[str] = []
     with pytest.raises(FatalError, match="the disk is full"):
-        await asyncio.wait_for(run_until_signal(forever(ended, "one"), holds()), 5)
+        await asyncio.wait_for(run_until_signal(forever(ended, "one"), holds()), guard())
     assert ended == ["one"]
 
 
@@ -153,7 +154,7 @@ async def test_background_tasks_run_while_the_body_runs() -> None:
 async def test_failed_background_task_cancels_the_body() -> None:
     with pytest.raises(ExceptionGroup) as caught:
         async with background_tasks(broken()):
-            await asyncio.wait_for(asyncio.Event().wait(), 5)
+            await asyncio.wait_for(asyncio.Event().wait(), guard())
     assert caught.value.subgroup(ZeroDivisionError)
 
 
@@ -183,4 +184,4 @@ async def main():
         await asyncio.sleep(0.01)
 asyncio.run(main())
 """
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=30)
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=guard(30))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ariacluster_node.system.systemd import SystemdNotifier
-from tests.support.processes import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(params=["path", "abstract"])

@@ -28,7 +28,8 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode, until
+from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode
+from tests.support.waiting import until
 
 A, B, C = "aaaa" + "0" * 12, "aaaa" + "1" * 12, "c" * 16
 URL = "http://origin/file.bin"

@@ -13,8 +13,9 @@ from ariacluster_node.aria2.document_file import GZIP, file_of
 from ariacluster_node.state.commands import Assign, Remove, Start
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.tasks import document_replication
-from tests.support.fakes.site import FakeSite, SiteNode, until, working
+from tests.support.fakes.site import FakeSite, SiteNode, working
 from tests.support.servers.torrent import bencode
+from tests.support.waiting import until
 
 INFO = b"d6:lengthi7e4:name8:film.iso12:piece lengthi16384e6:pieces20:" + b"x" * 20 + b"e"
 TORRENT = b"d4:info" + INFO + b"e"

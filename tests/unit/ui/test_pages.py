@@ -26,8 +26,8 @@ from ariacluster_ui.components import (
 )
 from ariacluster_ui.form_dialog import MAX_OPEN, Dialog
 from tests.support.fakes.busy_site import BusySite, busy_site
-from tests.support.processes import until
 from tests.support.ui_visitor import Visitor, visit
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.medium
 

@@ -18,9 +18,9 @@ from ariacluster_node.api.server.client_limits import MAX_CONCURRENT_BATCHES
 from ariacluster_ui import visitor_limits
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, LatestTasks, Store
 from tests.support.fakes.site import FakeSite
-from tests.support.processes import until
 from tests.support.resources import node, running, task
 from tests.support.servers.serving import served
+from tests.support.waiting import until
 
 NOW = 1_000_000.0
 

@@ -21,9 +21,9 @@ from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS, 
 from ariacluster_ui.presenters.tasks import LIST_TABS, PAGE_SIZE, STATUS_ICONS, changed_rows, list_query, list_row
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.models.copy_cluster import report
-from tests.support.processes import until
 from tests.support.resources import failed, task
 from tests.support.ui_visitor import Visitor, visit
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.medium
 

@@ -20,10 +20,10 @@ from ariacluster_ui.presenters.link_check import check_text, rejected_rows, reje
 from ariacluster_ui.presenters.tasks import MAX_CELLS, MAX_FILES, detail_row, kind_of, live_row, piece_cells
 from ariacluster_ui.uploads import MAX_TOTAL_BYTES, Uploads
 from tests.support.fakes.busy_site import BusySite, busy_site
-from tests.support.processes import until
 from tests.support.resources import failed, running, task
 from tests.support.servers.torrent import bencode, padded
 from tests.support.ui_visitor import Visitor, visit
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.medium
 

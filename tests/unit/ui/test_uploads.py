@@ -6,6 +6,7 @@ import threading
 import pytest
 
 from ariacluster_ui import uploads, visitor_limits
+from tests.support.waiting import guard
 
 
 async def test_many_uploads_do_not_hold_up_another_visitor(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -23,7 +24,7 @@ async def test_many_uploads_do_not_hold_up_another_visitor(monkeypatch: pytest.M
     monkeypatch.setattr(uploads, "_parse", parse)
     greedy = [asyncio.create_task(add("192.0.2.1", b"slow")) for _ in range(40)]
     other = asyncio.create_task(add("192.0.2.2", b"quick"))
-    served, _ = await asyncio.wait([other], timeout=5)
+    served, _ = await asyncio.wait([other], timeout=guard())
     finish.set()
     await asyncio.gather(other, *greedy)
     assert served

@@ -10,7 +10,7 @@ from ariacluster_node.worker import background_checks
 from ariacluster_node.worker.background_checks import BackgroundChecks, CheckKind, CheckResult
 from tests.support.fakes.download_storage import FakeDownloadStorage
 from tests.support.fakes.origin_probe import FakeOriginProbe
-from tests.support.fakes.site import until
+from tests.support.waiting import until
 
 URL = "http://origin/file.bin"
 PROBE = Probe(size=7)

@@ -32,7 +32,8 @@ from ariacluster_node.worker import handoff, health, incoming_transfers
 from ariacluster_node.worker import worker as worker_module
 from tests.support.fakes.download_storage import MemoryIncoming, MemorySource
 from tests.support.fakes.peer_client import FakePeerClient
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns, until, working
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns, working
+from tests.support.waiting import until
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
 CONTROL = b"control"

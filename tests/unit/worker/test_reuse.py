@@ -11,7 +11,8 @@ from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.commands import Assign, Cancel, Remove, SetFolder, Submit
 from ariacluster_node.worker import worker
 from ariacluster_node.worker.attempt_results import attempt_completed
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, working
+from tests.support.waiting import until
 
 OLD, NEW = "a" * 16, "b" * 16
 CONTENT, VALIDATOR = bytes(range(100)), 'etag:"1"'

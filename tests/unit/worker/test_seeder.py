@@ -15,7 +15,8 @@ from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.state.commands import Assign, Complete, Edit, SetNodeLimits, StopSeeding, Submit
 from ariacluster_node.worker import seeder, worker
 from ariacluster_node.worker.reconcile import content_hash
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, working
+from tests.support.waiting import until
 
 A = "a" * 16
 TORRENT = Document(kind="torrent", digest="d" * 64, name="n", info_hash="1" * 40)

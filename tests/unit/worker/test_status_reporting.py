@@ -14,7 +14,8 @@ from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker import status_reporting
 from ariacluster_node.worker.status_reporting import HALF_LIFE_S, PeakSpeed
 from ariacluster_node.worker.worker import Worker
-from tests.support.fakes.site import FakeSite, SiteNode, turns, until, working
+from tests.support.fakes.site import FakeSite, SiteNode, turns, working
+from tests.support.waiting import guard, until
 
 T = TypeVar("T")
 
@@ -40,7 +41,7 @@ async def reporting(*nodes: SiteNode) -> AsyncIterator[None]:
 
 
 async def soon(expected: Awaitable[T]) -> T:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(guard()):
         return await expected
 
 
@@ -330,7 +331,7 @@ async def test_refresh_asks_new_leader_after_change(site: FakeSite, monkeypatch:
         looking = asyncio.ensure_future(node.status_reporter.refresh())
         await until(lambda: site.peers.frames[-1].watching)
         site.consensus.lead(new.me.id)
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(guard()):
             await looking
         assert node.node_status.reports()[new.me.id][0].cpu == 7.0
 
@@ -347,7 +348,7 @@ async def test_refresh_does_not_wait_for_closed_stream(site: FakeSite, monkeypat
         assert not looking.done()
         site.peers.unreachable.add(leader.api_address)
         site.peers.disconnect(leader.api_address)
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(guard()):
             await looking
 
 
@@ -368,7 +369,7 @@ async def test_refresh_ends_if_leader_is_silent(site: FakeSite, monkeypatch: pyt
     _, node = await site.up("ab")
     monkeypatch.setattr(status_reporting, "REFRESH_TIMEOUT_S", 0.01)
     monkeypatch.setattr(status_reporting.LeaderStream, "next", lambda _: asyncio.Event().wait())
-    async with asyncio.timeout(5), reporting(node):
+    async with asyncio.timeout(guard()), reporting(node):
         await node.status_reporter.refresh()
         monkeypatch.setattr(status_reporting, "REFRESH_TIMEOUT_S", 60.0)
         await node.status_reporter.refresh()  # the next one does not wait for it again

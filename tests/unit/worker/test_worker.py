@@ -48,11 +48,11 @@ from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker import completion, health, staging_index
 from ariacluster_node.worker import worker as worker_module
 from ariacluster_node.worker.attempt_results import aria2_crashed
-from tests.support import processes
 from tests.support.control_file import control_file
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, working
 from tests.support.models.copy_cluster import report
 from tests.support.single_calls import discard, publish
+from tests.support.waiting import until
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
 STALE = "Released: it was not heard."
@@ -953,7 +953,7 @@ async def test_task_that_crashes_aria2_is_found(site: FakeSite, monkeypatch: pyt
     async with working(node):
         await site.commit(*given(A, node), *given(B, node), *given(C, node))
         await until(lambda: node.status_of(culprit)() == "pending")
-        await until(lambda: set(node.downloader.jobs) == set(others), within_s=5)
+        await until(lambda: set(node.downloader.jobs) == set(others))
     [failure] = node.task(culprit).failures
     assert (failure.kind, failure.code) == (FailureKind.NODE, 0)
     assert failure.message.startswith("failure.crashes ")
@@ -1057,7 +1057,7 @@ async def test_urgent_task_overtakes_without_removing_downloads(site: FakeSite) 
         await site.commit(
             Submit(C, msgspec.structs.replace(SPEC, priority=Priority.URGENT)), Assign(C, 1, node.me.id, "")
         )
-        await processes.until(has_overtaken, "the urgent task is next")
+        await until(has_overtaken, "the urgent task is next")
     assert [job.gid for job in node.downloader.added] == [A, B, C]
 
 

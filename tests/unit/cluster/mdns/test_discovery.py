@@ -19,7 +19,7 @@ from ariacluster_node.cluster.mdns import records
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.mdns.records import SERVICE, entry_name, host, to_txt
 from ariacluster_node.peers.node_info import NodeInfo
-from tests.support.fakes.discovery import wait_until
+from tests.support.waiting import until
 
 LOOPBACK = "127.0.0.1"
 
@@ -101,7 +101,7 @@ async def test_invalid_announcements_are_ignored_and_valid_ones_kept() -> None:
                 report(liars[4].node_id, txts[4], entry=f"some thing else.{SERVICE}"),
             )
             await report(honest.node_id, to_txt(honest))
-            await wait_until(hears(discovery, honest.node_id))
+            await until(hears(discovery, honest.node_id))
             ours = {liar.node_id for liar in liars} | {honest.node_id}
             assert {received.node_id for received in discovery.nodes()} & ours == {honest.node_id}
     assert warnings(logs) == []
@@ -116,7 +116,7 @@ async def test_garbage_packets_are_harmless() -> None:
                 out.sendto(b"\0\0\x84\0\0\0\xff\xff\0\0\0\0" + secrets.token_bytes(size), ("224.0.0.251", 5353))
         other = node()
         async with announced(other):
-            await wait_until(hears(discovery, other.node_id))
+            await until(hears(discovery, other.node_id))
 
 
 async def test_killed_node_expires_and_can_return(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -135,12 +135,12 @@ async def test_killed_node_expires_and_can_return(monkeypatch: pytest.MonkeyPatc
             host_ttl=2,
         )
         await (await silence.async_register_service(info, cooperating_responders=True))
-        await wait_until(hears(discovery, killed.node_id))
+        await until(hears(discovery, killed.node_id))
         silence.zeroconf.registry.async_remove(info)  # no goodbye
         await silence.async_close()
-        await wait_until(lambda: not hears(discovery, killed.node_id)())
+        await until(lambda: not hears(discovery, killed.node_id)())
         async with announced(killed):
-            await wait_until(hears(discovery, killed.node_id))
+            await until(hears(discovery, killed.node_id))
 
 
 async def test_running_node_survives_record_expiry(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -158,13 +158,13 @@ async def test_running_node_survives_record_expiry(monkeypatch: pytest.MonkeyPat
 
     monkeypatch.setattr(module.ZeroconfDiscovery, "_query", counting)
     async with announced(node()) as discovery, announced(other):
-        await wait_until(hears(discovery, other.node_id))
+        await until(hears(discovery, other.node_id))
 
         def present() -> bool:
             assert hears(discovery, other.node_id)()
             return wanted >= 3
 
-        await wait_until(present)
+        await until(present)
 
 
 async def test_duplicate_id_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -173,7 +173,7 @@ async def test_duplicate_id_is_reported(monkeypatch: pytest.MonkeyPatch) -> None
         async with announced(own) as discovery, stranger() as report:
             twin = NodeInfo(node_id=own.node_id, node_name="copy", cluster_name="lab", address=LOOPBACK, port=9000)
             await report(own.node_id, to_txt(twin), port=9000)
-            await wait_until(lambda: discovery.duplicate_ids == ("127.0.0.1:9000",))
+            await until(lambda: discovery.duplicate_ids == ("127.0.0.1:9000",))
             assert warnings(logs) == ["another node announces this node's id"]
             assert own.node_id not in {received.node_id for received in discovery.nodes()}
 
@@ -186,7 +186,7 @@ async def test_update_is_not_a_duplicate_id() -> None:
                 await discovery.update(
                     NodeInfo(node_id=own.node_id, node_name="n", cluster_name="lab", address="", port=port)
                 )
-            await wait_until(lambda: any(h.port == 8005 for h in other.nodes() if h.node_id == own.node_id))
+            await until(lambda: any(h.port == 8005 for h in other.nodes() if h.node_id == own.node_id))
     assert warnings(logs) == []
 
 
@@ -205,7 +205,7 @@ async def test_unavailable_multicast_warns_once(bind: str, monkeypatch: pytest.M
     with capture_logs() as logs:
         async with announced(node(), bind) as discovery:
             await discovery.update(node())
-            await wait_until(lambda: looks > 3)
+            await until(lambda: looks > 3)
             assert discovery.nodes() == []
     assert warnings(logs) == ["multicast unavailable"]
 
@@ -225,7 +225,7 @@ async def test_failed_start_is_retried(monkeypatch: pytest.MonkeyPatch, what: st
     monkeypatch.setattr(module, what, later)
     other = node()
     async with announced(node()) as discovery, announced(other):
-        await wait_until(hears(discovery, other.node_id))
+        await until(hears(discovery, other.node_id))
 
 
 async def test_stop_is_quick_idempotent_and_leaves_nothing() -> None:
@@ -236,11 +236,11 @@ async def test_stop_is_quick_idempotent_and_leaves_nothing() -> None:
     await discovery.stop()
     await discovery.stop()
     assert discovery.nodes() == []
-    await wait_until(lambda: asyncio.all_tasks() == before)
+    await until(lambda: asyncio.all_tasks() == before)
     own, other = node(), node()
     await discovery.start(own)  # it can be restarted
     async with announced(other):
-        await wait_until(hears(discovery, other.node_id))
+        await until(hears(discovery, other.node_id))
     await discovery.stop()
 
 
@@ -252,17 +252,17 @@ async def test_silent_duplicate_expires(monkeypatch: pytest.MonkeyPatch) -> None
         assert discovery.duplicate_ids == ()
         async with stranger() as report:
             await report(own.node_id, to_txt(msgspec.structs.replace(own, port=9000)), port=9000)
-            await wait_until(lambda: discovery.duplicate_ids != ())
-        await wait_until(lambda: discovery.duplicate_ids == ())
+            await until(lambda: discovery.duplicate_ids != ())
+        await until(lambda: discovery.duplicate_ids == ())
 
 
 async def test_goodbye_of_a_duplicate_does_not_remove_this_node() -> None:
     own, watcher = node(8000), node()
     async with announced(watcher) as other, announced(own):
-        await wait_until(hears(other, own.node_id))
+        await until(hears(other, own.node_id))
         async with stranger() as report:
             await report(own.node_id, to_txt(msgspec.structs.replace(own, port=9000)), port=9000)
-        await wait_until(lambda: [h.port for h in other.nodes() if h.node_id == own.node_id] == [8000])
+        await until(lambda: [h.port for h in other.nodes() if h.node_id == own.node_id] == [8000])
 
 
 async def test_query_finds_a_node_whose_announcement_was_lost(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -275,7 +275,7 @@ async def test_query_finds_a_node_whose_announcement_was_lost(monkeypatch: pytes
                 await report(silent.node_id, to_txt(silent))
             assert not hears(discovery, silent.node_id)()
             discovery.query()
-            await wait_until(hears(discovery, silent.node_id), timeout=3)
+            await until(hears(discovery, silent.node_id), timeout=3)
 
 
 async def test_cache_is_discarded_after_suspend(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -288,7 +288,7 @@ async def test_cache_is_discarded_after_suspend(monkeypatch: pytest.MonkeyPatch)
     with capture_logs() as logs:
         async with announced(own) as discovery, announced(stays), stranger() as report:
             await report(gone.node_id, to_txt(gone))
-            await wait_until(hears(discovery, gone.node_id, stays.node_id))
+            await until(hears(discovery, gone.node_id, stays.node_id))
             with monkeypatch.context() as asleep:
                 asleep.setattr(Zeroconf, "async_send", lambda *args, **kwargs: None)
                 await report(come.node_id, to_txt(come))
@@ -303,7 +303,7 @@ async def test_cache_is_discarded_after_suspend(monkeypatch: pytest.MonkeyPatch)
 
             monkeypatch.setattr(discovery, "_announce", sending)
             slept = 3600.0
-            await wait_until(
+            await until(
                 lambda: hears(discovery, stays.node_id, come.node_id)() and not hears(discovery, gone.node_id)()
             )
             assert text

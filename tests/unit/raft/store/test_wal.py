@@ -996,7 +996,7 @@ SCRIPT: list[tuple[str, int]] = [
 @pytest.mark.medium
 @pytest.mark.parametrize("segment", [1, 150, 10_000])
 @pytest.mark.parametrize("power", [False, True])
-@pytest.mark.timeout(90)  # Its many rounds take 20 s or more on a busy machine.
+@pytest.mark.timeout(90)
 def test_killed_at_every_operation(segment: int, power: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wal_module, "SEGMENT_BYTES", segment)
     done = False

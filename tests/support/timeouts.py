@@ -1,4 +1,4 @@
-"""A pytest plugin that ends the process if a test outlasts its timeout by far.
+"""A pytest plugin that lets timeouts grow with the load, and ends the process if a test outlasts its timeout by far.
 
 pytest-timeout interrupts a test only once, and not at all after it has failed. So a fixture's teardown, a task that
 ignores its cancellation or a blocked thread could hang forever. In a parallel run, pytest reports the test as failed and
@@ -11,18 +11,27 @@ import threading
 from collections.abc import Generator
 
 import pytest
+import pytest_timeout
 from pytest_timeout import Settings, is_debugging
 
-CLEANUP_SHARE = 0.15
-"""A test gets this share of its timeout on top, so that it can clean up and fail in the normal way."""
+from tests.support.waiting import LONGEST_GUARD_S, guard, running_test
+
+CLEANUP_S = 20
+"""A test gets this time on top of its timeout, so that it can clean up and fail in the normal way."""
+
+GUARD_SHARE = 0.2
+"""One wait may take this share of its test's timeout. So it fails first, with an error that says what it has waited for."""
 
 _TIMER = pytest.StashKey[threading.Timer]()
 
 
-def pytest_timeout_set_timer(item: pytest.Item, settings: Settings) -> None:
-    """Start the watchdog. Because this returns None, pytest-timeout sets its own timer, too."""
-    item.stash[_TIMER] = threading.Timer(settings.timeout * (1 + CLEANUP_SHARE), _exit_with_stacks, [item])
+def pytest_timeout_set_timer(item: pytest.Item, settings: Settings) -> object:
+    """Set the guards of the test, and start the watchdog and the timer of pytest-timeout."""
+    running_test.guard_s = min(GUARD_SHARE * settings.timeout, LONGEST_GUARD_S)
+    running_test.is_serial = bool(item.get_closest_marker("serial"))
+    item.stash[_TIMER] = threading.Timer(guard(settings.timeout + CLEANUP_S), _exit_with_stacks, [item])
     item.stash[_TIMER].start()
+    return pytest_timeout.pytest_timeout_set_timer(item, settings._replace(timeout=guard(settings.timeout)))
 
 
 @pytest.hookimpl(wrapper=True)
