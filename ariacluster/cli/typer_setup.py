@@ -207,6 +207,8 @@ class LazyCommand(TyperCommand):
         """The real command or command group."""
         app = typer.Typer(rich_markup_mode=None)
         importlib.import_module(f"ariacluster.cli.commands.{self._module}").add_to(app)
+        # Typer needs milliseconds for each command, so those with another name are left out.
+        app.registered_commands = [command for command in app.registered_commands if command.name in (self.name, None)]
         return typer.main.get_group(app).commands[self.name or ""]
 
     def make_context(self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any) -> Any:
