@@ -48,6 +48,9 @@ UNIT_TIMEOUT_S = 25
 MAX_NEW_DESCRIPTORS = 20
 """A module may leave this many more open than it has found. Shared servers and fixtures need some."""
 
+NEW_OBJECTS_PER_COLLECTION = 20_000
+"""With Python's default, a tenth of the unit tests' time goes to garbage collections that find little."""
+
 os.environ.setdefault("TEST_FORK", "1")  # see tests/support/fork_server.py
 
 
@@ -68,6 +71,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(NEW_OBJECTS_PER_COLLECTION)
         gc.enable()
 
 

@@ -15,7 +15,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 40 # the run takes at most 29 minutes on two cores
+    timeout-minutes: 40 # the run takes at most 22 minutes on two cores
     container:
       # `.ci/run` installs Debian's packages as root; Ubuntu has Chromium only as a snap.
       image: python:3.11-bookworm

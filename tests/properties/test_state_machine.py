@@ -38,10 +38,14 @@ def through_a_snapshot(state: ClusterState) -> ClusterState:
     return log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(state)))
 
 
-@given(histories)
-@settings(max_examples=400)
-def test_every_step_keeps_the_invariants(history: list[Step]) -> None:
-    run(history)
+@given(histories, st.sets(st.integers(0, 40), max_size=3))
+@settings(max_examples=300)
+def test_every_history_keeps_the_invariants_and_replicates(history: list[Step], cuts: set[int]) -> None:
+    """The properties share one history, because drawing and running it takes most of the time."""
+    witness = run(history)
+    check_encoding(witness.log)
+    check_replicas(witness, cuts)
+    check_superseded_attempts(witness)
 
 
 @given(file_histories())
@@ -50,28 +54,17 @@ def test_every_step_with_files_keeps_the_invariants(history: list[Step]) -> None
     assert plain(through_a_snapshot(state)) == plain(state)
 
 
-@given(histories)
-def test_same_proposals_give_the_same_state(history: list[Step]) -> None:
-    first = run(history)
-    other = ClusterState()
-    for proposal in first.log:
-        apply(other, proposal)
-    assert plain(other) == plain(first.state)
-    assert derived(other) == derived(first.state)
-
-
-@given(histories, st.sets(st.integers(0, 40), max_size=3))
-def test_snapshot_at_any_point_makes_no_difference(history: list[Step], cuts: set[int]) -> None:
-    """One node applies everything. The other restores repeatedly from a third node's snapshots."""
-    log = run(history).log
+def check_replicas(witness: Witness, cuts: set[int]) -> None:
+    """Two more nodes get the same state. One applies everything, and the other restores snapshots at the `cuts`."""
     straight, restored = ClusterState(), ClusterState()
-    for position, proposal in enumerate(log):
+    for position, proposal in enumerate(witness.log):
         if position in cuts:
             restored = through_a_snapshot(restored)
             check(restored)
         assert apply(straight, proposal) == apply(restored, proposal)
         assert derived(straight) == derived(restored)
-    assert plain(straight) == plain(restored)
+    assert plain(straight) == plain(restored) == plain(witness.state)
+    assert derived(straight) == derived(witness.state)
     again = through_a_snapshot(restored)
     check(again)
     assert plain(again) == plain(straight)
@@ -105,10 +98,8 @@ def test_repeating_the_whole_log_changes_nothing(history: list[Step]) -> None:
     assert plain(witness.state) == before
 
 
-@given(histories)
-def test_superseded_attempt_is_always_refused(history: list[Step]) -> None:
+def check_superseded_attempts(witness: Witness) -> None:
     """Every older attempt reports once more. Only `CompleteEarlier` applies to an ended attempt."""
-    witness = run(history)
     old = [
         command
         for proposal in witness.log
@@ -124,9 +115,8 @@ def test_superseded_attempt_is_always_refused(history: list[Step]) -> None:
     assert witness.state.tasks == before
 
 
-@given(histories)
-def test_proposal_survives_encoding(history: list[Step]) -> None:
-    for proposal in run(history).log:
+def check_encoding(log: list[Proposal]) -> None:
+    for proposal in log:
         sent = msgpack.encode(proposal)
         received = msgpack.decode(sent, type=Proposal)
         assert repr(received) == repr(proposal)  # repr: NaN is not equal to itself

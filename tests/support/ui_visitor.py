@@ -171,7 +171,12 @@ def route_patterns() -> list[str]:
 @contextmanager
 def _simulation() -> Iterator[None]:
     navigate, notify, download = ui.navigate, ui.notify, ui.download
-    with nicegui_reset_globals(), patch("ariacluster_ui.live_updates.PERIOD", 0.25):
+    # NiceGUI's two full garbage collections would take longer than the test.
+    with (
+        patch("nicegui.testing.general.gc"),
+        nicegui_reset_globals(),
+        patch("ariacluster_ui.live_updates.PERIOD", 0.25),
+    ):
         os.environ["NICEGUI_USER_SIMULATION"] = "true"
         try:
             yield

@@ -19,6 +19,7 @@ LONGEST_GUARD_S = 60.0
 _LOAD_ON_WINDOWS = 3.0
 """Windows has no load average, and under Wine it shares the machine with other tests."""
 
+_CORES = os.cpu_count() or 1
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.001, 0.1
 
 
@@ -36,7 +37,7 @@ running_test = RunningTest()
 def _load_per_core() -> float:
     if sys.platform == "win32":
         return _LOAD_ON_WINDOWS
-    return os.getloadavg()[0] / (os.cpu_count() or 1)
+    return os.getloadavg()[0] / _CORES
 
 
 def guard(idle_s: float | None = None) -> float:

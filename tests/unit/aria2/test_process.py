@@ -28,6 +28,7 @@ from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
+from tests.support.aria2_programs import SYSTEM_PATH, needs_installed
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin, serving
 from tests.support.single_calls import add, add_torrent, remove
@@ -36,7 +37,6 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.integration, pytest.mark.medium]
 
 A, B = "00000000000000aa", "00000000000000bb"
-BINARIES = {"installed": "/usr/bin:/usr/local/bin", "packaged": ""}
 PIECE = 1 << 18
 QUICK = SupervisorTimings(check_interval=0.1, first_delay=0.05, idle_timeout=600)
 """With the real `hang_timeout`, because a busy disk can block aria2c for seconds."""
@@ -61,7 +61,7 @@ async def running(
         await network.close()
 
 
-@pytest.fixture(params=list(BINARIES.values()), ids=list(BINARIES))
+@pytest.fixture(params=[pytest.param(SYSTEM_PATH, marks=needs_installed), ""], ids=["installed", "packaged"])
 def path(request: pytest.FixtureRequest) -> str:
     """The PATH that selects an aria2c binary."""
     return str(request.param)

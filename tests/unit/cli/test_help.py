@@ -117,7 +117,8 @@ def quoting_texts() -> Iterator[str]:
         yield from json.loads(path.read_text("utf-8")).values()
     for package in ("ariacluster", "node/ariacluster_node", "ui/ariacluster_ui"):
         for path in (ROOT / package).rglob("*.py"):
-            yield from texts_in(path)
+            if re.search(r"(?<!from )ariacluster ", path.read_text("utf-8")):  # Parsing all modules would take seconds.
+                yield from texts_in(path)
     for pattern in ("README.md", "docs/*.md", "config/*", "compose*.yaml"):
         yield from (path.read_text("utf-8") for path in ROOT.glob(pattern) if path.is_file())
 

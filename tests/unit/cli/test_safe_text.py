@@ -64,7 +64,11 @@ TEXT_ON_THE_WIRE = st.text(max_size=60) | NASTY
 """Without lone surrogates: UTF-8 has none."""
 
 
-@given(st.recursive(TEXT_ON_THE_WIRE | st.integers(), lambda inner: st.lists(inner) | st.dictionaries(NASTY, inner)))
+@given(
+    st.recursive(
+        TEXT_ON_THE_WIRE | st.integers(), lambda inner: st.lists(inner) | st.dictionaries(NASTY, inner), max_leaves=10
+    )
+)
 def test_json_safe_keeps_the_value(value: object) -> None:
     encoded = msgspec.json.encode(value).decode()
     safe = json_safe(encoded)

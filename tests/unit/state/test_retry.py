@@ -1,5 +1,6 @@
 """Classification of aria2 error codes, and retry decisions."""
 
+import itertools
 import math
 
 import msgspec
@@ -302,12 +303,11 @@ def test_broken_transfers_without_ranges_end_after_max_attempts() -> None:
 
 @pytest.mark.parametrize("policy", [ClusterSettings(), ClusterSettings(retry_delay=0, max_retry_delay=0)])
 @pytest.mark.parametrize("kind", FailureKind)
-@pytest.mark.parametrize("code", [*MEANINGS, 0, 30])
-def test_every_retry_has_a_delay(kind: FailureKind, code: int, policy: ClusterSettings) -> None:
-    for row in (task(), task(failure(kind, code=code)), task(failure(fetched=MIN_PROGRESS))):
-        for fetched in (0, 9 * MIN_PROGRESS):
+def test_every_retry_has_a_delay(kind: FailureKind, policy: ClusterSettings) -> None:
+    for code, fetched in itertools.product([*MEANINGS, 0, 30], (0, 9 * MIN_PROGRESS)):
+        for row in (task(), task(failure(kind, code=code)), task(failure(fetched=MIN_PROGRESS))):
             verdict = next_attempt(row, failure(kind, code=code, fetched=fetched), True, 0.0, settings=policy)
-            assert isinstance(verdict, GiveUp) or verdict.not_before >= 10_000 + MIN_DELAY_MS
+            assert isinstance(verdict, GiveUp) or verdict.not_before >= 10_000 + MIN_DELAY_MS, (code, fetched)
 
 
 def test_retry_after_applies_only_to_throttling() -> None:

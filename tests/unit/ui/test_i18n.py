@@ -28,6 +28,7 @@ NODE = [path for package in (ariacluster, ariacluster_node) for path in Path(pac
 SCRIPTS = sorted([*PACKAGE.glob("static/js/**/*.js"), *PACKAGE.glob("static/html/*.html")])
 ENGLISH = TEXTS["en"]
 ERRORS = {"NotReached"} | {name for name, cls in vars(errors).items() if isinstance(cls, type)}
+ERRORS_WITH_CODES = (ERRORS | {"Refusal", "LineError", "_invalid"}) - {"StartFailed", "ConfigError", "FatalError"}
 
 KEY = r"[a-z0-9_]+(?:\.[\w-]+)+"
 NOT_TRANSLATED = {"Aria Cluster", "ariacluster up", "ariacluster doctor", "ariacluster --help", "aria2"}
@@ -130,17 +131,33 @@ def test_every_key_in_the_code_exists() -> None:
     assert {beginning for beginning in beginnings if not any(key.startswith(beginning) for key in ENGLISH)} == set()
 
 
-def test_every_message_in_the_code_exists_with_its_values() -> None:
-    """As a call with its values, of `message` or of an error, and as a plain string where there are no values."""
+def check_values(path: Path, call: ast.Call, called: str) -> None:
+    """Check that a call of `message` or of an error has an existing code, and all its values."""
+    if call.args and isinstance(call.args[0], ast.Constant):
+        code = str(call.args[0].value)
+        given = {keyword.arg for keyword in call.keywords} - ({"field", "task"} if called in ERRORS else set())
+        if called == "message" or (called in ERRORS and " " not in code) or (given and code in ENGLISH):
+            assert {name.partition(":")[0] for name in placeholders(ENGLISH[code])} <= given, (path.name, code)
+
+
+def check_error(path: Path, call: ast.Call, called: str) -> None:
+    """See `AriaClusterError`: neither an English sentence nor a nested call of `message` or `t`."""
+    if called in ERRORS_WITH_CODES and not re.search(r"/(cli/|doctor/|node_settings\.py)", str(path)):
+        strings = "\n".join(str(part.value) for part in ast.walk(call) if isinstance(part, ast.Constant))
+        assert not re.search("[a-z]{2} | [a-z]{2}", strings), (path.name, call.lineno)
+        assert called not in ERRORS or not ast.unparse(call.args[0]).startswith(("message(", "t(")), path.name
+
+
+@pytest.mark.medium
+def test_messages_and_errors_in_the_code_have_an_existing_code_and_its_values() -> None:
     shown = keys_in_code([*PYTHON, *SCRIPTS])[0]
     groups = {key.partition(".")[0] for key in ENGLISH} - {key.partition(".")[0] for key in shown}
     for path in [*NODE, *PYTHON]:
         for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Call) and node.args and isinstance(node.args[0], ast.Constant):
-                called, code = getattr(node.func, "id", ""), str(node.args[0].value)
-                given = {keyword.arg for keyword in node.keywords} - ({"field", "task"} if called in ERRORS else set())
-                if called == "message" or (called in ERRORS and " " not in code) or (given and code in ENGLISH):
-                    assert {name.partition(":")[0] for name in placeholders(ENGLISH[code])} <= given, (path.name, code)
+            if isinstance(node, ast.Call):
+                called = getattr(node.func, "id", "")
+                check_values(path, node, called)
+                check_error(path, node, called)
             elif isinstance(node, ast.Constant) and re.fullmatch(r"[a-z_]+\.[a-z0-9_]+", str(node.value)):
                 assert str(node.value).partition(".")[0] not in groups or node.value in ENGLISH, (path.name, node.value)
 
@@ -198,22 +215,12 @@ def sentences(path: Path) -> set[str]:
 )
 def test_no_text_is_hard_coded_in_a_module(path: Path) -> None:
     """`main.py` writes only to the node's log, which is English."""
+    found = sentences(path)
     allowed = {"Aria Cluster", "ariacluster ui", "remove downloads", "stop watching", "unknown language\n"}
-    markup = {text for text in sentences(path) if "<" in text or "(() =>" in text or "window." in text}
-    start_errors = {text for text in sentences(path) if "NiceGUI" in text or "pip install" in text}
-    statements = {text for text in sentences(path) if text.startswith(("import ", "@import ", "const "))}
-    assert sentences(path) - allowed - markup - statements - start_errors == set()
-
-
-def test_errors_are_raised_with_a_code_and_its_values() -> None:
-    """See `AriaClusterError`: neither an English sentence nor a nested call of `message` or `t`."""
-    names = (ERRORS | {"Refusal", "LineError", "_invalid"}) - {"StartFailed", "ConfigError", "FatalError"}
-    for path in [path for path in [*NODE, *PYTHON] if not re.search(r"/(cli/|doctor/|node_settings\.py)", str(path))]:
-        for call in ast.walk(ast.parse(path.read_text())):
-            if isinstance(call, ast.Call) and (name := getattr(call.func, "id", "")) in names:
-                strings = "\n".join(str(part.value) for part in ast.walk(call) if isinstance(part, ast.Constant))
-                assert not re.search("[a-z]{2} | [a-z]{2}", strings), (path.name, call.lineno)
-                assert name not in ERRORS or not ast.unparse(call.args[0]).startswith(("message(", "t(")), path.name
+    markup = {text for text in found if "<" in text or "(() =>" in text or "window." in text}
+    start_errors = {text for text in found if "NiceGUI" in text or "pip install" in text}
+    statements = {text for text in found if text.startswith(("import ", "@import ", "const "))}
+    assert found - allowed - markup - statements - start_errors == set()
 
 
 class TestMessages:

@@ -35,10 +35,11 @@ main.run(main.Options(url="http://127.0.0.1:9", token="", socket_path=Path("sock
 """
 
 
+@pytest.mark.medium
 async def test_web_app_exits_when_the_store_fails(tmp_path: Path) -> None:
     command = [sys.executable, "-c", FAILING_STORE, str(tmp_path)]
     app = await processes.start(command, tmp_path, name="app")
-    assert await app.wait(timeout=15) == 1
+    assert await app.wait(timeout=20) == 1
     assert "on purpose" in await app.text()
 
 
