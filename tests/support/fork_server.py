@@ -5,6 +5,8 @@ ways: `/proc` shows the command line and environment of the server, the hash see
 interpreter itself reads, such as `PYTHONPATH`, have no effect.
 """
 
+import asyncio
+import atexit
 import gc
 import importlib
 import json
@@ -56,11 +58,21 @@ class ForkedProcess:
             self._channel.close()
         return self._returncode
 
+    async def wait(self) -> int:
+        """Return the exit code. Kill the program if the wait is canceled."""
+        with self._channel:
+            try:
+                return int(await asyncio.get_running_loop().sock_recv(self._channel, _MAX_REPLY_BYTES))
+            except asyncio.CancelledError:
+                os.kill(self.pid, signal.SIGKILL)
+                raise
+
 
 class ForkServer:
     """A process that has imported `modules`. For each `start`, a child of it runs `main()` of the first one.
 
-    It ends with the process that has created it.
+    For the command line `python -c CODE`, the child runs that code instead.
+    The server ends with the process that has created it.
     """
 
     def __init__(self, modules: Sequence[str], env: Mapping[str, str]) -> None:
@@ -70,11 +82,11 @@ class ForkServer:
             subprocess.run([sys.executable, "-P", __file__, *modules], stdin=theirs.fileno(), env=env, check=True)
             self._requests = ours.detach()
 
-    def start(self, request: Request, output: int) -> ForkedProcess:
-        """Start the program without input. Its stdout and stderr go to the file descriptor `output`. Blocking."""
+    def start(self, request: Request, stdin: int, stdout: int, stderr: int) -> ForkedProcess:
+        """Start the program with these file descriptors. Blocking."""
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with theirs, socket.socket(fileno=os.dup(self._requests)) as requests:
-            socket.send_fds(requests, [json.dumps(request).encode()], [theirs.fileno(), output])
+            socket.send_fds(requests, [json.dumps(request).encode()], [theirs.fileno(), stdin, stdout, stderr])
         return ForkedProcess(ours)
 
 
@@ -107,20 +119,22 @@ def _serve() -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # The kernel reaps the supervisors.
     requests = socket.socket(fileno=0)
     while True:
-        data, descriptors, _, _ = socket.recv_fds(requests, _MAX_REQUEST_BYTES, 2)
+        data, descriptors, _, _ = socket.recv_fds(requests, _MAX_REQUEST_BYTES, 4)
         if not data:
             os._exit(0)
-        channel, output = descriptors
+        channel, stdin, stdout, stderr = descriptors
         if os.fork() == 0:
             break
-        os.close(channel)
-        os.close(output)
+        for descriptor in descriptors:
+            os.close(descriptor)
 
     requests.detach()
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     if program := os.fork():
         _supervise(program, channel)
-    become(Request(*json.loads(data)), output)
+    become(Request(*json.loads(data)), stdout)
+    os.dup2(stdin, 0)
+    os.dup2(stderr, 2)
     os.write(channel, b"pid %d" % os.getpid())
     close_inherited_files()
 
@@ -137,12 +151,35 @@ def _supervise(pid: int, channel: int) -> NoReturn:
         os._exit(0)
 
 
+def _run(main_module: str) -> NoReturn:
+    if sys.argv[1:2] == ["-c"]:
+        code = sys.argv[2]
+        sys.argv[:3] = ["-c"]
+        exec(code, {"__name__": "__main__"})
+        sys.exit()
+    sys.exit(sys.modules[main_module].main())
+
+
+def _skip_freeing_of_objects() -> None:
+    """End a program whose threads and exit handlers are done. To free its objects, it would copy the server's memory."""
+    if isinstance(exit_code, int):
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(exit_code)
+
+
 if __name__ == "__main__":
     if os.fork():
         os._exit(0)
     os.setsid()
     sys.path.append(os.path.abspath(f"{__file__}/../../.."))  # some programs are modules of `tests`
     main_module = sys.argv[1]
+    exit_code: int | str | None = None
+    atexit.register(_skip_freeing_of_objects)  # The first handler runs last.
     preload(*sys.argv[1:])
     _serve()
-    sys.exit(sys.modules[main_module].main())
+    try:
+        _run(main_module)
+    except SystemExit as end:
+        exit_code = end.code or 0
+        raise

@@ -22,8 +22,17 @@ PROGRAM = Path(sys.executable).with_name("ariacluster-node")
 UNFORKED = ("env", str(PROGRAM))
 """The program for tests of a node's start, signals or command line. Plain `PROGRAM` is forked, see `fork_server`."""
 
-_PRELOADS = itertools.cycle(processes.Preload(("ariacluster_node.main",), server) for server in range(3))
+_MODULES = ("ariacluster_node.main", "ariacluster.host.linux.logind", "cryptography.hazmat.backends.openssl")
+
+_PRELOADS = itertools.cycle(processes.Preload(_MODULES, server) for server in range(3))
 """Three nodes get three hash seeds, as real ones would. So a result that depends on the order of a set still shows."""
+
+_IMPORT_NODE = "from ariacluster_node.main import main\n"
+
+
+def patched(code: str) -> tuple[str, ...]:
+    """Return the program of a node that runs this code after its imports. It is forked, like `PROGRAM`."""
+    return sys.executable, "-c", f"{_IMPORT_NODE}{code}\nmain()"
 
 
 class Node:
@@ -75,7 +84,8 @@ class Node:
         """Start the process. Use `ready` to wait until it serves."""
         env = {"ARIACLUSTER_CONFIG": "", **(locked.SETTINGS if locked.ENABLED else {}), **(env or {})}
         locked.tokens[self.port] = locked.tokens[self.ui_port] = lambda: self.token
-        preload = self._preload if tuple(self.program) == (str(PROGRAM),) else None
+        can_fork = self.program[0] == str(PROGRAM) or self.program[-1].startswith(_IMPORT_NODE)
+        preload = self._preload if can_fork else None
         command = self.command(*arguments)
         self._process = await processes.start(command, self._work / "logs", name=self.name, env=env, preload=preload)
 

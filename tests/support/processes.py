@@ -170,27 +170,33 @@ class Process:
             self.kill()
 
         async def gone() -> bool:
-            await self.signal_family(SIGKILL)
-            return not self.running and not await self.family()
+            was_running = self.running
+            return not await asyncio.to_thread(self._signal_family, SIGKILL) and not was_running
 
         await until(gone, f"{self.name} (pid {self.pid}) and its children are gone")
         return cast(int, self.returncode)
 
     def _family(self) -> list[psutil.Process]:
-        return [process for process in psutil.process_iter() if self._owns(process)]
+        family = []
+        for pid in psutil.pids():
+            with suppress(psutil.Error, OSError):  # exited, or owned by another user
+                if self._owns(pid) and (process := psutil.Process(pid)).status() != psutil.STATUS_ZOMBIE:
+                    family.append(process)
+        return family
 
-    def _signal_family(self, number: Signals) -> None:
-        for member in self._family():
+    def _signal_family(self, number: Signals) -> list[psutil.Process]:
+        family = self._family()
+        for member in family:
             with suppress(psutil.NoSuchProcess):
                 member.send_signal(number)
+        return family
 
-    def _owns(self, process: psutil.Process) -> bool:
-        try:
-            if process.status() == psutil.STATUS_ZOMBIE:
-                return False
-            return os.getpgid(process.pid) == self.pid or process.environ().get(_MARK) == self._mark
-        except (psutil.Error, OSError):  # exited, or owned by another user
-            return False
+    def _owns(self, pid: int) -> bool:
+        if os.getpgid(pid) == self.pid:
+            return True
+        # This runs for each process of the machine, and psutil would take ten times as long to parse the variables.
+        with open(f"/proc/{pid}/environ", "rb", buffering=0) as environ:
+            return f"{_MARK}={self._mark}\0".encode() in environ.read()
 
     async def _tail(self) -> str:
         return f"--- {self.log} ---\n{(await self.text())[-_TAIL_BYTES:]}"
@@ -225,9 +231,10 @@ async def running(
     name: str | None = None,
     env: Mapping[str, str] | None = None,
     cwd: Path | None = None,
+    preload: Preload | None = None,
 ) -> AsyncIterator[Process]:
     """`start`, and `stop` at the end of the block."""
-    process = await start(args, folder, name=name, env=env, cwd=cwd)
+    process = await start(args, folder, name=name, env=env, cwd=cwd, preload=preload)
     try:
         yield process
     finally:
@@ -250,7 +257,8 @@ def _start(
     with _new_log(folder, name).open("wb") as log:
         if preload and fork_server.is_enabled():
             request = fork_server.Request([str(word) for word in args], env, str(cwd or Path.cwd()))
-            child = _fork_server_for(preload).start(request, log.fileno())
+            with open(os.devnull) as nothing:
+                child = fork_server_for(preload).start(request, nothing.fileno(), log.fileno(), log.fileno())
         else:
             child = subprocess.Popen(
                 args,
@@ -264,9 +272,10 @@ def _start(
     return Process(name, child, Path(log.name), mark)
 
 
-def _fork_server_for(preload: Preload) -> ForkServer:
+def fork_server_for(preload: Preload) -> ForkServer:
     """Start the server on its first use. Its children show its marker in `/proc`, so the guard finds them."""
     with _fork_servers_lock:
+        _ensure_guard()
         if preload not in _fork_servers:
             _fork_servers[preload] = ForkServer(preload.modules, {**_outside(), _MARK: _RUN})
         return _fork_servers[preload]

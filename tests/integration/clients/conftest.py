@@ -21,7 +21,7 @@ def delivery(tmp_path_factory: pytest.TempPathFactory) -> Iterator[nodes.Cluster
     @asynccontextmanager
     async def running() -> AsyncIterator[nodes.Cluster]:
         # The scheduler prefers machines that are always on, so all files have to travel.
-        laptop = ("env", "ARIACLUSTER_MACHINE=laptop", str(nodes.PROGRAM))
+        laptop = nodes.patched("import os; os.environ['ARIACLUSTER_MACHINE'] = 'laptop'")
         work = tmp_path_factory.mktemp("delivery")
         async with nodes.cluster(work, programs=[laptop], arguments=["--rpc-secret", SECRET]) as cluster:
             await ask(cluster.nodes[0], "PATCH", "/settings", {"deliver_to": cluster.nodes[0].name})

@@ -1,7 +1,6 @@
 """A clock that is set, or wrong from the start, sets no deadline."""
 
 import asyncio
-import sys
 import time
 from datetime import UTC, datetime
 from pathlib import Path
@@ -24,11 +23,9 @@ import os, sys, time
 link, real = sys.argv[sys.argv.index("--data") + 1] + ".clock", time.time_ns
 time.time_ns = lambda: real() + (int(os.readlink(link)) * 10**9 if os.path.islink(link) else 0)
 time.time = lambda: time.time_ns() / 1e9
-from ariacluster_node.main import main
-main()
 """
 
-PROGRAM = (sys.executable, "-c", WITH_SETTABLE_CLOCK)
+PROGRAM = nodes.patched(WITH_SETTABLE_CLOCK)
 
 
 async def set_clock(node: Node, ahead_s: int) -> None:

@@ -1,7 +1,6 @@
 """The history of real nodes tells what went wrong, also after a recovery."""
 
 import asyncio
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +16,6 @@ AN_HOUR_FAST = """
 import time
 real = time.time_ns
 time.time_ns = lambda: real() + 3600 * 10**9
-from ariacluster_node.main import main
-main()
 """
 
 
@@ -30,7 +27,7 @@ async def wait_for_event(node: Node, kind: str, text: str = "") -> dict[str, Any
 
 
 async def test_history_shows_incidents_and_survives_a_recovery(tmp_path: Path) -> None:
-    async with nodes.cluster(tmp_path, programs=[None, None, (sys.executable, "-c", AN_HOUR_FAST)]) as cluster:
+    async with nodes.cluster(tmp_path, programs=[None, None, nodes.patched(AN_HOUR_FAST)]) as cluster:
         one, two, three = cluster.nodes
         await wait_for_event(one, "node_clock_wrong", "The clock of node3")
 

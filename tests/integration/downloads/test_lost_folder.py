@@ -183,9 +183,16 @@ async def test_changed_download_folder_names_the_partial_files_left_behind(tmp_p
         assert partial.exists()
 
 
+WITH_SMALL_FILES = """
+import resource, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGXFSZ])
+resource.setrlimit(resource.RLIMIT_FSIZE, (20_000_000, 20_000_000))
+"""
+
+
 async def test_file_too_large_for_the_file_system_fails_with_advice(tmp_path: Path) -> None:
     """A limit on the size of files gives the same error as FAT32, if its signal is blocked."""
-    limited = ["env", "--block-signal=XFSZ", "prlimit", "--fsize=20000000", str(nodes.PROGRAM)]
+    limited = nodes.patched(WITH_SMALL_FILES)
     async with serving() as origin, nodes.cluster(tmp_path, 1, programs=[limited]) as cluster:
         _, added = await cluster.nodes[0].post("/tasks", {"url": origin.url("/bytes/40000000/film.mkv")})
         [task] = await cluster.finished([added["id"]])

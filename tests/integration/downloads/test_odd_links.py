@@ -1,6 +1,5 @@
 """Real nodes survive a link that is no longer a valid URL once its password is encrypted."""
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -16,10 +15,9 @@ LINK = "http://[::1]@nas/film.mkv"
 
 SAVES_OFTEN = "from ariacluster_node.raft import compaction; compaction.COMPACT_BYTES = 2_000; "
 CHECKS_LITTLE = "from ariacluster.domain import task_validation; task_validation._url = lambda url, field: 'http'; "
-RUN = "from ariacluster_node.main import main; main()"
 
-CAREFUL = (sys.executable, "-c", SAVES_OFTEN + RUN)
-CARELESS = (sys.executable, "-c", SAVES_OFTEN + CHECKS_LITTLE + RUN)
+CAREFUL = nodes.patched(SAVES_OFTEN)
+CARELESS = nodes.patched(SAVES_OFTEN + CHECKS_LITTLE)
 """A node with lax validation, so that such links get into the log."""
 
 

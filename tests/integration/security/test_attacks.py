@@ -6,7 +6,6 @@ import gzip
 import os
 import random
 import socket
-import sys
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
@@ -34,7 +33,7 @@ from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Command, Proposal, Submit
 from tests.integration.security.test_raft_hostile import Rogue
 from tests.support import locked, nodes, ports
-from tests.support.commands import output_of
+from tests.support.cli import ariacluster
 from tests.support.demo import webapp
 from tests.support.fakes.site import identity_of
 from tests.support.joining import join_request
@@ -578,16 +577,11 @@ async def test_home_folder_is_refused_as_download_folder(tmp_path: Path) -> None
         await node.stop()
 
 
-FEW_TASKS = """
-from ariacluster_node.state.handlers import task_handlers
-from ariacluster_node.main import main
-task_handlers.MAX_TASKS = 2
-main()
-"""
+FEW_TASKS = "from ariacluster_node.state.handlers import task_handlers; task_handlers.MAX_TASKS = 2"
 
 
 async def test_full_table_refuses_tasks_until_one_is_removed(tmp_path: Path) -> None:
-    async with nodes.cluster(tmp_path, 1, programs=[(sys.executable, "-c", FEW_TASKS)]) as cluster:
+    async with nodes.cluster(tmp_path, 1, programs=[nodes.patched(FEW_TASKS)]) as cluster:
         [node] = cluster.nodes
         body = {"url": "http://127.0.0.1:9/file", "paused": True, "force": True}
         _, (_, second), (status, problem) = [await node.post("/tasks", body) for _ in range(3)]
@@ -617,7 +611,7 @@ async def test_secrets_stay_with_their_server_after_a_merge_and_a_move(tmp_path:
             return bool((await second.get("/cluster"))[1]["others"])
 
         await until(sees_the_other, "the clusters meet")
-        await output_of(sys.executable, "-m", "ariacluster", "--url", second.address, "join", "--yes")
+        assert (await ariacluster("join", "--yes", url=second.address)).code == 0
         await cluster.whole()
         await until(lambda: cluster.tasks([task["id"]]), "the task is merged")
         origin.seen.clear()

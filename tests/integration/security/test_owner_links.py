@@ -3,7 +3,6 @@
 import asyncio
 import json
 import stat
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -177,14 +176,13 @@ async def test_permission_survives_a_restart_and_the_token_does_not(tmp_path: Pa
 async def test_public_name_that_leads_to_this_machine_gets_no_permission(tmp_path: Path) -> None:
     """Its owner decides where it leads. The node's owner has to list it."""
     program = (
-        "import socket, runpy; real = socket.getaddrinfo;"
-        "socket.getaddrinfo = lambda host, *a, **k: real('127.0.0.1' if host.endswith('.test') else host, *a, **k);"
-        "runpy.run_module('ariacluster_node.main', run_name='__main__')"
+        "import socket; real = socket.getaddrinfo;"
+        "socket.getaddrinfo = lambda host, *a, **k: real('127.0.0.1' if host.endswith('.test') else host, *a, **k)"
     )
     arguments = (*FLAGS, "--allow-host", "mine.test")
     async with (
         origin.serving() as server,
-        nodes.cluster(tmp_path, 1, programs=[(sys.executable, "-c", program)], arguments=arguments) as cluster,
+        nodes.cluster(tmp_path, 1, programs=[nodes.patched(program)], arguments=arguments) as cluster,
     ):
         links = [server.url(f"/bytes/6/{name}").replace("127.0.0.1", f"{name}.test") for name in ("evil", "mine")]
         evil, mine = await add(cluster.nodes[0], *links)

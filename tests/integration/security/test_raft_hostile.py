@@ -16,7 +16,7 @@ import time
 import zlib
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -91,9 +91,13 @@ class Watched:
     def address(self) -> str:
         return f"127.0.0.1:{self.setup.port}"
 
+    def started(self) -> AbstractAsyncContextManager[processes.Process]:
+        preload = processes.Preload((Setup.__module__,))
+        return processes.running(self.setup.command(), Path(self.setup.folder), name=self.setup.me, preload=preload)
+
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        async with processes.running(self.setup.command(), Path(self.setup.folder), name=self.setup.me) as process:
+        async with self.started() as process:
             self.process = process
             try:
                 await process.wait_until(self._is_ready, "it is ready")
@@ -108,7 +112,7 @@ class Watched:
 
     async def refuses_to_start(self) -> str:
         """Start the node and return its error message."""
-        async with processes.running(self.setup.command(), Path(self.setup.folder), name=self.setup.me) as process:
+        async with self.started() as process:
             code = await process.wait()
             text = await process.text()
         assert code == 1, text
@@ -123,14 +127,7 @@ class Watched:
 
     async def propose(self, command: str) -> None:
         """Retry until the command is accepted."""
-        deadline = time.monotonic() + guard()
-        while True:
-            try:
-                await self.line.ask("propose", command, 5.0)
-            except Refused:
-                assert time.monotonic() < deadline, f"{command} was not taken"
-            else:
-                return
+        await with_retries(lambda: self.line.ask("propose", command, 5.0))
 
     async def is_healthy(self, number: int = 1) -> None:
         """Assert that the same process still works and has executed nothing."""
@@ -273,8 +270,7 @@ class Rogue:
 
 async def test_audit_hook_detects_unpickling(node: Watched) -> None:
     """The other tests rely on this."""
-    with pytest.raises(Refused):
-        await node.line.ask("unpickle", base64.b64encode(pickle.dumps(Ledger)).decode(), False)
+    await node.line.ask("unpickle", base64.b64encode(pickle.dumps(Path)).decode(), False)
     assert any(line.startswith("pickle.find_class") for line in node.captured())
     await node.line.ask("unpickle", base64.b64encode(node.bomb).decode(), False)
     assert any(line.startswith("os.system") for line in node.captured())
@@ -573,7 +569,7 @@ async def test_valid_snapshot_of_pickles_executes_nothing(tmp_path: Path) -> Non
 
 async def starts_or_refuses(node: Watched) -> None:
     """Wait until the node works or has exited with an error message. It must execute nothing."""
-    async with processes.running(node.setup.command(), Path(node.setup.folder), name="forged") as process:
+    async with node.started() as process:
 
         async def is_decided() -> bool:
             with suppress(NoResponse):
@@ -681,11 +677,10 @@ async def flood(nodes: list[Watched]) -> int:
 
 
 async def with_retries(ask: Callable[[], Awaitable[None]]) -> None:
-    deadline = time.monotonic() + guard()
-    while True:
-        try:
-            return await ask()
-        except Refused:
-            if time.monotonic() > deadline:
-                raise
-            await asyncio.sleep(0.02)
+    async def is_accepted() -> bool:
+        with suppress(Refused):
+            await ask()
+            return True
+        return False
+
+    await until(is_accepted, "the node accepts the request")

@@ -342,7 +342,7 @@ async def running(setup: Setup, ended: "asyncio.Future[str]") -> AsyncIterator[N
         record("stopped")
 
 
-async def main(setup: Setup) -> str | None:
+async def serve(setup: Setup) -> str | None:
     ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set_result, "")
     if setup.keep_entries is not None:  # keep fewer entries, so that lagging nodes need a snapshot
@@ -354,7 +354,7 @@ async def main(setup: Setup) -> str | None:
         return str(error)
 
 
-if __name__ == "__main__":
+def main() -> str | None:
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,
@@ -364,4 +364,8 @@ if __name__ == "__main__":
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.DEBUG),
     )
-    sys.exit(asyncio.run(main(msgspec.json.decode(sys.argv[1], type=Setup))))
+    return asyncio.run(serve(msgspec.json.decode(sys.argv[-1], type=Setup)))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
