@@ -53,7 +53,8 @@ EXPIRED = "<!DOCTYPE html><html><body>This link has expired.</body></html>"
 
 _CHUNK = 64 * 1024
 _MAX_HEADER_BYTES = 64 * 1024  # browsers send more cookies than the 8 kB that aiohttp accepts by default
-_TICK_S = 0.02  # a throttled answer is written in slices of this length
+_TICK_S = 0.02  # the shortest pause between two slices of a throttled response
+_LONGEST_PAUSE_S = 0.1  # each slice wakes the node and its aria2c, so a slow response has few of them
 
 # Data in the send buffer of an aborted response is counted but never received, so keep the buffer small.
 _SEND_BUFFER = 32 * 1024
@@ -260,7 +261,7 @@ class Origin:
             rate = self._rates.get(path, int(query["rate"]) if "rate" in query else None)
             take = min(stop, cut) - start
             if rate is not None:
-                take = min(take, max(1, int(rate * _TICK_S)))
+                take = min(take, max(1, int(rate * _LONGEST_PAUSE_S)), _CHUNK)
             if "link" in query:
                 take, now = min(take, _CHUNK // 4), asyncio.get_running_loop().time()
                 self._link_free_at[path] = max(self._link_free_at[path], now - _TICK_S) + take / int(query["link"])
@@ -271,7 +272,7 @@ class Origin:
                 self.served_to[path][request.remote] += len(chunk)
                 start += len(chunk)
             if rate is not None:
-                await asyncio.sleep(_TICK_S)
+                await asyncio.sleep(max(_TICK_S, take / max(1, rate)))
         if start < stop and request.transport is not None:
             request.transport.abort()
 
