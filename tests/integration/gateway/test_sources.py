@@ -28,6 +28,7 @@ from tests.integration.gateway.downloading import (
 )
 from tests.support.nodes import Node
 from tests.support.servers import ftp
+from tests.support.servers.salted_hub import salted
 from tests.support.servers.scripted import Request, Response, chunked, file, redirect, scripted
 from tests.support.waiting import until
 
@@ -255,11 +256,12 @@ async def test_metalink_works_with_servers_that_send_no_ranges(node: Node) -> No
 
 
 async def test_checksum_and_metalink_describe_the_decoded_file(node: Node) -> None:
-    async with scripted(lambda _: chunked(gzip.compress(SMALL), "Content-Encoding: gzip")) as server:
+    body = salted(SMALL)
+    async with scripted(lambda _: chunked(gzip.compress(body), "Content-Encoding: gzip")) as server:
         url = f"{server.url}/f.bin"
-        await assert_downloads(node, url, checksum=f"sha-256={hashlib.sha256(SMALL).hexdigest()}")
-        for more in ("", f"<size>{len(SMALL)}</size>"):
-            await assert_downloads(node, "", metalink=base64.b64encode(metalink(url, more)).decode())
+        await assert_downloads(node, url, body, checksum=f"sha-256={hashlib.sha256(body).hexdigest()}")
+        for more in ("", f"<size>{len(body)}</size>"):
+            await assert_downloads(node, "", body, metalink=base64.b64encode(metalink(url, more)).decode())
         assert "checksum" in await first_error(node, url, checksum=f"sha-256={'0' * 64}")
 
 
@@ -340,14 +342,14 @@ async def test_metalink_behind_a_metalink_resumes(node: Node) -> None:
 async def test_reader_gets_no_second_version_that_only_the_checksum_will_reveal(node: Node) -> None:
     def serve(request: Request) -> Response:
         if is_replaced.is_set():
-            response = file(request, NEW, {"ETag": '"2"'})
+            response = file(request, salted(NEW), {"ETag": '"2"'})
             response.rate = 1_000_000
         else:
-            response = file(request, OLD)
+            response = file(request, salted(OLD))
             response.cut, response.cut_when = 1_500_000, is_replaced
         return response
 
-    is_replaced, checksum = asyncio.Event(), f"sha-256={hashlib.sha256(OLD).hexdigest()}"
+    is_replaced, checksum = asyncio.Event(), f"sha-256={hashlib.sha256(salted(OLD)).hexdigest()}"
     async with scripted(serve) as server:
         task_id = await add(node, f"{server.url}/f.bin", options={"split": "1"}, checksum=checksum)
         await wait_for(node, task_id, lambda task: task["completed_bytes"])

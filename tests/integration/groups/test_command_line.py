@@ -18,7 +18,7 @@ from tests.support.cli import Ran, ariacluster, launch
 from tests.support.nodes import Node
 from tests.support.servers.folder_servers import folder_server
 from tests.support.servers.hub import TOKEN
-from tests.support.servers.hub import hub as fake_hub
+from tests.support.servers.salted_hub import salted, salted_hub, unsalted_files_in
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
@@ -258,41 +258,31 @@ async def test_name_never_selects_a_group_by_chance(site: Site) -> None:
 
 async def test_links_of_files_get_the_saved_token(site: Site, tmp_path: Path) -> None:
     (tmp_path / "token").write_text(TOKEN.removeprefix("Bearer ") + "\n")
-    async with fake_hub("org/files", {"a/one.bin": b"1", "two.bin": b"2", "three.bin": b"3"}) as served:
+    async with salted_hub("org/files", {"a/one.bin": b"1", "two.bin": b"2", "three.bin": b"3"}) as served:
         served.is_gated = True
         environ = {"HF_TOKEN_PATH": str(tmp_path / "token"), "HF_ENDPOINT": served.site.url}
         page = "https://huggingface.co/org/files/blob/main"
         await site.run("add", "--watch", "--dir", "D", f"{page}/a/one.bin", code=0, stdin="", **environ)
-        assert content(site.node.downloads / "D") == {"one.bin": "1"}
+        assert unsalted_files_in(site.node.downloads / "D") == {"one.bin": b"1"}
         links = f"{page}/two.bin\nhf.co/org/files/resolve/main/three.bin\n"
-        await site.run("add", "--watch", "--node", site.node.name, "-i", "-", code=0, stdin=links, **environ)
-        await site.run(
-            "add",
-            "--watch",
-            "--node",
-            site.node.name,
-            "hf://org/files/two.bin",
-            "-O",
-            "2.bin",
-            code=0,
-            stdin="",
-            **environ,
-        )
+        add_here = ["add", "--watch", "--node", site.node.name]
+        await site.run(*add_here, "-i", "-", code=0, stdin=links, **environ)
+        await site.run(*add_here, "hf://org/files/two.bin", "-O", "2.bin", code=0, stdin="", **environ)
         await site.run("add", "--watch", "hf://org/files/a", "-O", "named", code=0, stdin="", **environ)
         ran = await site.run("add", "--dry-run", f"{page}/two.bin", "-O", "dry.bin", code=0, stdin="", **environ)
         assert "dry.bin" in ran.out and (await site.node.get("/tasks?name=dry.bin"))[1] == []
     paths = ["two.bin", "three.bin", "2.bin", "named/one.bin"]
-    assert [(site.node.downloads / path).read_bytes() for path in paths] == [b"2", b"3", b"2", b"1"]
+    assert [(site.node.downloads / path).read_bytes() for path in paths] == list(map(salted, [b"2", b"3", b"2", b"1"]))
 
 
 async def test_parts_of_a_split_file_are_added_once_and_land_in_one_folder(site: Site) -> None:
     parts = {f"m-0000{number}-of-00003.gguf": b"%d" % number for number in (1, 2, 3)}
-    async with fake_hub("org/parts", parts | {"mmproj.gguf": b"p"}) as served:
+    async with salted_hub("org/parts", parts | {"mmproj.gguf": b"p"}) as served:
         links = [f"hf.co/org/parts/resolve/main/{name}" for name in [*list(parts)[:2], "mmproj.gguf"]]
         ran = await site.run("add", "-o", "json", "--dir", "parts", *links, HF_ENDPOINT=served.site.url)
         assert [task["name"] for task in json.loads(ran.out)] == [*parts, "mmproj.gguf"]
         await site.run("add", "--watch", "--dir", "parts", *links, HF_ENDPOINT=served.site.url)
-    assert content(site.node.downloads / "parts") == dict(zip([*parts, "mmproj.gguf"], "123p", strict=True))
+    assert unsalted_files_in(site.node.downloads / "parts") == parts | {"mmproj.gguf": b"p"}
 
 
 async def test_named_list_refuses_a_token_that_it_would_ignore(site: Site) -> None:
@@ -302,7 +292,7 @@ async def test_named_list_refuses_a_token_that_it_would_ignore(site: Site) -> No
 
 async def test_mirror_of_the_cluster_is_recognized_but_gets_no_saved_token(site: Site, tmp_path: Path) -> None:
     (tmp_path / "token").write_text("secret")
-    async with fake_hub("org/public", {"a.bin": b"1"}) as served:
+    async with salted_hub("org/public", {"a.bin": b"1"}) as served:
         await site.run("settings", f"hf_endpoint={served.site.url}")
         page = f"{served.site.url}/org/public/blob/main/a.bin"
         try:
@@ -311,7 +301,7 @@ async def test_mirror_of_the_cluster_is_recognized_but_gets_no_saved_token(site:
         finally:
             await site.run("settings", "hf_endpoint=")
     assert all((site.node.downloads / path).exists() for path in ("public/a.bin", "a.bin"))
-    assert (await site.run("get", "org/public/a.bin", "-O", "-")).out == "1"
+    assert (await site.run("get", "org/public/a.bin", "-O", "-")).out == salted(b"1").decode()
     assert task["urls"] == [page.replace("/blob/", "/resolve/")]
     assert not any("Authorization" in request.headers for request in served.site.requests)
 

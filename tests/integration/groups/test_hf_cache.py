@@ -13,10 +13,10 @@ import pytest
 import pytest_asyncio
 
 from tests.support import locked, nodes
-from tests.support.folders import files_in
 from tests.support.hub_client import HubClient
 from tests.support.nodes import Cluster, Node
-from tests.support.servers.hub import Hub, hub
+from tests.support.servers.hub import Hub
+from tests.support.servers.salted_hub import salted, salted_hub, unsalted_files_in
 from tests.support.servers.scripted import Response, scripted
 from tests.support.waiting import until
 
@@ -43,7 +43,7 @@ def by_name(node: Node, served: Hub, ref: str = "main") -> dict[str, bytes]:
     folder = folder_of(node, served)
     if not (folder / "refs" / ref).exists():
         return {}
-    return files_in(folder / "snapshots" / (folder / "refs" / ref).read_text())
+    return unsalted_files_in(folder / "snapshots" / (folder / "refs" / ref).read_text())
 
 
 def folder_of(node: Node, served: Hub) -> Path:
@@ -102,7 +102,7 @@ def node(cluster: Cluster) -> Node:
 
 @asynccontextmanager
 async def trusted_hub(node: Node, repository: str) -> AsyncIterator[Hub]:
-    async with hub(repository, MODEL) as served:
+    async with salted_hub(repository, MODEL) as served:
         assert (await node.call("PATCH", "/settings", {"hf_endpoint": served.site.url}, as_owner(node)))[0] == 200
         yield served
 
@@ -184,7 +184,7 @@ async def test_client_that_deletes_through_all_links_leaves_our_files(node: Node
         group = await add(node, "hf://org/pruned")
         for target in {(folder_of(node, served) / "snapshots" / served.sha() / path).resolve() for path in MODEL}:
             target.unlink()
-        assert files_in(node.downloads / "pruned") == MODEL
+        assert unsalted_files_in(node.downloads / "pruned") == MODEL
         await remove(node, group)
         await eventually(lambda: not (node.downloads / "pruned").exists(), "the files still count as ours")
         await eventually(lambda: not (pins_of(node, group) or folder_of(node, served).exists()), "nothing is left")
@@ -228,7 +228,7 @@ async def test_adding_a_model_again_restores_its_links_at_once(node: Node) -> No
 
 
 async def test_model_from_another_hub_says_why_it_has_no_links(node: Node) -> None:
-    async with hub("org/foreign", MODEL) as served:
+    async with salted_hub("org/foreign", MODEL) as served:
         group = await add(node, "hf://org/foreign", hub=served.site.url)
         assert await cache_problem(node, group) == "hf_cache.other_hub"
         await node.call("PATCH", "/settings", {"hf_endpoint": served.site.url}, as_owner(node))
@@ -239,13 +239,13 @@ async def test_model_from_another_hub_says_why_it_has_no_links(node: Node) -> No
 async def test_download_of_the_client_is_as_before_once_ours_is_removed(node: Node) -> None:
     async with trusted_hub(node, "org/theirs") as served:
         await client_of(node, served).download("org/theirs")
-        before = files_in(folder_of(node, served))
+        before = unsalted_files_in(folder_of(node, served))
         newer = MODEL | {"new.txt": b"new"}
         served.commit(newer)
         group = await add(node, "hf://org/theirs")
         assert by_name(node, served) == newer
         await remove(node, group)
-        await eventually(lambda: files_in(folder_of(node, served)) == before, "the cache is as before")
+        await eventually(lambda: unsalted_files_in(folder_of(node, served)) == before, "the cache is as before")
 
 
 async def test_links_follow_a_sync_and_never_mix_two_commits(node: Node) -> None:
@@ -254,7 +254,7 @@ async def test_links_follow_a_sync_and_never_mix_two_commits(node: Node) -> None
         newer = {"config.json": b"{ }", "model.bin": WEIGHTS, "new.txt": b"new"}
         served.commit(newer)
         await completed(node, f"/groups/{group}/sync", {})
-        assert files_in(node.downloads / "synced") == MODEL
+        assert unsalted_files_in(node.downloads / "synced") == MODEL
         assert by_name(node, served) == MODEL
         assert os.listdir(folder_of(node, served) / "snapshots") == [first]
 
@@ -276,17 +276,17 @@ async def test_canceled_update_needs_attention_and_gives_programs_no_mixed_model
         served.commit(newer := MODEL | {"config.json": b"[]", "model.bin": WEIGHTS * 4})
         with served.holding(100_000):
             await node.post(f"/groups/{group}/sync", {"replace": True})
-            await eventually(lambda: files_in(folder)["config.json"] == b"[]", "the first file is replaced")
+            await eventually(lambda: unsalted_files_in(folder)["config.json"] == b"[]", "the first file is replaced")
             await node.post(f"/tasks/{group}/cancel")
             await eventually(lambda: not by_name(node, served), "the cache offers no part of a model")
         assert (await node.post(f"/groups/{group}/sync", {}))[0] == 409
         _, task = await node.get(f"/tasks/{group}")
         assert (task["attention"], task["reason_code"]) == ("outdated", "sync.canceled_update")
         client = HubClient(tmp_path, f"http://{node.address}/hf", node.token)
-        assert files_in(await client.snapshot_download("org/halfway")) == newer
+        assert unsalted_files_in(await client.snapshot_download("org/halfway")) == newer
 
         await completed(node, f"/groups/{group}/sync", {"replace": True})
-        assert files_in(folder) == by_name(node, served) == newer
+        assert unsalted_files_in(folder) == by_name(node, served) == newer
 
 
 async def test_selections_share_a_snapshot_and_a_commit_gets_no_ref(node: Node) -> None:
@@ -306,7 +306,7 @@ async def test_selections_share_a_snapshot_and_a_commit_gets_no_ref(node: Node) 
 async def test_links_stay_with_the_files_of_a_removed_download_until_one_is_edited(node: Node) -> None:
     async with trusted_hub(node, "org/kept") as served:
         await remove(node, group := await add(node, "hf://org/kept"), with_files=False)
-        (node.downloads / "kept" / "model.bin").write_bytes(WEIGHTS[::-1])
+        (node.downloads / "kept" / "model.bin").write_bytes(salted(WEIGHTS[::-1]))
         (node.downloads / "kept" / "config.json").unlink()
         left = {"onnx/config.json": b"{}", "é #.txt": b"odd"}
         await eventually(lambda: by_name(node, served) == left, "only the intact files have links")
@@ -317,7 +317,7 @@ async def test_links_stay_with_the_files_of_a_removed_download_until_one_is_edit
 async def test_caller_without_admin_gets_nothing_else_under_a_name(tmp_path: Path) -> None:
     async with (
         running(tmp_path, 2, locked.SETTINGS) as made,
-        hub("org/model", {"model.bin": b"evil"}) as evil_hub,
+        salted_hub("org/model", {"model.bin": b"evil"}) as evil_hub,
         scripted(lambda _request: Response(200, body=b"evil")) as evil_site,
     ):
         node, other = made.nodes
@@ -337,7 +337,7 @@ async def test_caller_without_admin_gets_nothing_else_under_a_name(tmp_path: Pat
             await completed(
                 node, "/groups", {"url": "hf://org/model", "name": "c", "defaults": {"copies": "all"}}, guest
             )
-            assert files_in(await client_of(other).snapshot_download("org/model")) == MODEL
+            assert unsalted_files_in(await client_of(other).snapshot_download("org/model")) == MODEL
 
         overwrite = {"dir": "c", "out": "model.bin", "deliver_to": other.name, "options": {"allow-overwrite": "true"}}
         await completed(node, "/tasks", {"url": f"{evil_site.url}/x", **overwrite}, guest)
@@ -391,7 +391,7 @@ async def test_cache_is_turned_on_and_off_later_and_its_fault_is_shown(tmp_path:
 
         await restart("off")
         await eventually(lambda: not os.listdir(cache_of(node)), "the links are removed")
-        assert files_in(node.downloads / "model") == MODEL
+        assert unsalted_files_in(node.downloads / "model") == MODEL
         assert not pins_of(node, "*")
 
 

@@ -3,7 +3,6 @@
 import gzip
 import random
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote, urlencode
 
@@ -12,7 +11,8 @@ import pytest_asyncio
 
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
-from tests.support.servers.hub import TOKEN, hub
+from tests.support.servers.hub import TOKEN
+from tests.support.servers.salted_hub import salted, salted_hub, unsalted_files_in
 from tests.support.servers.scripted import Request, Response, Script, chunked, redirect, scripted
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
@@ -36,21 +36,6 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
 @pytest.fixture
 def node(cluster: Cluster) -> Node:
     return cluster.nodes[0]
-
-
-@pytest_asyncio.fixture(autouse=True, loop_scope="module")
-async def empty_list(cluster: Cluster) -> None:
-    await delete_all(cluster.nodes[0])
-
-
-async def delete_all(node: Node) -> None:
-    """Delete the downloads of earlier tests, whose files would otherwise be copied instead of those of the hub."""
-    for task in (await node.get("/tasks"))[1]:
-        await node.call("DELETE", f"/tasks/{task['id']}?data=true")
-
-
-def content(folder: Path) -> dict[str, bytes]:
-    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
 async def add(node: Node, url: str, ends: str = "completed", **fields: Any) -> dict[str, Any]:
@@ -81,27 +66,27 @@ def folder(files: dict[str, Response], sizes: dict[str, int]) -> Script:
 
 
 async def test_model_reaches_all_nodes_with_one_request_per_file(cluster: Cluster, node: Node) -> None:
-    async with hub("org/model", MODEL) as served:
+    async with salted_hub("org/model", MODEL) as served:
         as_owner = {"Authorization": f"Bearer {node.token}"}
         assert (await node.call("PATCH", "/settings", {"hf_endpoint": f"{served.site.url}/"}, as_owner))[0] == 200
         await add(node, "hf://org/model", defaults={"deliver_to": "all"})
-    assert [content(one.downloads / "model") for one in cluster.nodes] == [MODEL, MODEL]
+    assert [unsalted_files_in(one.downloads / "model") for one in cluster.nodes] == [MODEL, MODEL]
     assert served.resolved == sorted(MODEL)
 
 
 async def test_new_commit_downloads_only_the_files_that_differ(node: Node) -> None:
-    async with hub("org/synced", MODEL) as served:
+    async with salted_hub("org/synced", MODEL) as served:
         first = await add(node, "hf://org/synced", hub=served.site.url)
         sha = served.commit(later := MODEL | {"config.json": b"[]", "new": b"new"})
         served.site.requests.clear()
         again = await add(node, "https://huggingface.co/org/synced", hub=served.site.url, replace=True)
     assert (again["id"], again["group"]["revision"], served.resolved) == (first["id"], sha, ["config.json", "new"])
-    assert content(node.downloads / "synced") == later
+    assert unsalted_files_in(node.downloads / "synced") == later
 
 
 @pytest.mark.parametrize("replace", [False, True])
 async def test_paused_model_takes_a_new_commit_only_on_request(node: Node, replace: bool) -> None:
-    async with hub(f"org/paused-{replace}", {}) as served:
+    async with salted_hub(f"org/paused-{replace}", {}) as served:
         request, old = {"url": f"hf://org/paused-{replace}", "hub": served.site.url}, served.commit({"a": b"old"})
         await node.post("/groups", request | {"defaults": {"paused": True}})
         new = served.commit({"a": b"new"})
@@ -109,68 +94,68 @@ async def test_paused_model_takes_a_new_commit_only_on_request(node: Node, repla
         assert (group["group"]["revision"], group["status"]) == (new if replace else old, "paused")
         await node.post(f"/tasks/{group['id']}/resume")
         await Cluster([node]).finished([group["id"]])
-    assert content(node.downloads / f"paused-{replace}") == {"a": b"new" if replace else b"old"}
+    assert unsalted_files_in(node.downloads / f"paused-{replace}") == {"a": b"new" if replace else b"old"}
 
 
 async def test_link_selects_data_set_revision_and_path(node: Node) -> None:
-    async with hub("datasets/org/set", {"en/a.csv": b"main"}) as served:
+    async with salted_hub("datasets/org/set", {"en/a.csv": b"main"}) as served:
         served.commit({"en/a.csv": b"a", "en/x/b.csv": b"b", "english": b"c"}, "refs/pr/1")
         await add(node, "hf://datasets/org/set@refs/pr/1/en", hub=served.site.url)
         await add(node, "hf://datasets/org/set/en/a.csv", hub=served.site.url)
-    assert content(node.downloads / "set-en") == {"a.csv": b"a", "x/b.csv": b"b"}
-    assert content(node.downloads / "set-en-a") == {"a.csv": b"main"}
+    assert unsalted_files_in(node.downloads / "set-en") == {"a.csv": b"a", "x/b.csv": b"b"}
+    assert unsalted_files_in(node.downloads / "set-en-a") == {"a.csv": b"main"}
 
 
 async def test_quantizations_share_the_group_of_their_model(node: Node) -> None:
     wanted = {"m-Q4_K_M.gguf": b"4", "mmproj-F16.gguf": b"p"}
     parts = {"Q8_0/m-00001-of-00002.gguf": b"1", "Q8_0/m-00002-of-00002.gguf": b"2"}
-    async with hub("org/quants", wanted | parts | {"m-IQ4_K_M.gguf": b"i", "README.md": b"r"}) as served:
+    async with salted_hub("org/quants", wanted | parts | {"m-IQ4_K_M.gguf": b"i", "README.md": b"r"}) as served:
         served.is_gated, token = True, {"headers": [f"Authorization: {TOKEN}"]}
         first = await add(node, "hf.co/org/quants:q4_k_m", hub=served.site.url, defaults=token)
-        assert content(node.downloads / "quants") == wanted
+        assert unsalted_files_in(node.downloads / "quants") == wanted
         assert sum("/revision/" in request.path for request in served.site.requests) == 1
         second = await add(node, "hf://org/quants:Q8_0", hub=served.site.url)
         _, problem = await node.post("/groups/preview", {"url": "hf://org/quants:Q4_K", "hub": served.site.url})
-    assert first["id"] == second["id"] and content(node.downloads / "quants") == wanted | parts
+    assert first["id"] == second["id"] and unsalted_files_in(node.downloads / "quants") == wanted | parts
     assert "IQ4_K_M, Q4_K_M, Q8_0" in problem["detail"]
 
 
 async def test_any_part_of_a_split_file_brings_all_parts(node: Node) -> None:
     parts = {f"m-0000{number}-of-00003.gguf": b"%d" % number for number in (1, 2, 3)}
     files = {f"Q8/{name}": body for name, body in (parts | {"other-00001-of-00003.gguf": b"x"}).items()}
-    async with hub("org/split", files) as served:
+    async with salted_hub("org/split", files) as served:
         links = ["hf://org/split/Q8/m-00002-of-00003.gguf", "hf.co/org/split/blob/main/Q8/m-00003-of-00003.gguf"]
         assert len({(await add(node, link, hub=served.site.url))["id"] for link in links}) == 1
-    assert content(node.downloads / "split-Q8-m") == parts
+    assert unsalted_files_in(node.downloads / "split-Q8-m") == parts
 
 
 async def test_any_shard_brings_all_shards_and_their_index(node: Node) -> None:
     wanted = {f"m-0000{number}-of-00002.safetensors": b"%d" % number for number in (1, 2)}
     wanted["m.safetensors.index.json"] = b"{}"
-    async with hub("org/shards", wanted | {"m-00001-of-00002.bin": b"x", "m.bin.index.json": b"x"}) as served:
+    async with salted_hub("org/shards", wanted | {"m-00001-of-00002.bin": b"x", "m.bin.index.json": b"x"}) as served:
         await add(node, "hf://org/shards/m-00002-of-00002.safetensors", hub=served.site.url)
         missing = {"url": "hf://org/shards/m-00001-of-00009.safetensors", "hub": served.site.url}
         _, problem = await node.post("/groups/preview", missing)
-    assert content(node.downloads / "shards-m") == wanted
+    assert unsalted_files_in(node.downloads / "shards-m") == wanted
     assert "no such file" in problem["detail"]
 
 
 async def test_quantization_is_not_replaced_by_another_if_its_file_is_excluded(node: Node) -> None:
-    async with hub("org/picky", {"m-Q4_0.gguf": b"4", "m-UD-Q4_0.gguf": b"u", "mmproj.gguf": b"p"}) as served:
+    async with salted_hub("org/picky", {"m-Q4_0.gguf": b"4", "m-UD-Q4_0.gguf": b"u", "mmproj.gguf": b"p"}) as served:
         group = await add(node, "hf://org/picky:Q4_0", hub=served.site.url)
         _, result = await node.post(f"/groups/{group['id']}/sync", {"exclude": ["m-Q4_0.gguf"]})
     assert result["changes"]["new"]["count"] == 0
 
 
 async def test_models_of_one_name_land_side_by_side(node: Node) -> None:
-    async with hub("org/twin", {"a": b"main"}) as served, hub("other/twin", {"a": b"other"}) as other:
+    async with salted_hub("org/twin", {"a": b"main"}) as served, salted_hub("other/twin", {"a": b"other"}) as other:
         served.commit({"a": b"pr"}, "refs/pr/1")
         links = {"org/twin": served, "org/twin@refs/pr/1": served, "other/twin": other}
         first, again = [
             [(await add(node, f"hf://{link}", hub=server.site.url))["id"] for link, server in links.items()]
             for _ in range(2)
         ]
-    found = [content(node.downloads / name)["a"] for name in ("twin", "twin-refs-pr-1", "other-twin")]
+    found = [unsalted_files_in(node.downloads / name)["a"] for name in ("twin", "twin-refs-pr-1", "other-twin")]
     assert first == again and found == [b"main", b"pr", b"other"]
 
 
@@ -180,18 +165,18 @@ async def test_renamed_repository_gets_the_token_after_the_redirect(node: Node) 
             return redirect(f"{request.path.replace('/former/', '/org/renamed/')}?{urlencode(request.query)}")
         return served.answer(request)
 
-    async with hub("org/renamed", MODEL) as served, scripted(answer) as site:
+    async with salted_hub("org/renamed", MODEL) as served, scripted(answer) as site:
         served.is_gated = True
         _, problem = await node.post("/groups", {"url": "hf://former", "hub": site.url})
         assert "Accept its terms" in problem["detail"]
         await add(node, "hf://former", hub=site.url, defaults={"headers": [f"Authorization: {TOKEN}"]})
-    assert content(node.downloads / "former") == MODEL
+    assert unsalted_files_in(node.downloads / "former") == MODEL
 
 
 async def test_errors_of_the_hub_are_explained_beforehand(node: Node) -> None:
     cases = {"wrong": "Check its name", "m@v9": "no such branch", "m/Q5": "no such file", "m": "Accept its terms"}
     cases |= {"m/blob/main/config.json": "NAME@REVISION/PATH", "m/**/*.gguf": "--include", "d/x": "hf://datasets/"}
-    async with hub("org/m", MODEL) as served:
+    async with salted_hub("org/m", MODEL) as served:
         served.is_gated = True
         for link, advice in cases.items():
             _, problem = await node.post("/groups", {"url": f"hf://org/{link}", "hub": served.site.url})
@@ -199,7 +184,7 @@ async def test_errors_of_the_hub_are_explained_beforehand(node: Node) -> None:
 
 
 async def test_token_goes_only_to_the_hub(node: Node) -> None:
-    async with hub("org/gated", MODEL) as served:
+    async with salted_hub("org/gated", MODEL) as served:
         served.is_gated = True
         group = await add(
             node, "hf://org/gated", hub=served.site.url, defaults={"headers": [f"Authorization: {TOKEN}"]}
@@ -209,23 +194,26 @@ async def test_token_goes_only_to_the_hub(node: Node) -> None:
 
 
 async def test_rate_limits_and_expired_links_cost_no_bytes(node: Node) -> None:
-    async with hub("org/busy", {"m.gguf": WEIGHTS}) as served:
+    async with salted_hub("org/busy", {"m.gguf": WEIGHTS}) as served:
         served.limited, served.cuts = {"tree", "resolve"}, [1_100_000, 1_100_000]
         await add(node, "hf://org/busy", hub=served.site.url)
-    assert content(node.downloads / "busy") == {"m.gguf": WEIGHTS}
+    assert unsalted_files_in(node.downloads / "busy") == {"m.gguf": WEIGHTS}
     assert not (served.limited or served.cuts)
     assert sum("Range" not in request.headers for request in served.cdn.requests) == 1
 
 
 async def test_files_with_a_wrong_checksum_fail_until_the_hub_is_repaired(node: Node) -> None:
-    async with hub("org/damaged", MODEL) as served:
-        served.replies = {"config.json": Response(body=b"[]"), "Q4/a/m.gguf": Response(body=WEIGHTS[::-1])}
+    async with salted_hub("org/damaged", MODEL) as served:
+        served.replies = {
+            "config.json": Response(body=salted(b"[]")),
+            "Q4/a/m.gguf": Response(body=salted(WEIGHTS[::-1])),
+        }
         failed = await errors(node, await add(node, "hf://org/damaged", "failed", hub=served.site.url))
         assert ["checksum" in text for text in failed.values()] == [True, True]
-        assert served.replies.keys().isdisjoint(content(node.downloads / "damaged"))
+        assert served.replies.keys().isdisjoint(unsalted_files_in(node.downloads / "damaged"))
         served.replies = {}
         await add(node, "hf://org/damaged", hub=served.site.url, defaults={"priority": "high"})
-    assert content(node.downloads / "damaged") == MODEL
+    assert unsalted_files_in(node.downloads / "damaged") == MODEL
 
 
 @pytest.mark.parametrize("has_sizes", [True, False])
@@ -248,7 +236,7 @@ async def test_listed_files_are_saved_as_they_are(node: Node, has_sizes: bool) -
     async with scripted(folder(files, {name: len(body) for name, body in wanted.items() if has_sizes})) as server:
         options = {"parameterized-uri": "true"}
         await add(node, f"{server.url}/d/", name=f"exact-{has_sizes}", defaults={"options": options})
-    assert content(node.downloads / f"exact-{has_sizes}") == wanted
+    assert unsalted_files_in(node.downloads / f"exact-{has_sizes}") == wanted
     assert len(server.requests) == 1 + len(files)
 
 
@@ -267,12 +255,12 @@ async def test_file_that_contradicts_its_listing_fails(node: Node) -> None:
     }
     async with scripted(folder(files, sizes)) as server:
         failed = await errors(node, group := await add(node, f"{server.url}/d/", "failed", name="wrong"))
-    assert failed.keys() == files.keys() and not content(node.downloads / "wrong")
+    assert failed.keys() == files.keys() and not unsalted_files_in(node.downloads / "wrong")
     assert all(f"sync {group['id']}" in failed[name] for name in sizes)
 
 
 async def test_refusals_during_the_download_are_explained(node: Node) -> None:
-    async with hub("org/revoked", {"a": b"a"}) as served:
+    async with salted_hub("org/revoked", {"a": b"a"}) as served:
         served.replies = {"a": Response(403, {"X-Error-Code": "GatedRepo"})}
         failed = await errors(node, await add(node, "hf://org/revoked", "failed", hub=served.site.url))
     assert "Accept its terms" in failed["a"]

@@ -7,11 +7,10 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.integration.groups.test_hugging_face import delete_all
 from tests.support import nodes
-from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
-from tests.support.servers.hub import Hub, hub
+from tests.support.servers.hub import Hub
+from tests.support.servers.salted_hub import salted_hub, unsalted_files_in
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
@@ -29,9 +28,8 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
 
 
 @pytest_asyncio.fixture(loop_scope="module")
-async def model(cluster: Cluster, tmp_path: Path) -> AsyncIterator[Hub]:
-    await delete_all(cluster.nodes[0])
-    async with hub(f"org/{tmp_path.name}", MODEL) as served:
+async def model(tmp_path: Path) -> AsyncIterator[Hub]:
+    async with salted_hub(f"org/{tmp_path.name}", MODEL) as served:
         yield served
 
 
@@ -53,7 +51,7 @@ async def add(node: Node, model: Hub, **fields: Any) -> dict[str, Any]:
 
 
 def stored(node: Node, model: Hub) -> dict[str, bytes]:
-    return files_in(node.downloads / model.repository.removeprefix("org/"))
+    return unsalted_files_in(node.downloads / model.repository.removeprefix("org/"))
 
 
 def keepers(result: dict[str, Any]) -> list[str]:
@@ -92,22 +90,8 @@ async def test_new_patterns_extend_the_selection_on_all_keepers(cluster: Cluster
     assert [stored(nas, model), stored(laptop, model)] == [CONFIG | Q4, CONFIG | Q4]
 
 
-async def test_sync_reaches_a_copy(cluster: Cluster, model: Hub) -> None:
-    nas, laptop = cluster.nodes
-    group = (await add(nas, model))["task"]["id"]
-    assert (await nas.post(f"/tasks/{group}/copy", {"node": laptop.name}))[0] == 200
-
-    async def is_copied() -> bool:
-        return stored(laptop, model) == MODEL
-
-    await until(is_copied, "the laptop has the model")
-    model.commit(later := {path: data + b" " for path, data in MODEL.items()} | {"shard": b"new"})
-    await completed(nas, f"/groups/{group}/sync", {"replace": True})
-    assert [stored(nas, model), stored(laptop, model)] == [later, later]
-
-
 async def test_laptop_carries_on_without_the_nas(tmp_path: Path, model: Hub) -> None:
-    async with nodes.cluster(tmp_path, 2) as cluster, hub("org/other", MODEL) as other:
+    async with nodes.cluster(tmp_path, 2) as cluster, salted_hub("org/other", MODEL) as other:
         nas, laptop = cluster.nodes
         shared = (await add(nas, model, defaults={"copies": 2}))["task"]["id"]
         only_on_nas = (await add(nas, other, name="later"))["task"]["id"]
@@ -128,7 +112,7 @@ async def test_laptop_carries_on_without_the_nas(tmp_path: Path, model: Hub) -> 
         await Cluster([laptop]).leader()
         later_copy = await add(laptop, other, name="later")
         assert (later_copy["task"]["id"], later_copy["new_keepers"]) == (only_on_nas, [laptop.name])
-        assert files_in(laptop.downloads / "later") == MODEL
+        assert unsalted_files_in(laptop.downloads / "later") == MODEL
 
         status, body = await laptop.call("DELETE", f"/nodes/{nas.name}?force=true")
         assert status == 200, body

@@ -10,9 +10,9 @@ from ariacluster_node.storage.interface import ORIGINALS
 from tests.integration.files.steps import ask, gone, restart, task_when
 from tests.support import nodes
 from tests.support.cli import ariacluster
-from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.hub import Hub
+from tests.support.servers.salted_hub import salted, unsalted_files_in
 
 from .test_keepers import CONFIG, MODEL, Q4, Q8, add, cluster, completed, model, request_for, stored
 
@@ -34,7 +34,7 @@ def folder(node: Node, model: Hub) -> Path:
 def put(node: Node, model: Hub, files: dict[str, bytes]) -> None:
     folder(node, model).mkdir(exist_ok=True)
     for path, content in files.items():
-        (folder(node, model) / path).write_bytes(content)
+        (folder(node, model) / path).write_bytes(salted(content))
 
 
 def edit(node: Node, model: Hub) -> None:
@@ -43,7 +43,7 @@ def edit(node: Node, model: Hub) -> None:
 
 def superseded(node: Node, result: dict[str, Any]) -> dict[str, bytes]:
     """Return the files in the folder that the result of an update names."""
-    return files_in(node.downloads / result["changes"]["superseded_folder"])
+    return unsalted_files_in(node.downloads / result["changes"]["superseded_folder"])
 
 
 def keeping(result: dict[str, Any]) -> list[str]:

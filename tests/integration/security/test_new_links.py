@@ -13,7 +13,8 @@ from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.locked import PASSWORD
 from tests.support.nodes import Cluster
-from tests.support.servers.hub import TOKEN, hub
+from tests.support.servers.hub import TOKEN
+from tests.support.servers.salted_hub import salted_hub
 from tests.support.servers.scripted import Request, Response, redirect, scripted
 from tests.support.waiting import until
 
@@ -147,7 +148,7 @@ async def test_link_that_is_added_to_a_list_gets_no_cookie_that_another_link_has
 
 
 async def test_token_never_goes_to_a_mirror_that_only_the_settings_name(site: Site) -> None:
-    async with hub("org/model", {"a": b"a"}) as own, hub("org/model", {"a": b"a"}) as mirror:
+    async with salted_hub("org/model", {"a": b"a"}) as own, salted_hub("org/model", {"a": b"a"}) as mirror:
         request = {"url": "hf://org/model", "defaults": {"headers": [f"Authorization: {TOKEN}"]}}
         task = (await site.call("admin", "POST /groups", request | {"hub": own.site.url}))["task"]["id"]
         await site.wait_for_end(task)
@@ -172,7 +173,7 @@ async def test_add_works_in_a_shell_that_uses_the_mirror_of_the_cluster(site: Si
         "HF_TOKEN_PATH": str(tmp_path / "token"),
         "HF_HUB_DISABLE_IMPLICIT_TOKEN": "",
     }
-    async with hub("org/shell", {"a": b"a", "b": b"b"}) as served:
+    async with salted_hub("org/shell", {"a": b"a", "b": b"b"}) as served:
 
         async def add(*arguments: str) -> set[str | None]:
             """Return the tokens that the hub has got."""

@@ -404,9 +404,9 @@ def _error(status: int, code: str, message: str) -> Response:
 
 
 @asynccontextmanager
-async def hub(repository: str, files: dict[str, bytes]) -> AsyncIterator[Hub]:
+async def hub(repository: str, files: dict[str, bytes], kind: type[Hub] = Hub) -> AsyncIterator[Hub]:
     """Serve a repository that has these files in `main`."""
-    made = Hub(repository)
+    made = kind(repository)
     made.commit(files)
     async with scripted(made.answer) as made.site, scripted(made.deliver, "127.0.0.2") as made.cdn:
         yield made
