@@ -20,6 +20,9 @@ NAMES = (" a  b+c%20#?;type=a", "-l [x]*/.hidden", "日本/é\"'.torrent", "Jan 
 FILES = {name: os.fsencode(name) for name in NAMES} | {"empty": b""}
 SERVERS = ("mlsd", "list", "sftp")
 
+WITH_SMALLER_FOLDERS = "from ariacluster_node.sources import folder_tree; folder_tree.MAX_FOLDER_CHARS //= 32"
+"""An endless folder would take several seconds of CPU time to reach the real limit."""
+
 
 class Servers(NamedTuple):
     cluster: nodes.Cluster
@@ -49,7 +52,9 @@ async def servers(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Ser
         ftp.origin(served, work) as modern,
         ftp.origin(served, tmp_path_factory.mktemp("old"), unknown_commands=("MLSD", "PASV")) as old,
         sftp.origin(served, work) as secure,
-        nodes.cluster(work, 1, slots=16, env={"HOME": str(home)}) as cluster,
+        nodes.cluster(
+            work, 1, slots=16, programs=[nodes.patched(WITH_SMALLER_FOLDERS)], env={"HOME": str(home)}
+        ) as cluster,
     ):
         links = {
             "mlsd": f"ftp://{ftp.LOGIN}@127.0.0.1:{modern.port}",

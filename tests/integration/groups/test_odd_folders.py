@@ -29,6 +29,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
     async with nodes.cluster(tmp_path_factory.mktemp("odd"), 1) as made:
+        # A rate limit ends an attempt after a few files, and each further attempt waits for this delay.
+        await made.nodes[0].call("PATCH", "/settings", {"retry_delay": 1})
         yield made
 
 

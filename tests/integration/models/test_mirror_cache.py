@@ -77,7 +77,8 @@ async def read_all(cluster: Cluster, served: Hub, names: str) -> None:
     async def is_reported() -> bool:
         # A report from before the last file has enough room, too, but the next one may not count that file yet.
         [node] = await ask(cluster.nodes[0], "GET", "/nodes")
-        is_current = node["disk_free"] < shutil.disk_usage(cluster.nodes[0].downloads).free + MB
+        [(folder, free)] = [(disk["dir"], disk["free"]) for disk in node["disks"]] or [("", node["disk_free"])]
+        is_current = free < shutil.disk_usage(cluster.nodes[0].downloads / folder).free + MB
         return is_current and 2 * SHARD < await room_in(cluster.nodes[0], served) < 3 * SHARD
 
     await until(is_reported, "the room is reported")
