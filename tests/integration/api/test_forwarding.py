@@ -29,13 +29,10 @@ async def test_pieces_and_leadership_from_any_node(tmp_path: Path) -> None:
 
         async def live_details() -> list[dict[str, Any]]:
             answers = [await node.get(f"/tasks/{task['id']}/live") for node in cluster.nodes]
-            return [body for code, body in answers if code == 200 and body["running"] and body["files"]]
-
-        async def by_all() -> list[dict[str, Any]]:
-            known = await live_details()
+            known = [body for code, body in answers if code == 200 and body["running"] and body["files"]]
             return known if len(known) == 3 else []
 
-        for known in await until(by_all, "every node returns its pieces"):
+        for known in await until(live_details, "every node returns its pieces"):
             assert known["piece_count"] >= 1 and known["files"][0]["length"] == SIZE
             assert known["files"][0]["path"] == "slow.bin"
             assert known["servers"][0]["uri"] == url

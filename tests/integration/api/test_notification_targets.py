@@ -81,8 +81,10 @@ def basic(login: str) -> str:
 async def test_webhook_gets_its_url_as_given(node: Node) -> None:
     path = "/a%2fb/../%7Ehook//?token=a%2Bb+c&sig=1,2&method=DELETE&template=x&empty=&flag"
     moved = b"HTTP/1.1 307 Moved\r\nLocation: /next?a=%7e\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-    async with Target([moved, OK]).serving() as target:
-        assert await notify(node, f"http://ada:p%40ss%E2%82%AC@{target.address}{path}") == 200
+    async with Target([moved, OK]).serving() as target, Target([OK]).serving() as other:
+        with_other_letters = f"http://{other.address}/büro/%7e?sig=a%2fb%3A"
+        assert await notify(node, f"http://ada:p%40ss%E2%82%AC@{target.address}{path}", with_other_letters) == 200
+    assert other.requests[0][0].startswith("POST /b%C3%BCro/%7e?sig=a%2fb%3A ")
     (head, body), (redirected, same_body) = target.requests
     assert head.startswith(f"POST {path} HTTP/1.1") and f"Authorization: {basic('ada:p@ss€')}" in head
     assert redirected.startswith("POST /next?a=%7e ") and same_body == body
@@ -94,12 +96,6 @@ async def test_webhook_gets_its_url_as_given(node: Node) -> None:
         "attachments": [],
         "type": "info",
     }
-
-
-async def test_webhook_with_other_letters_keeps_its_escapes(node: Node) -> None:
-    async with Target([OK]).serving() as target:
-        assert await notify(node, f"http://{target.address}/büro/%7e?sig=a%2fb%3A") == 200
-    assert target.requests[0][0].startswith("POST /b%C3%BCro/%7e?sig=a%2fb%3A ")
 
 
 async def test_targets_get_no_login_of_the_owner(node: Node) -> None:

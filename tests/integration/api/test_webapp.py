@@ -17,10 +17,10 @@ from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.api.server import webapp_process, webapp_proxy
 from ariacluster_node.api.server.client_limits import running_server
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.integration.files.steps import edit
+from tests.integration.files.steps import download, edit
 from tests.support import locked, ports
 from tests.support.nodes import Node
-from tests.support.servers import nginx
+from tests.support.servers import origin
 from tests.support.waiting import guard, until
 
 pytestmark = pytest.mark.integration
@@ -146,17 +146,9 @@ async def test_stopping_node_serves_the_last_requests_of_its_web_app(node: Node)
     assert set(answers) == {201}
 
 
-async def test_browser_downloads_finished_file(node: Node, tmp_path: Path) -> None:
-    served = tmp_path / "served"
-    served.mkdir()
-    (served / "a.txt").write_bytes(b"0123456789" * 200)
-    async with nginx.origin(served, tmp_path / "nginx") as web:
-        _, task = await node.post("/tasks", {"url": web.url("a.txt")})
-
-        async def is_completed() -> bool:
-            return bool((await node.get(f"/tasks/{task['id']}"))[1]["status"] == "completed")
-
-        await until(is_completed, "the download is completed")
+async def test_browser_downloads_finished_file(node: Node) -> None:
+    async with origin.serving() as web:
+        task = await download(node, web.put("/a.txt", b"0123456789" * 200))
     url = f"http://127.0.0.1:{node.ui_port}/ui/files/{task['id']}"
     async with aiohttp.ClientSession(auto_decompress=False, timeout=aiohttp.ClientTimeout(guard(10))) as session:
         async with session.get(f"{url}/1", headers={"Accept-Encoding": "gzip"}) as response:

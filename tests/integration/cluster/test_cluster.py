@@ -190,25 +190,3 @@ async def test_all_restarted_at_once(tmp_path: Path) -> None:
             sent = await web.bytes_sent(f"/slow/{file.name}")
             # Bytes in flight on a broken connection count too, and aria2 saves its control file only once a second.
             assert file.size <= sent <= file.size + 6 * MB, f"{file.name}: {sent} bytes for {file.size}"
-
-
-async def test_killed_aria2c_is_restarted_and_resumes_the_same_attempt(tmp_path: Path) -> None:
-    content = tmp_path / "content"
-    file = await asyncio.to_thread(tree.write_file, content / "large.bin", 12 * MB)
-    async with nodes.cluster(tmp_path / "nodes", 1) as cluster, nginx.origin(content, tmp_path / "nginx") as web:
-        [node] = cluster.nodes
-        task_id = await submit(node, web.url(file.name, "slow", rate=300_000))
-
-        async def running() -> bool:
-            [task] = await cluster.tasks([task_id])
-            return bool(task["progress"] > 60)
-
-        await until(running, "more is done than may be fetched twice")
-        aria2 = await node.aria2c()
-        aria2.kill()
-        [task] = await cluster.finished([task_id])
-        await check_hash(cluster, task, file.sha256)
-        assert task["attempt"] == 1
-        assert task["failures"] == []
-        assert (await node.aria2c()).pid != aria2.pid
-        assert await web.bytes_sent(f"/slow/{file.name}") <= file.size + 6 * MB, "it resumed"

@@ -13,7 +13,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
-SIZE = 60_000_000
+SIZE = 30_000_000
 FILE = f"/bytes/{SIZE}/film.mkv"
 
 

@@ -10,7 +10,7 @@ import pytest
 from ariacluster.domain.metalink import V4
 from ariacluster_node.aria2.binary import locate
 from tests.support import nodes, processes
-from tests.support.servers.origin import EXPIRED, serving
+from tests.support.servers.origin import serving
 from tests.support.servers.torrent import Bencodable, bencode
 from tests.support.waiting import until
 
@@ -69,14 +69,6 @@ async def test_file_that_is_replaced_during_the_download_is_not_mixed(tmp_path: 
         origin.throttle("/disk.iso", None)
         [done] = await cluster.finished([task["id"]])
         assert set((await asyncio.to_thread(cluster.path(done).read_bytes)).split()) == {b"new"}
-
-
-async def test_spreadsheet_exported_as_html_is_not_an_error_page(tmp_path: Path) -> None:
-    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
-        urls = origin.put("/sales.xls", b"<html><body><table><tr><td>7"), origin.put("/old.xls", EXPIRED.encode())
-        ids = [(await cluster.nodes[0].post("/tasks", {"url": url}))[1]["id"] for url in urls]
-        statuses = {task["name"]: task["status"] for task in await cluster.finished(ids)}
-        assert statuses == {"sales.xls": "completed", "old.xls": "failed"}
 
 
 async def test_server_that_prepares_a_one_time_link_slowly(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from ariacluster_node.peers.status_report import OFFLINE_AFTER_S
 from tests.integration.downloads.test_files import fetch
+from tests.integration.files.steps import stored_on
 from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.servers import origin
@@ -25,17 +26,6 @@ async def add(node: nodes.Node, url: str, /, **fields: Any) -> Any:
     status, task = await node.post("/tasks", {"url": url, "options": {"split": "1"}, **fields})
     assert status == 201, task
     return task
-
-
-async def stored_on(task: Any, *holders: nodes.Node) -> Any:
-    """Return the task once exactly these nodes are online with its files."""
-
-    async def arrived() -> Any:
-        _, found = await holders[0].get(f"/tasks/{task['id']}")
-        online = {place["node"]["name"] for place in found.get("locations", ()) if place["online"]}
-        return found if online == {node.name for node in holders} else None
-
-    return await until(arrived, f"{task['name']} is on {[node.name for node in holders]}")
 
 
 @pytest.mark.smoke

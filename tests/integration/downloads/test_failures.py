@@ -3,8 +3,6 @@
 import asyncio
 import contextlib
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +11,7 @@ import aria2c
 import psutil
 import pytest
 
+from tests.integration.files.steps import small_disk, task_when
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Node
@@ -37,20 +36,9 @@ async def refused(node: Node, *arguments: str, env: dict[str, str] | None = None
     return errors[0]
 
 
-async def run(*command: str) -> str:
-    """Run a system command. Return its error output if it fails."""
-    process = await asyncio.create_subprocess_exec(
-        *command, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
-    )
-    _, text = await process.communicate()
-    return (text.decode().strip() or str(process.returncode)) if process.returncode else ""
-
-
 @pytest.fixture
 def node(tmp_path: Path) -> Node:
-    node = Node("alone", tmp_path, "bad-days")
-    node.program = nodes.UNFORKED
-    return node
+    return Node("alone", tmp_path, "bad-days")
 
 
 @pytest.mark.slow
@@ -125,6 +113,7 @@ async def test_broken_config(node: Node, tmp_path: Path, text: str, expected: st
 
 
 async def test_unknown_variable(node: Node) -> None:
+    node.program = nodes.UNFORKED
     text = await refused(node, env={"ARIACLUSTER_SLOT": "3"}, code=2)
     assert "ARIACLUSTER_SLOT" in text
     assert "'slots'" in text
@@ -150,12 +139,7 @@ async def test_task_failures_have_code_and_message(tmp_path: Path) -> None:
             ids[task["id"]] = url
         busy = web.url("there.bin", "busy")
         _, wanted = await node.post("/tasks", {"url": busy, "max_attempts": 1})
-
-        async def tried_again() -> Any:
-            [task] = await cluster.tasks([wanted["id"]])
-            return task if len(task["failures"]) > 1 else None
-
-        waiting = await until(tried_again, "the retry follows Retry-After")
+        waiting = await task_when(node, wanted, lambda task: len(task["failures"]) > 1, "the retry follows Retry-After")
         assert waiting["status"] != "failed", waiting
         assert {failure["kind"] for failure in waiting["failures"]} == {"throttled"}
         for task in await cluster.finished(list(ids)):
@@ -168,17 +152,6 @@ async def test_task_failures_have_code_and_message(tmp_path: Path) -> None:
 
 SIZE = 120_000_000
 """Size in bytes of a download that takes about ten seconds."""
-
-
-@asynccontextmanager
-async def small_disk(folder: Path, megabytes: int) -> AsyncIterator[Path]:
-    folder.mkdir()
-    if problem := await run("mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", str(folder)):
-        pytest.skip(f"no small disk can be made here: {problem}")
-    try:
-        yield folder
-    finally:
-        assert not await run("umount", str(folder))
 
 
 def fill(filler: Path, left: int) -> None:
@@ -201,20 +174,11 @@ async def test_no_space_left(tmp_path: Path) -> None:
             await node.ready()
             assert (await node.call("PATCH", "/settings", {"min_free": 160_000_000}))[0] == 200
             _, task = await node.post("/tasks", {"url": web.url("large.bin", "slow", rate=1_500_000)})
-            path = f"/tasks/{task['id']}"
-
-            async def half_way() -> bool:
-                return bool((await node.get(path))[1]["completed_bytes"] > SIZE // 4)
-
-            await until(half_way, "a part of it is there")
+            await task_when(node, task, lambda now: now["completed_bytes"] > SIZE // 4, "a part of it is there")
             filler = small / "somebody-elses"
             await asyncio.to_thread(fill, filler, 36_000_000)
-
-            async def waits() -> Any:
-                _, now = await node.get(path)
-                return now if "disk" in now["reason"] and "Delete some files" in now["reason"] else None
-
-            now = await until(waits, "it says why it waits")
+            now = await task_when(node, task, lambda now: "Delete some files" in now["reason"], "it says why it waits")
+            assert "disk" in now["reason"]
             assert now["status"] in ("queued", "downloading"), "its data is here, and there is no other node"
             assert now["failures"] == [], "aria2 never ran out of space"
             _, status = await node.get("/status")
@@ -278,12 +242,7 @@ async def test_task_waits_with_a_reason_if_the_disk_is_full(tmp_path: Path) -> N
             await node.start("--no-mdns", "--dir", str(small))
             await node.ready()
             _, task = await node.post("/tasks", {"url": "http://127.0.0.1:9/x"})
-
-            async def known() -> Any:
-                _, now = await node.get(f"/tasks/{task['id']}")
-                return now if "free" in now["reason"] else None
-
-            now = await until(known, "the task says why it waits")
+            now = await task_when(node, task, lambda now: "free" in now["reason"], "the task says why it waits")
             assert now["status"] == "pending"
             assert "alone takes no downloads: The disk has only" in now["reason"]
         finally:

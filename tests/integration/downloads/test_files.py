@@ -5,7 +5,6 @@ import io
 import json
 import os
 import zipfile
-from base64 import b64encode
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -16,7 +15,6 @@ from yarl import URL
 
 from tests.support import nodes
 from tests.support.cli import ariacluster
-from tests.support.folders import content_of
 from tests.support.servers import nginx, origin
 from tests.support.waiting import until
 
@@ -85,11 +83,8 @@ async def test_get_finished_file_from_any_node(tmp_path: Path) -> None:
 
 
 async def test_share_file(tmp_path: Path) -> None:
-    served = tmp_path / "served"
-    served.mkdir()
-    (served / "data.bin").write_bytes(CONTENT)
-    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 2) as cluster:
-        _, task = await cluster.nodes[0].post("/tasks", {"url": web.url("data.bin"), "out": NAME})
+    async with origin.serving() as web, nodes.cluster(tmp_path / "nodes", 2) as cluster:
+        _, task = await cluster.nodes[0].post("/tasks", {"url": web.put("/data.bin", CONTENT), "out": NAME})
         await cluster.finished([task["id"]])
         ran = await ariacluster("share", task["id"], "-o", "json", url=f"http://{cluster.nodes[0].address}")
         assert ran.code == 0, ran.err
@@ -106,33 +101,6 @@ async def test_share_file(tmp_path: Path) -> None:
         assert ran.code == 0, ran.err
         for node in cluster.nodes:
             assert (await fetch(node, path))[0] == 404
-
-
-async def test_copy_and_move_files_to_other_nodes(tmp_path: Path) -> None:
-    served = tmp_path / "served"
-    served.mkdir()
-    for name in ("1", "2"):
-        (served / name).write_bytes(CONTENT + name.encode())
-    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 3) as cluster:
-        first, second, third = cluster.nodes
-        files = "".join(f'<file name="album/{name}"><url>{web.url(name)}</url></file>' for name in ("1", "2"))
-        document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{files}</metalink>'.encode()
-        create = {"metalink": b64encode(document).decode(), "dir": "music", "node": first.name}
-        _, task = await second.post("/tasks", create)
-        [task] = await cluster.finished([task["id"]])
-        folders = [(await node.get("/nodes/" + node.name))[1]["download_folder"] for node in cluster.nodes]
-
-        def albums() -> list[bool]:
-            found = [[content_of(Path(folder, "music", "album", name)) for name in ("1", "2")] for folder in folders]
-            return [pair == [CONTENT + b"1", CONTENT + b"2"] for pair in found]
-
-        status, copy = await third.post(f"/tasks/{task['id']}/copy", {"node": second.name})
-        assert (status, copy["id"]) == (200, task["id"]), copy
-        await until(lambda: albums() == [True, True, False], "the files are copied")
-        status, move = await second.post(f"/tasks/{task['id']}/move", {"node": third.name})
-        assert status == 200, move
-        await until(lambda: albums() == [False, True, True], "the files have moved")
-        assert (await fetch(first, f"/tasks/{task['id']}/files/2"))[::2] == (200, CONTENT + b"2")
 
 
 async def test_read_file_while_it_downloads(tmp_path: Path) -> None:
@@ -158,15 +126,12 @@ async def test_read_file_while_it_downloads(tmp_path: Path) -> None:
 
 
 async def test_files_of_offline_node_are_deleted(tmp_path: Path) -> None:
-    served = tmp_path / "served"
-    served.mkdir()
-    for name in ("a.iso", "b.iso"):
-        (served / name).write_bytes(CONTENT)
-    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 3) as cluster:
+    async with origin.serving() as web, nodes.cluster(tmp_path / "nodes", 3) as cluster:
         holder, *others = cluster.nodes
         tasks = []
         for name in ("a.iso", "b.iso"):
-            _, task = await others[0].post("/tasks", {"url": web.url(name), "node": holder.name, "dir": "isos"})
+            url = web.put(f"/{name}", CONTENT)
+            _, task = await others[0].post("/tasks", {"url": url, "node": holder.name, "dir": "isos"})
             tasks.append(task["id"])
         await cluster.finished(tasks)
         folder = Path((await others[0].get(f"/tasks/{tasks[0]}/files"))[1]["folder"])

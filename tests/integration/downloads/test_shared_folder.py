@@ -1,14 +1,13 @@
 """Several nodes on one download folder, as with a network share, through kills and restarts."""
 
 import asyncio
-import hashlib
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support import nodes
-from tests.support.servers import origin
+from tests.support.servers import origin, tree
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -50,11 +49,13 @@ async def test_nodes_share_a_folder_through_kills_and_restarts(tmp_path: Path) -
         await stopped.stop()
         for node in (killed, stopped):
             await node.start("--no-mdns", *LONG_TIMEOUT)
-        tasks = await cluster.finished(list(paths), timeout=120)
+        for path in paths.values():
+            web.throttle(path, 4 * RATE)
+        tasks = await cluster.finished(list(paths))
         assert [(task["status"], task["attempt"], task["failures"]) for task in tasks] == [("completed", 1, [])] * 6
         for task in tasks:
             path = paths[task["id"]]
-            assert await asyncio.to_thread(digest, cluster.path(task)) == web.sha256(path), task
+            assert await asyncio.to_thread(tree.sha256, cluster.path(task)) == web.sha256(path), task
             assert web.served[path] < SIZE + 4 * RATE, "the download resumed"
         names = {path.name for path in share.iterdir()} - {".ariacluster"}
         assert names == {"same.bin", "same.1.bin", "same.2.bin", "3.bin", "4.bin", "5.bin"}
@@ -63,8 +64,3 @@ async def test_nodes_share_a_folder_through_kills_and_restarts(tmp_path: Path) -
             return list((share / ".ariacluster").glob("?" * 16 + "/*"))
 
         await until(lambda: not staged(), "no half-done file is left")
-
-
-def digest(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()

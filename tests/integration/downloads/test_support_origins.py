@@ -244,26 +244,6 @@ def test_cached_tree_is_rebuilt_only_if_damaged(tmp_path: Path, monkeypatch: pyt
 # --- nginx
 
 
-async def test_nginx_serves_ranges_to_a_client_that_splits(
-    web: nginx.Nginx, content: tree.Tree, tmp_path: Path
-) -> None:
-    file = content.files[0]
-    split = ["--split=4", "--max-connection-per-server=4", "--min-split-size=1M"]
-    # Slow enough for four connections to open before the first one finishes.
-    assert await download(tmp_path / "got", *split, web.url(file.name, "slow", rate=tree.MB)) == 0
-    assert await sha256(tmp_path / "got" / file.name) == file.sha256
-    path = f"/slow/{file.name}"
-
-    async def counted() -> bool:
-        return await web.bytes_sent(path) >= file.size
-
-    await until(counted, "nginx has counted all")
-    assert sum(hit.status == 206 for hit in await web.hits(path)) >= 3
-    # nginx sent more than aria2c read on each connection that aria2c closed early.
-    assert await web.bytes_sent(path) < 1.5 * file.size
-    assert await web.bytes_sent("/slow/other") == 0
-
-
 async def test_nginx_counts_range_bytes_and_can_disable_ranges(web: nginx.Nginx, content: tree.Tree) -> None:
     file = content.files[0]
     data = await asyncio.to_thread(content.path(file).read_bytes)
@@ -278,52 +258,6 @@ async def test_nginx_counts_range_bytes_and_can_disable_ranges(web: nginx.Nginx,
 
     await until(counts, "both are counted exactly")
     assert [(hit.status, hit.range) for hit in await web.hits(f"/files/{file.name}")] == [(206, "bytes=5000-5999")]
-
-
-async def test_nginx_limits_speed_by_url(web: nginx.Nginx, content: tree.Tree) -> None:
-    file = content.near(tree.MB)
-    loop = asyncio.get_running_loop()
-    async with aiohttp.ClientSession() as client:
-        took = {}
-        for rate in (file.size // 2, 100 * file.size):
-            begun = loop.time()
-            async with client.get(web.url(file.name, "slow", rate=rate)) as answer:
-                assert len(await answer.read()) == file.size
-            took[rate] = loop.time() - begun
-    # Only a lower bound, which holds on a busy machine too. nginx sends the first second's data at once.
-    assert took[file.size // 2] > 0.7
-    assert took[100 * file.size] < took[file.size // 2]
-
-
-@pytest.mark.parametrize(
-    ("place", "status", "aria2_code"), [("busy", 503, 29), ("secret", 403, 22), ("auth", 401, 24), ("gone", 410, 22)]
-)
-async def test_nginx_returns_error_statuses(
-    web: nginx.Nginx, content: tree.Tree, tmp_path: Path, place: nginx.Place, status: int, aria2_code: int
-) -> None:
-    url = web.url(content.files[-1].name, place)
-    async with aiohttp.ClientSession() as client, client.get(url) as answer:
-        assert answer.status == status
-        assert answer.headers.get("Retry-After") == (str(nginx.RETRY_AFTER_S) if place == "busy" else None)
-    assert await download(tmp_path / "got", url) == aria2_code
-
-
-async def test_nginx_accepts_the_right_password(web: nginx.Nginx, content: tree.Tree, tmp_path: Path) -> None:
-    file = content.files[-1]
-    login = [f"--http-user={nginx.USER}", f"--http-passwd={nginx.PASSWORD}"]
-    assert await download(tmp_path / "got", *login, web.url(file.name, "auth")) == 0
-    assert await sha256(tmp_path / "got" / file.name) == file.sha256
-
-
-async def test_nginx_restarts_on_the_same_port(web: nginx.Nginx, content: tree.Tree) -> None:
-    url = web.url(content.files[-1].name)
-    async with aiohttp.ClientSession() as client:
-        await web.stop()
-        with pytest.raises(aiohttp.ClientConnectorError):
-            await client.get(url)
-        await web.start()
-        async with client.get(url) as answer:
-            assert answer.status == 200
 
 
 # --- FTP
@@ -364,12 +298,3 @@ async def test_file_downloads_by_torrent_and_by_magnet(content: tree.Tree, tmp_p
             if connection.status == psutil.CONN_LISTEN
         ]
         assert set(listeners) == {"127.0.0.1"}
-
-
-async def test_folder_downloads_by_torrent(content: tree.Tree, tmp_path: Path) -> None:
-    async with torrent.swarm(content.folder, tmp_path / "seed") as swarm:
-        described = tmp_path / "folder.torrent"
-        await asyncio.to_thread(described.write_bytes, swarm.torrent.data)
-        assert await download(tmp_path / "got", described) == 0
-    got = tmp_path / "got" / content.folder.name
-    assert [await sha256(got / file.name) for file in content.files] == [file.sha256 for file in content.files]

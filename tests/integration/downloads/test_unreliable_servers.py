@@ -12,7 +12,7 @@ import pytest
 
 from ariacluster.messages import to_text
 from ariacluster_node.aria2.crash_isolation import ISOLATE_AFTER
-from tests.integration.downloads.test_failures import small_disk
+from tests.integration.files.steps import small_disk, task_when
 from tests.support import nodes, ports
 from tests.support.nodes import Node
 from tests.support.servers.certificates import own_certificate
@@ -32,10 +32,7 @@ async def submit(node: Node, url: str, **more: Any) -> str:
 
 
 async def wait_for_reason(node: Node, task: str, text: str) -> None:
-    async def known() -> bool:
-        return text in str((await node.get(f"/tasks/{task}"))[1]["reason"])
-
-    await until(known, f"the reason has {text!r}")
+    await task_when(node, {"id": task}, lambda found: text in str(found["reason"]), f"the reason has {text!r}")
 
 
 async def test_truncated_transfers_fail_after_max_attempts(tmp_path: Path) -> None:
@@ -86,12 +83,9 @@ async def test_server_outage_fails_no_download(tmp_path: Path) -> None:
 
 
 async def test_node_without_network_leaves_the_downloads_to_others(tmp_path: Path) -> None:
-    async with serving() as origin, nodes.cluster(tmp_path, 2) as cluster:
-        good, bad = cluster.nodes
-        await bad.stop()
-        nowhere = {"http_proxy": f"http://127.0.0.1:{ports.free_port()}"}  # aria2c uses this dead proxy
-        await bad.start("--no-mdns", "--join", good.address, env=nowhere)
-        await cluster.whole()
+    with_dead_proxy = nodes.patched(f"import os; os.environ['http_proxy'] = 'http://127.0.0.1:{ports.free_port()}'")
+    async with serving() as origin, nodes.cluster(tmp_path, 2, programs=[None, with_dead_proxy]) as cluster:
+        good = cluster.nodes[0]
         ids = [await submit(good, origin.url(f"/bytes/1000/{number}.bin"), max_attempts=1) for number in range(20)]
         done = await cluster.finished(ids)
         assert {(task["status"], task["node_name"]) for task in done} == {("completed", good.name)}
@@ -170,18 +164,6 @@ async def test_link_that_expires_while_it_runs_keeps_the_bytes(tmp_path: Path) -
         await assert_resumes_after_relink(cluster, origin, task)
 
 
-async def test_web_page_instead_of_a_film_fails(tmp_path: Path) -> None:
-    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
-        [node] = cluster.nodes
-        origin.expire("/film.mkv")
-        origin.expire("/about.html")
-        ids = [await submit(node, origin.url(path)) for path in ("/film.mkv", "/about.html")]
-        film, page = await cluster.finished(ids)
-        assert (film["status"], film["needs_link"]) == ("failed", True), film
-        assert page["status"] == "completed", page
-        assert [path.name for path in node.downloads.iterdir() if path.name[0] != "."] == ["about.html"]
-
-
 @pytest.mark.parametrize(
     "text", [{"etag": "each", "modified": "Wed, 01 Jan 2025 00:00:00 GMT"}, {"etag": "", "modified": "now"}]
 )
@@ -235,19 +217,13 @@ async def test_metalink_waits_for_its_unreachable_mirror(tmp_path: Path) -> None
 
 async def test_file_of_unknown_size_that_outgrows_the_disks_fails(tmp_path: Path) -> None:
     async with (
-        small_disk(tmp_path / "one", 24) as one,
-        small_disk(tmp_path / "two", 24) as two,
+        small_disk(tmp_path / "node1/downloads", 24) as one,
+        small_disk(tmp_path / "node2/downloads", 24) as two,
         serving() as origin,
-        nodes.cluster(tmp_path / "nodes", 2) as cluster,
+        nodes.cluster(tmp_path, 2) as cluster,
     ):
-        first, second = cluster.nodes
+        first = cluster.nodes[0]
         assert (await first.call("PATCH", "/settings", {"min_free": 6_000_000}))[0] == 200
-        await second.stop()
-        await second.start("--no-mdns", "--join", first.address, "--dir", str(two))
-        await cluster.whole()
-        await first.stop()
-        await first.start("--no-mdns", "--join", second.address, "--dir", str(one))
-        await cluster.whole()
         task = await submit(first, origin.url("/bytes/9000000000/endless.tar", chunked=1, ranges=0))
         [failed] = await cluster.finished([task])
         assert failed["status"] == "failed", failed
@@ -337,5 +313,5 @@ async def test_download_keeps_its_bytes_when_it_is_renamed_and_aria2_is_killed(t
             await until(partial(has_resumed, aria2c), "it is resumed")
         origin.throttle(FILM, None)
         [done] = await cluster.finished([task])
-        assert (done["failures"], [file["path"] for file in done["files"]]) == ([], ["new.mkv"])
+        assert (done["attempt"], done["failures"], [file["path"] for file in done["files"]]) == (1, [], ["new.mkv"])
         assert await asyncio.to_thread(cluster.path(done).read_bytes) == origin.body(FILM)

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from tests.integration.files.steps import completed, small_disk, task_when
 from tests.support import nodes
-from tests.support.nodes import PROGRAM, Cluster, Node
 from tests.support.servers import origin, torrent
 from tests.support.waiting import until
 
@@ -18,60 +18,32 @@ pytestmark = pytest.mark.integration
 SIZE = 20_000_000
 FILE = f"/bytes/{SIZE}/film.mkv"
 
-MOUNT = 'mkdir -p "$0" && mount -t tmpfs -o "$1" tmpfs "$0" && shift && exec "$@"'
-
-
-def with_disk(folder: Path, options: str = "size=100m") -> tuple[str, ...]:
-    """Return a node command that mounts a private disk at `folder`."""
-    return ("unshare", "-m", "--propagation", "private", "sh", "-c", MOUNT, str(folder), options, str(PROGRAM))
-
-
-def seen_by(node: Node, path: Path) -> Path:
-    return Path(f"/proc/{node.process.pid}/root{path}")
-
 
 def is_served(path: Path, body: bytes) -> bool:
     return path.is_file() and path.read_bytes() == body
 
 
-async def task(cluster: Cluster, id: str) -> dict[str, Any]:
-    [found] = await cluster.tasks([id])
-    return found
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount")
 async def test_publish_to_a_folder_on_another_disk(tmp_path: Path) -> None:
     disk = tmp_path / "node1" / "downloads" / "media"
-    async with origin.serving() as web, nodes.cluster(tmp_path, 1, programs=[with_disk(disk)]) as cluster:
+    async with origin.serving() as web, small_disk(disk, 100), nodes.cluster(tmp_path, 1) as cluster:
         _, made = await cluster.nodes[0].post("/tasks", {"url": web.url(FILE), "dir": "media/new"})
         [done] = await cluster.finished([made["id"]])
         assert done["status"] == "completed", done["reason"]
-        path = seen_by(cluster.nodes[0], disk)
-        assert await asyncio.to_thread(is_served, path / "new" / "film.mkv", web.body(FILE))
+        assert await asyncio.to_thread(is_served, disk / "new" / "film.mkv", web.body(FILE))
         assert web.served[FILE] < 1.5 * SIZE, "it was fetched once"
-        assert sorted(os.listdir(path)) == [".ariacluster", "new"]
+        assert sorted(os.listdir(disk)) == [".ariacluster", "new"]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount")
 async def test_full_disk_only_delays_publishing(tmp_path: Path) -> None:
     disk = tmp_path / "node1" / "downloads" / "media"
-    async with origin.serving() as web, nodes.cluster(tmp_path, 1, programs=[with_disk(disk, "size=30m")]) as cluster:
+    async with origin.serving() as web, small_disk(disk, 30), nodes.cluster(tmp_path, 1) as cluster:
         [node] = cluster.nodes
-        path = seen_by(node, disk)
-        (path / "mine").write_bytes(b"x" * 20_000_000)
+        (disk / "mine").write_bytes(b"x" * 20_000_000)
         _, made = await node.post("/tasks", {"url": web.url(FILE), "dir": "media"})
-
-        async def explained() -> bool:
-            return "disk is full" in str((await task(cluster, made["id"]))["reason"])
-
-        await until(explained, "the task says why")
-        (path / "mine").unlink()
-
-        async def completed() -> bool:
-            return str((await task(cluster, made["id"]))["status"]) == "completed"
-
-        await until(completed, "it is published once there is room")
-        assert await asyncio.to_thread(is_served, path / "film.mkv", web.body(FILE))
+        await task_when(node, made, lambda found: "disk is full" in str(found["reason"]), "the task says why")
+        (disk / "mine").unlink()
+        await completed(node, made)
+        assert await asyncio.to_thread(is_served, disk / "film.mkv", web.body(FILE))
         assert web.served[FILE] < 1.5 * SIZE, "it was fetched once"
 
 
@@ -81,12 +53,8 @@ async def test_download_finished_during_a_partition_completes_the_task(tmp_path:
         leader = await cluster.leader()
         web.throttle(FILE, 50_000)
         _, made = await leader.post("/tasks", {"url": web.url(FILE)})
-
-        async def runs() -> str:
-            found = await task(cluster, made["id"])
-            return str(found["node_name"]) if found["status"] == "downloading" else ""
-
-        home = cluster.node(await until(runs, "it is downloaded"))
+        running = await task_when(leader, made, lambda found: found["status"] == "downloading", "it runs")
+        home = cluster.node(running["node_name"])
         others = [node for node in cluster.nodes if node is not home]
         for node in others:
             node.process.pause()
@@ -104,18 +72,12 @@ async def test_download_finished_during_a_partition_completes_the_task(tmp_path:
         for node in others:
             node.process.resume()
 
-        async def taken_over() -> bool:
-            _, found = await others[0].get(f"/tasks/{made['id']}")
+        def is_taken_over(found: Any) -> bool:
             return bool(found["status"] == "downloading" and found["node_name"] != home.name)
 
-        await until(taken_over, "another node has it")
+        await task_when(others[0], made, is_taken_over, "another node has it")
         home.process.resume()
-
-        async def completed() -> dict[str, Any]:
-            _, found = await others[0].get(f"/tasks/{made['id']}")
-            return found if found["status"] == "completed" else {}
-
-        done = await until(completed, "the whole file counts")
+        done = await completed(others[0], made)
         assert done["node_name"] == home.name
         assert await asyncio.to_thread(is_served, file, web.body(FILE))
         assert not any((node.downloads / "film.mkv").exists() for node in others)
@@ -138,7 +100,7 @@ async def test_torrent_is_published_before_seeding(tmp_path: Path) -> None:
         assert done["status"] == "completed", done["reason"]
         assert sorted(Path(file["path"]).name for file in done["files"]) == ["a.bin", "b.bin"]
         await until(lambda: swarm.tracker.seeds(swarm.torrent) >= 2, "it seeds, too")
-        _, other = await node.post("/tasks", {"url": web.url(FILE)})
+        _, other = await node.post("/tasks", {"url": web.url("/bytes/1000/other")})
         [done] = await cluster.finished([other["id"]])
         assert done["status"] == "completed", done["reason"]
         assert swarm.tracker.seeds(swarm.torrent) >= 2, "it still does"

@@ -6,7 +6,7 @@ import os
 import secrets
 from base64 import b64encode
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -131,6 +131,24 @@ async def restart(cluster: Cluster, *nodes: Node) -> None:
 
 
 @asynccontextmanager
+async def stopped(cluster: Cluster, node: Node) -> AsyncIterator[None]:
+    await node.stop()
+    try:
+        yield
+    finally:
+        await restart(cluster, node)
+
+
+@asynccontextmanager
+async def drained(node: Node) -> AsyncIterator[None]:
+    await ask(node, "POST", f"/nodes/{node.name}/drain", {})
+    try:
+        yield
+    finally:
+        await ask(node, "POST", f"/nodes/{node.name}/undrain", {})
+
+
+@asynccontextmanager
 async def guest(cluster: Cluster, downloads: Path | None = None) -> AsyncIterator[Node]:
     """Let a further node join, and remove it at the end. `downloads`: its download folder, if not a new one."""
     host = cluster.nodes[0]
@@ -210,3 +228,7 @@ async def mounted(place: Path, *arguments: str | Path) -> AsyncIterator[Path]:
         yield place
     finally:
         assert not await run("umount", "--lazy", place)
+
+
+def small_disk(place: Path, megabytes: int) -> AbstractAsyncContextManager[Path]:
+    return mounted(place, "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs")

@@ -2,13 +2,13 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from typing import Any
 
 import aiohttp
 
 from tests.integration.files import steps
+from tests.integration.files.steps import drained, stopped
 from tests.support.cli import Ran, ariacluster, launch
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.origin import Origin
@@ -25,15 +25,6 @@ async def rpc(node: Node, method: str, *parameters: Any) -> Any:
     """Return the result; an error as its message."""
     _, answer = await node.post("/jsonrpc", {"id": 1, "method": f"aria2.{method}", "params": parameters})
     return answer["result"] if "result" in answer else answer["error"]["message"]
-
-
-@asynccontextmanager
-async def drained(node: Node) -> AsyncIterator[None]:
-    await steps.ask(node, "POST", f"/nodes/{node.name}/drain", {})
-    try:
-        yield
-    finally:
-        await steps.ask(node, "POST", f"/nodes/{node.name}/undrain")
 
 
 async def delivering(node: Node, task: Any) -> Any:
@@ -179,8 +170,7 @@ async def test_verify_names_copy_that_cannot_be_checked(cluster: Cluster, web: O
     await steps.ask(a, "POST", f"/tasks/{both['id']}/copy", {"node": c.name})
     await steps.stored_on(both, a, c)
     alone = await steps.download(c, web.put("/alone", b"alone"))
-    await c.stop()
-    try:
+    async with stopped(cluster, c):
         await steps.stored_on(both, a)
 
         assert results(await cli(b, "verify", both["id"], "-o", "json")) == (
@@ -188,9 +178,6 @@ async def test_verify_names_copy_that_cannot_be_checked(cluster: Cluster, web: O
             {a.name: "intact", c.name: "unchecked"},
         )
         assert results(await cli(b, "verify", alone["id"], "-o", "json")) == (1, {c.name: "unchecked"})
-    finally:
-        await c.start("--no-mdns")
-        await cluster.whole()
 
 
 async def test_watch_fails_if_a_copy_cannot_be_made(cluster: Cluster, web: Origin) -> None:

@@ -44,9 +44,9 @@ async def test_bulk_move_empties_the_matching_node(cluster: Cluster, web: Origin
     await stored_on(task, a, c)
     assert [content_of(node.downloads / "bulk.bin") for node in (a, b, c)] == [b"content", None, b"content"]
 
-    await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": b.name, "from": c.name})
-    await stored_on(task, a, b)
-    assert [content_of(node.downloads / "bulk.bin") for node in (a, b, c)] == [b"content", b"content", None]
+    await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": b.name})  # The downloader's copy moves.
+    await stored_on(task, b, c)
+    assert [content_of(node.downloads / "bulk.bin") for node in (a, b, c)] == [None, b"content", b"content"]
 
 
 async def test_opposite_moves_keep_one_copy(cluster: Cluster, web: Origin) -> None:

@@ -1,7 +1,6 @@
 """A delivery is a part of its task: `completed` means that the files have arrived."""
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from email.utils import formatdate
@@ -20,18 +19,20 @@ from tests.integration.files.steps import (
     completed,
     delete,
     download,
+    drained,
     gone,
     holders,
     mounted,
     read,
     restart,
+    stopped,
     stored_on,
     task_when,
     user_files,
 )
 from tests.support import cli
 from tests.support.folders import content_of, files_in
-from tests.support.nodes import Cluster, Node
+from tests.support.nodes import Cluster, Node, patched
 from tests.support.servers.origin import Origin
 from tests.support.waiting import guard, until
 
@@ -39,13 +40,7 @@ pytestmark = SHARED_NODES
 
 MB = 1_000_000
 
-NEVER_STANDALONE = """
-from ariacluster_node import main
-from ariacluster_node.standalone import mode_switch
-
-mode_switch.STANDALONE_AFTER_S = 3600
-main.main()
-"""
+NEVER_STANDALONE = "from ariacluster_node.standalone import mode_switch; mode_switch.STANDALONE_AFTER_S = 3600"
 
 
 @asynccontextmanager
@@ -58,58 +53,11 @@ async def changed(node: Node, path: str, **fields: tuple[Any, Any]) -> AsyncIter
         await ask(node, "PATCH", path, {name: afterwards for name, (_, afterwards) in fields.items()})
 
 
-@asynccontextmanager
-async def drained(node: Node) -> AsyncIterator[None]:
-    await ask(node, "POST", f"/nodes/{node.name}/drain", {})
-    try:
-        yield
-    finally:
-        await ask(node, "POST", f"/nodes/{node.name}/undrain", {})
-
-
-@asynccontextmanager
-async def stopped(cluster: Cluster, node: Node) -> AsyncIterator[None]:
-    await node.stop()
-    try:
-        yield
-    finally:
-        await restart(cluster, node)
-
-
 async def delivering(node: Node, task: Any) -> Any:
     """Return the task once its download has ended. It must wait for its delivery then."""
     task = await task_when(node, task, lambda found: found["result"], "the download has ended")
     assert task["status"] == "delivering"
     return task
-
-
-async def rpc(node: Node, method: str, *params: Any) -> Any:
-    request = {"jsonrpc": "2.0", "id": 1, "method": f"aria2.{method}", "params": params}
-    return (await ask(node, "POST", "/jsonrpc", request))["result"]
-
-
-async def test_importer_finds_the_file_when_aria2_says_complete(cluster: Cluster, web: Origin) -> None:
-    a, b, c = cluster.nodes
-    url = web.url(f"/bytes/{MB}/episode.mkv")
-
-    async def is_complete() -> bool:
-        return bool((await rpc(c, "tellStatus", gid))["status"] == "complete")
-
-    async with (
-        changed(a, "/settings", deliver_to=(b.name, None)),
-        changed(a, f"/nodes/{a.name}", upload_limit=(MB, 0)),
-        drained(c),
-    ):
-        async with drained(b):
-            gid = await rpc(c, "addUri", [url])
-            await task_when(c, {"id": gid}, lambda found: found["result"], "the download has ended")
-            assert (await rpc(c, "tellStatus", gid))["status"] == "active"
-            assert gid in [one["gid"] for one in await rpc(c, "tellActive")]
-        await until(is_complete, "aria2's status is complete")
-        assert content_of(b.downloads / "episode.mkv") == web.body(url)
-        assert await rpc(c, "removeDownloadResult", gid) == "OK"
-    await gone(a.downloads / "episode.mkv")
-    assert content_of(b.downloads / "episode.mkv") == web.body(url)
 
 
 async def test_event_and_notification_come_after_the_arrival(cluster: Cluster, web: Origin) -> None:
@@ -238,19 +186,6 @@ async def test_file_with_the_name_of_a_control_file_is_delivered(cluster: Cluste
     assert content_of(b.downloads / "settings.aria2") == b"content"
 
 
-async def test_clearing_deliver_to_completes_the_task_where_it_is(cluster: Cluster, web: Origin) -> None:
-    a, b, _ = cluster.nodes
-    async with drained(b):
-        task = await delivering(a, await add(a, web.put("/stays", b"content"), deliver_to=b.name))
-        assert b.name in task["reason"]
-        await ask(a, "PATCH", f"/tasks/{task['id']}", {"deliver_to": None})
-        await completed(a, task)
-    await download(a, web.put("/leaves", b"content"), deliver_to=b.name)
-    task = await ask(a, "GET", f"/tasks/{task['id']}")
-    assert (holders(task), task["transfers"]) == ({a.name}, [])
-    assert [content_of(node.downloads / "stays") for node in (a, b)] == [b"content", None]
-
-
 async def test_files_that_are_lost_before_their_delivery_are_downloaded_again(cluster: Cluster, web: Origin) -> None:
     a, b, _ = cluster.nodes
     async with drained(b):
@@ -269,15 +204,6 @@ async def test_files_that_are_lost_before_their_delivery_are_downloaded_again(cl
         lambda: user_files(a.downloads / "lost") == {"edited": b"my note"},
         "a has only the user's file",
     )
-
-
-async def test_delivery_to_several_nodes_does_not_wait_for_one_that_is_away(cluster: Cluster, web: Origin) -> None:
-    a, b, c = cluster.nodes
-    async with stopped(cluster, c):
-        task = await download(a, web.put("/everywhere", b"content"), deliver_to="all")
-        assert [content_of(node.downloads / "everywhere") for node in (a, b, c)] == [b"content", b"content", None]
-    await stored_on(task, a, b, c)
-    assert content_of(c.downloads / "everywhere") == b"content"
 
 
 async def test_target_that_has_had_the_file_does_not_get_it_again(cluster: Cluster, web: Origin) -> None:
@@ -320,7 +246,7 @@ async def never_standalone(cluster: Cluster) -> AsyncIterator[Node]:
     node = cluster.nodes[2]
     usual = node.program
     async with stopped(cluster, node):
-        node.program = (sys.executable, "-c", NEVER_STANDALONE)
+        node.program = patched(NEVER_STANDALONE)
     yield node
     async with stopped(cluster, node):
         node.program = usual

@@ -25,6 +25,7 @@ from tests.integration.gateway.downloading import (
     messages,
     wait_for,
 )
+from tests.support.folders import files_in
 from tests.support.nodes import Node
 from tests.support.servers.scripted import Request, Response, file, listening, redirect, scripted
 
@@ -453,7 +454,7 @@ ERROR_PAGES = {
     "license.pt": (HTML, b"<!-- Link expired. " + b"License " * 300 + b"-->" + PAGE),
     "blank lines.pt": (HTML, b"\n" * 3000 + PAGE),
     "wide.pt": ("text/html; charset=utf-16", PAGE.decode().encode("utf-16")),
-    "unlabeled.zip": (BINARY, PAGE),
+    **dict.fromkeys(("unlabeled.zip", "unlabeled.xls"), (BINARY, PAGE)),
     "api.pth": ("application/json", b'{"error": "Link expired"}'),
     "bucket.npz": ("application/xml", b'<?xml version="1.0"?>\n<Error><Message>Link expired</Message></Error>'),
 }
@@ -466,6 +467,7 @@ async def test_error_page_needs_a_new_link_and_is_quoted(node: Node, name: str) 
         task = await ended(node, await add(node, f"{server.url}/{name}"))
     assert (task["status"], task["needs_link"]) == ("failed", True)
     assert "Link expired" in task["error_message"]
+    assert not files_in(node.downloads / task["dir"])
 
 
 @pytest.mark.parametrize(
@@ -513,6 +515,7 @@ GOOD_FILES = {
     "App.vue": ("text/plain", b"<script setup>\n</script>\n"),
     "drawing.svg": ("image/svg+xml", b'<?xml version="1.0"?>\n<svg><title>A</title></svg>'),
     "reply.json": ("application/json", b'{"message": "Hello"}'),
+    "unlabeled.xls": (BINARY, b"<html><body><table><tr><td>7"),
     "export.xls": ("application/vnd.ms-excel", b"<html><body><table><tr><td>1</td></tr></table></body></html>"),
     **dict.fromkeys(("page.html", "page.HTM", "index.php", "view.aspx", "about", "2301.12345"), (HTML, PAGE)),
 }

@@ -13,6 +13,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from tests.support import nodes
+from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.waiting import until
 
@@ -78,10 +79,6 @@ async def unzip(url: str) -> dict[str, bytes]:
         return {name: archive.read(name) for name in archive.namelist()}
 
 
-def content(folder: Path) -> dict[str, bytes]:
-    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
-
-
 async def test_failed_group_completes_with_a_new_token(cluster: Cluster, source: Source) -> None:
     node = cluster.nodes[0]
     group = await add(node, url=source.url, defaults={"paused": True, "max_attempts": 1})
@@ -95,7 +92,7 @@ async def test_failed_group_completes_with_a_new_token(cluster: Cluster, source:
     await ok(node, "PATCH", group, {"headers": ["Authorization: Bearer new"]})
     await ok(node, "POST", f"{group}/retry")
     assert await outcome(node, group) == "completed"
-    assert content(node.downloads / source.name) == FILES
+    assert files_in(node.downloads / source.name) == FILES
 
 
 async def test_folder_is_moved_copied_repaired_and_deleted(cluster: Cluster, source: Source) -> None:
@@ -104,19 +101,19 @@ async def test_folder_is_moved_copied_repaired_and_deleted(cluster: Cluster, sou
     group = await add(first, url=source.url)
     await outcome(first, group)
     await ok(first, "POST", f"{group}/move", {"node": second.name})
-    assert (await outcome(first, group), content(new)) == ("completed", FILES)
+    assert (await outcome(first, group), files_in(new)) == ("completed", FILES)
     await until(lambda: not old.exists(), what="the old folder is gone")
     await ok(first, "POST", f"{group}/copy", {"node": first.name})
     dry_run = {"action": "delete", "matching": {"ids": [group.removeprefix("/tasks/")]}, "dry_run": True}
 
     async def is_copied() -> bool:
-        return (await ok(first, "POST", "/tasks/bulk", dry_run))["freed_bytes"] == 20 and content(old) == FILES
+        return (await ok(first, "POST", "/tasks/bulk", dry_run))["freed_bytes"] == 20 and files_in(old) == FILES
 
     await until(is_copied, what="both nodes have the folder")
     assert await outcome(first, group) == "completed"  # The files appear before the run ends.
     (new / "a.bin").unlink()
     await ok(first, "POST", f"{group}/retry")
-    assert (await outcome(first, group), content(new)) == ("completed", FILES)
+    assert (await outcome(first, group), files_in(new)) == ("completed", FILES)
     await ok(first, "POST", f"{group}/verify")
     assert (await ok(first, "DELETE", f"{group}?data=true"))["message"].count("10 B") == 2
     await until(lambda: not (old.exists() or new.exists()), what="both folders are gone")

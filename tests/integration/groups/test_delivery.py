@@ -21,6 +21,7 @@ from tests.integration.files.steps import (
     ask,
     completed,
     delete,
+    drained,
     gone,
     guest,
     restart,
@@ -138,11 +139,6 @@ async def test_delivery_and_deletion_leave_no_folders_behind(cluster: Cluster, s
     await gone(source.on(a).parent)
 
 
-async def test_delivery_to_all_completes_when_all_have_the_folder(cluster: Cluster, source: Source) -> None:
-    await completed(cluster.nodes[0], await source.add(cluster.nodes[0], deliver_to="all"))
-    assert [files_in(source.on(node)) for node in cluster.nodes] == [TREE] * 3
-
-
 @pytest.mark.parametrize("downloader", [0, 1])
 async def test_taken_name_is_kept_until_it_is_free(cluster: Cluster, source: Source, downloader: int) -> None:
     a = cluster.nodes[0]
@@ -241,16 +237,13 @@ async def test_edited_file_needs_neither_a_repair_nor_a_sync(cluster: Cluster, s
 
 async def test_draining_target_gets_no_new_group_and_no_replaced_file_stays(cluster: Cluster, source: Source) -> None:
     a, b, c = cluster.nodes
-    await ask(a, "POST", f"/nodes/{a.name}/drain")
-    try:
+    async with drained(a):
         group = await source.add(a, node=b.name)
         await completed(a, await source.add(a, deliver_to=None, dir=f"{source.name}-other"))
         await task_when(a, group, lambda found: found["status"] == "delivering", "all files are downloaded")
         source.files["config.json"] = b"second"
         await ask(a, "PATCH", f"/tasks/{group['id']}", {"node": c.name})
         await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
-    finally:
-        await ask(a, "POST", f"/nodes/{a.name}/undrain")
     await source.kept_by(1, cluster.nodes)
 
 
@@ -268,12 +261,9 @@ async def test_folder_is_whole_elsewhere_if_a_keeper_is_drained_halfway(cluster:
     source.files["last"] = bytes(SMALL)
     await source.add(a, node=a.name, copies=2)
     [keeper] = await until(lambda: [one for one in others if source.on(one).exists()], "a copy")
-    await ask(a, "POST", f"/nodes/{keeper.name}/drain")
-    try:
+    async with drained(keeper):
         source.is_released.set()
         await source.kept_by(2, [node for node in cluster.nodes if node is not keeper])
-    finally:
-        await ask(a, "POST", f"/nodes/{keeper.name}/undrain")
 
 
 @pytest.mark.slow

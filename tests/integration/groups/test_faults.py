@@ -22,11 +22,12 @@ from tests.integration.files.steps import (
     completed,
     delete,
     gone,
-    mounted,
     read,
     restart,
     run,
     share,
+    small_disk,
+    stopped,
     task_when,
 )
 from tests.support import nodes
@@ -37,12 +38,16 @@ from tests.support.waiting import guard, until
 pytestmark = SHARED_NODES
 
 
+def numbered_files(count: int) -> dict[str, bytes]:
+    return {f"{number:03}.bin": b"%d" % number for number in range(count)}
+
+
 class Source:
     """A folder with one index page, whose files can misbehave."""
 
     def __init__(self) -> None:
         self.name, self.url = secrets.token_hex(4), ""
-        self.files = {f"{number:03}.bin": b"%d" % number for number in range(60)}
+        self.files = numbered_files(6)
         self.statuses: dict[str, list[int]] = {}
         """The statuses of a file's next responses. The last one repeats."""
         self.held: dict[str, int] = {}
@@ -136,7 +141,7 @@ async def test_bad_files_are_named_and_the_others_reach_all_keepers(cluster: Clu
     group = await failed(a, await source.add(a, copies="all", max_attempts=2))
     assert group["reason_code"] == "group.failed_files"
     assert group["reason_values"]["paths"] == ["001.bin", "002.bin"]
-    assert group["group"]["files_by_status"] == {"completed": 58, "failed": 2}
+    assert group["group"]["files_by_status"] == {"completed": 4, "failed": 2}
     assert (await errors_of(b, group)).keys() == {"001.bin", "002.bin"}
     for node in cluster.nodes:
         await source.arrives(node, without={"001.bin", "002.bin"})
@@ -164,6 +169,7 @@ async def test_bad_files_are_named_and_the_others_reach_all_keepers(cluster: Clu
 
 
 async def test_files_that_are_always_busy_do_not_hold_the_others(cluster: Cluster, source: Source) -> None:
+    source.files = numbered_files(60)
     a, busy = cluster.nodes[0], set(list(source.files)[:30])
     source.statuses = {name: [503] for name in busy}
     group = await source.add(a)
@@ -176,7 +182,7 @@ async def test_files_that_are_always_busy_do_not_hold_the_others(cluster: Cluste
 async def test_refusal_of_the_whole_server_holds_its_files(
     cluster: Cluster, source: Source, status: int, state: str
 ) -> None:
-    a = cluster.nodes[0]
+    a, source.files = cluster.nodes[0], numbered_files(60)
     source.statuses = {name: [status] for name in source.files}
     group = await source.add(a)
     group = await task_when(a, group, lambda found: found["failures"], "the attempt has ended")
@@ -186,7 +192,7 @@ async def test_refusal_of_the_whole_server_holds_its_files(
 
 
 async def test_connection_limit_of_the_server_covers_small_files(cluster: Cluster, source: Source) -> None:
-    a = cluster.nodes[0]
+    a, source.files = cluster.nodes[0], numbered_files(60)
     await ask(a, "PATCH", "/settings", {"origin_connections": 2})
     try:
         await completed(a, await source.add(a))
@@ -223,6 +229,7 @@ async def test_interrupted_group_keeps_its_files_and_resumes_the_large_one(
 
 async def test_another_keeper_takes_over_with_what_it_has_followed(cluster: Cluster, source: Source) -> None:
     a, b, c = cluster.nodes
+    source.files = numbered_files(60)
     source.held["059.bin"] = 0
     group = await source.add(a, copies="all", deliver_to=None)
     await source.arrives(b, without={"059.bin"})
@@ -247,14 +254,11 @@ async def test_keeper_that_was_off_keeps_its_version_and_replaces_no_newer_one(
     a, b, _ = cluster.nodes
     original = source.files = {"kept": b"old", "same": b"same"}
     group = await completed(a, await source.add(b))
-    await b.stop()
-    try:
+    async with stopped(cluster, b):
         source.files = original | {"kept": b"new"}
         source.statuses = {"kept": [404]} if change == "gone" else {}
         await source.add(a)
         await (failed if change == "gone" else completed)(a, group)
-    finally:
-        await restart(cluster, b)
     found = await task_when(a, group, lambda found: len(found["locations"]) == 2, "both nodes have the folder")
     if change == "gone":
         assert [files_in(source.on(node)) for node in (a, b)] == [original] * 2
@@ -370,7 +374,7 @@ async def test_copy_that_cannot_arrive_leaves_the_group_usable(cluster: Cluster,
 async def test_group_waits_on_a_full_disk_and_keeps_what_fits(tmp_path: Path, source: Source) -> None:
     source.files = {f"{number}.bin": bytes(1_000_000) for number in range(30)}
     async with (
-        mounted(tmp_path / "disk", "-t", "tmpfs", "-o", "size=20m", "tmpfs") as disk,
+        small_disk(tmp_path / "disk", 20) as disk,
         nodes.cluster(tmp_path, 1, downloads=disk) as cluster,
     ):
         [node] = cluster.nodes
@@ -390,16 +394,13 @@ async def test_file_that_only_a_sleeping_keeper_has_stays_in_the_group(cluster: 
     a, b, _ = cluster.nodes
     original = dict(source.files)
     group = await completed(a, await source.add(b))
-    await b.stop()
-    try:
+    async with stopped(cluster, b):
         del source.files["001.bin"]
         source.statuses = {"001.bin": [404]}
         await source.add(a)
         await failed(a, group)
         await ask(a, "POST", f"/groups/{group['id']}/sync", {})
         await failed(a, group)
-    finally:
-        await restart(cluster, b)
     await completed(a, group)
     assert files_in(source.on(a)) == original
 

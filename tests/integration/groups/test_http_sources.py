@@ -78,11 +78,11 @@ async def test_result_equals_the_source_tree(cluster: Cluster, root: Path, tmp_p
 async def test_loops_odd_names_and_plain_tasks(cluster: Cluster, root: Path, tmp_path: Path, kind: str) -> None:
     async with folder_server(kind, root, tmp_path) as server:
         node = cluster.nodes[0]
-        _, preview = await node.post("/groups/preview", {"url": f"{server}/loop/"})
-        skipped = [(entry["path"], entry["reason_code"]) for entry in preview["changes"]["skipped"]["entries"]]
+        _, added = await node.post("/groups", {"url": f"{server}/loop/", "name": f"{kind}-loop"})
+        skipped = [(entry["path"], entry["reason_code"]) for entry in added["changes"]["skipped"]["entries"]]
         assert skipped == [("left", "listing.loop"), ("right", "listing.loop")]
-        rest = await downloaded(cluster, f"{server}/loop/", f"{kind}-loop")
-        assert rest == {"file": b"other", "link": b"other"}
+        assert (await cluster.finished([added["task"]["id"]]))[0]["status"] == "completed"
+        assert files_in(node.downloads / f"{kind}-loop") == {"file": b"other", "link": b"other"}
 
         _, preview = await node.post("/groups/preview", {"url": f"{server}/old/"})
         assert preview["changes"]["renamed"]["paths"] == ["a_b", "a_c", "café"]

@@ -1,7 +1,6 @@
 """A scheduled sync brings what is new, and not what the user has moved away."""
 
 import shutil
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -10,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from ariacluster.units import DAY
-from tests.integration.files.steps import ask, completed, restart, task_when, verify
+from tests.integration.files.steps import ask, completed, drained, restart, task_when, verify
 from tests.integration.groups.test_sync import Folder, content, folder
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
@@ -22,17 +21,16 @@ pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 WITH_SHORT_INTERVALS = """
 from ariacluster.domain import task_spec
-task_spec.MIN_SYNC_INTERVAL_S = 1
 from ariacluster_node.groups import sync_timer
+from ariacluster_node.tasks import submit
+task_spec.MIN_SYNC_INTERVAL_S = submit.MIN_SYNC_INTERVAL_S = 1
 sync_timer.TICK_S = 0.1
-from ariacluster_node.main import main
-main()
 """
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
-    programs = [(sys.executable, "-c", WITH_SHORT_INTERVALS)] * 3
+    programs = [nodes.patched(WITH_SHORT_INTERVALS)] * 3
     work = tmp_path_factory.mktemp("subscriptions")
     async with nodes.cluster(work, names=("nas", "laptop", "desktop"), programs=programs) as made:
         yield made
@@ -142,8 +140,7 @@ async def test_file_deleted_while_a_sync_waits_stays_away(cluster: Cluster, fold
     nas, *_ = cluster.nodes
     # A run has the decrypted header, which must not get into its change of the group.
     task = await subscribe(nas, folder, node=nas.name, headers=["Authorization: Bearer secret"])
-    await ask(nas, "POST", f"/nodes/{nas.name}/drain")
-    try:
+    async with drained(nas):
         folder.write({"3.mp3": "3"})
         if is_by_hand:
             await ask(nas, "POST", f"/groups/{task['id']}/sync", {})
@@ -152,8 +149,6 @@ async def test_file_deleted_while_a_sync_waits_stays_away(cluster: Cluster, fold
         await task_when(nas, task, lambda found: found["status"] == "pending", "the sync waits")
         await ask(nas, "PATCH", f"/tasks/{task['id']}", {"sync_every": DAY})
         (place(nas, folder) / "1.mp3").unlink()
-    finally:
-        await ask(nas, "POST", f"/nodes/{nas.name}/undrain")
     await completed(nas, task)
     assert content(place(nas, folder)) == {"2.mp3": "2", "3.mp3": "3"}
 

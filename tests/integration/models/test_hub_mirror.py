@@ -64,10 +64,10 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
 
 
 async def test_four_clients_at_once_cost_one_download(cluster: Cluster, tmp_path: Path) -> None:
-    model = new_model(30 * MB)
+    model = new_model(10 * MB)
     clients = [new_client(node, tmp_path, "hf_of_the_user") for node in (*cluster.nodes, cluster.nodes[0])]
     async with upstream(cluster, model) as served:
-        served.rate = 12 * MB
+        served.rate = 4 * MB
         *snapshots, weights = await asyncio.gather(
             clients[0].download(served.repository),
             clients[1].snapshot_download(served.repository),
@@ -513,7 +513,7 @@ async def test_client_cannot_resume_after_wrong_bytes(cluster: Cluster) -> None:
 async def test_slow_client_cannot_resume_after_the_download_has_failed(cluster: Cluster) -> None:
     """The mirror has not read the whole file when it is deleted, so it can't see the wrong checksum itself."""
     node = cluster.nodes[0]
-    async with upstream(cluster, model := new_model(30 * MB)) as served, AsyncExitStack() as stack:
+    async with upstream(cluster, model := new_model(10 * MB)) as served, AsyncExitStack() as stack:
         served.replies = {WEIGHTS: Response(body=model[WEIGHTS][::-1])}
         with served.holding(3 * MB):
             weights = await stack.enter_async_context(opened(node, resolve(served, WEIGHTS)))

@@ -10,7 +10,7 @@ import re
 import xmlrpc.client
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -118,6 +118,7 @@ async def locked(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Lock
         await node.stop()
 
 
+@cache
 def all_routes() -> list[str]:
     router = SiteNode(FakeSite(), "any").create_app().router
     return [f"{route.method} {route.resource.canonical}" for route in router.routes() if route.resource]

@@ -19,8 +19,8 @@ from ariacluster.domain.metalink import MAX_FILES, V4
 from ariacluster_node.aria2.process import MAX_MEMORY_BYTES
 from ariacluster_node.storage.safe_paths import remove
 from ariacluster_node.worker.completion import SMALL_FILE_BYTES
-from tests.integration.downloads.test_copies import stored_on
 from tests.integration.downloads.test_files import fetch
+from tests.integration.files.steps import stored_on
 from tests.support import faulty_node, nodes
 from tests.support.servers import origin, torrent
 from tests.support.waiting import until
