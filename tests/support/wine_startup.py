@@ -1,17 +1,29 @@
-"""Fill the gaps of Wine, so that the product needn't know of it. `scripts/wine` installs this file as `sitecustomize`."""
+"""Make imports under Wine cheaper. `scripts/wine` installs this file as `sitecustomize`.
 
+Each `stat` makes a round trip to another process of Wine, and Python needs five of them for one module.
+"""
+
+import os
 import sys
-from typing import NoReturn
+
+_known: dict[str, os.stat_result] = {}
+
+
+def _stat_once(path: str) -> os.stat_result:
+    if path not in _known:
+        _known[path] = os.stat(path)
+    return _known[path]
+
 
 if sys.platform == "win32":
-    import psutil
-    from psutil import _pswindows
 
-    # Wine lacks the system call with which psutil finds the program of a process, and so its name.
-    _pswindows.Process.exe = lambda process: process.cmdline()[0]
+    def _read_without_stat(_loader: object, path: str) -> bytes:
+        file = os.open(path, os.O_RDONLY | os.O_BINARY)
+        try:
+            return b"".join(iter(lambda: os.read(file, 1 << 18), b""))
+        finally:
+            os.close(file)
 
-    def _refuse(*_: object) -> NoReturn:
-        raise psutil.AccessDenied
-
-    # To list the sockets of the whole machine, Wine stops all its programs for many seconds. macOS refuses that, too.
-    psutil.net_connections = _refuse
+    _importer = sys.modules["_frozen_importlib_external"]  # `scripts/wine` pins the version of Python.
+    vars(_importer)["_path_stat"] = _stat_once
+    _importer.FileLoader.get_data = _read_without_stat
