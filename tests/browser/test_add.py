@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, expect
 
-from tests.support.browser import chromium, visiting
+from tests.support.browser import visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.servers.torrent import make_torrent
@@ -19,12 +19,6 @@ pytestmark = pytest.mark.integration
 async def cluster() -> AsyncIterator[BusySite]:
     async with busy_site(nodes=2, tasks=5, running=True) as site:
         yield site
-
-
-@pytest.fixture
-async def browser() -> AsyncIterator[Browser]:
-    async with chromium() as running:
-        yield running
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Other websites can't load downloads, and content from other nodes runs no scripts."""
+"""Other websites can use aria2's RPC but can't load downloads, and content from other nodes runs no scripts."""
 
 import io
 import wave
@@ -28,6 +28,17 @@ LOAD = """([tag, src]) => new Promise(resolve => {
   element.onerror = () => resolve(false);
   document.body.append(element);
 })"""
+
+CALL_RPC = """async address => {
+  const body = JSON.stringify({jsonrpc: "2.0", id: 0, method: "aria2.tellActive", params: []});
+  const headers = {"Content-Type": "application/json"};
+  const http = await (await fetch(`http://${address}/jsonrpc`, {method: "POST", headers, body})).json();
+  const socket = new WebSocket(`ws://${address}/jsonrpc`);
+  await new Promise((resolve, reject) => { socket.onopen = resolve; socket.onerror = reject; });
+  const answer = new Promise(resolve => { socket.onmessage = message => resolve(JSON.parse(message.data)); });
+  socket.send(body);
+  return [http, await answer];
+}"""
 
 
 class Site(NamedTuple):
@@ -85,6 +96,12 @@ async def test_other_website_cannot_load_downloads(site: Site) -> None:
         assert await loaded(url, *names) + await loaded(f"{url}?inline=true", *names) == [], url
     await page.goto(site.app)
     assert await loaded(site.app + "/ui/files/{}/1", "img", "video") == ["img", "video"], "our own pages can show them"
+
+
+async def test_page_such_as_ariang_calls_the_rpc_over_http_and_websocket(site: Site) -> None:
+    page = await site.browser.new_page()
+    await page.goto(site.foreign)
+    assert await page.evaluate(CALL_RPC, urlsplit(site.api).netloc) == [{"id": 0, "jsonrpc": "2.0", "result": []}] * 2
 
 
 async def test_page_of_lying_member_does_not_run(site: Site) -> None:

@@ -9,7 +9,7 @@ import pytest
 from playwright.async_api import Browser, Locator, Page, expect
 
 from tests.support import nodes
-from tests.support.browser import Watched, chromium, visiting
+from tests.support.browser import Watched, visiting
 from tests.support.demo import webapp
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.origin import Origin, serving
@@ -20,12 +20,6 @@ pytestmark = pytest.mark.integration
 
 RATE = 12_000
 """Bytes per second and connection. With 8 connections, 30 MB take over 300 s, which is longer than the test may run."""
-
-
-@pytest.fixture
-async def browser() -> AsyncIterator[Browser]:
-    async with chromium() as running:
-        yield running
 
 
 @pytest.fixture

@@ -63,7 +63,8 @@ async def arrives(path: Path) -> None:
     await until(path.exists, f"{path.name} has arrived")
 
 
-async def test_folder_gets_a_login_of_its_own_in_an_open_cluster(tab: Watched, node: Node, archive: Archive) -> None:
+async def add_folder_with_a_login_of_its_own(tab: Watched, node: Node, archive: Archive) -> None:
+    """An open cluster can't remember logins."""
     page = await tab.open("/downloads?add=")
     await page.locator("textarea[name=text]").fill(f"{archive.url}/photos/")
     await click(page, "Enter login")
@@ -72,10 +73,13 @@ async def test_folder_gets_a_login_of_its_own_in_an_open_cluster(tab: Watched, n
     await expect(page.get_by_role("checkbox", name="a.bin")).to_be_checked()
     await page.locator("dialog button[type=submit]").click()
     await arrives(node.downloads / "photos" / "a.bin")
-    tab.clean()
 
 
-async def test_login_is_remembered_renewed_retried_and_forgotten(tab: Watched, node: Node, archive: Archive) -> None:
+async def test_login_is_entered_remembered_renewed_retried_and_forgotten(
+    tab: Watched, node: Node, archive: Archive
+) -> None:
+    await add_folder_with_a_login_of_its_own(tab, node, archive)
+    await tab.page.goto("about:blank")  # The lock would end its connection with an error.
     page, listed = tab.page, tab.page.get_by_role("list", name="Remembered logins")
     async with NodeClient(f"http://{node.address}", as_owner=True) as owner:
 

@@ -1,16 +1,15 @@
 """Settings and browser integration: links from other pages, notifications, and the tab title."""
 
 import json
-from collections.abc import AsyncIterator
 from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
 from playwright.async_api import Browser, async_playwright, expect
 
-from tests.support.browser import FLAGS, Watched, chromium, find_chromium, guard_ms, visiting
+from tests.support.browser import FLAGS, Watched, find_chromium, guard_ms, visiting
 from tests.support.demo import webapp
-from tests.support.fakes.busy_site import BusySite, busy_site
+from tests.support.fakes.busy_site import BusySite
 
 pytestmark = pytest.mark.integration
 
@@ -25,52 +24,39 @@ FAKE_NOTIFICATION = """() => { window.Notification = class extends EventTarget {
 }}"""
 
 
-@pytest.fixture
-async def cluster() -> AsyncIterator[BusySite]:
-    async with busy_site(nodes=4, tasks=120, running=True) as site:
-        yield site
-
-
-@pytest.fixture
-async def browser() -> AsyncIterator[Browser]:
-    async with chromium() as running:
-        yield running
-
-
 @pytest.mark.slow
-async def test_invalid_setting_keeps_other_changes(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/settings")
-        attempts, delay = page.locator("input[name=max_attempts]"), page.locator("input[name=retry_delay]")
-        await expect(page.locator("input[name=speed_limit]")).to_be_visible()
-        await expect(attempts).to_be_hidden()
-        await page.get_by_text("Advanced").click()
-        await attempts.fill("9")
-        await delay.fill("soon")
-        await page.get_by_role("link", name="Activity").click()
-        await expect(page.get_by_text("not saved yet")).to_be_visible()
-        await page.go_back()
-        for _ in range(2):  # the same error twice; the first one opens Advanced
-            await page.get_by_role("button", name="Save").click()
-            await expect(page.locator(".ac-savebar")).to_contain_text("“soon” isn’t a duration")
-            await expect(delay).to_be_focused()
-            await expect(attempts).to_have_value("9")
-        assert await watched.violations() == []
-        await delay.fill("20 s")
+async def test_invalid_setting_keeps_other_changes(watched: Watched, cluster: BusySite) -> None:
+    page = await watched.open("/settings")
+    attempts, delay = page.locator("input[name=max_attempts]"), page.locator("input[name=retry_delay]")
+    await expect(page.locator("input[name=speed_limit]")).to_be_visible()
+    await expect(attempts).to_be_hidden()
+    await page.get_by_text("Advanced").click()
+    await attempts.fill("9")
+    await delay.fill("soon")
+    await page.get_by_role("link", name="Activity").click()
+    await expect(page.get_by_text("not saved yet")).to_be_visible()
+    await page.go_back()
+    for _ in range(2):  # the same error twice; the first one opens Advanced
         await page.get_by_role("button", name="Save").click()
-        await expect(page.locator(".ac-savebar")).to_have_count(0)
-        assert cluster.state.settings.max_attempts == 9
-        watched.clean()
+        await expect(page.locator(".ac-savebar")).to_contain_text("“soon” isn’t a duration")
+        await expect(delay).to_be_focused()
+        await expect(attempts).to_have_value("9")
+    assert await watched.violations() == []
+    await delay.fill("20 s")
+    await page.get_by_role("button", name="Save").click()
+    await expect(page.locator(".ac-savebar")).to_have_count(0)
+    assert cluster.state.settings.max_attempts == 9
+    watched.clean()
 
 
-async def test_relays_are_turned_off(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+async def test_relays_are_turned_off(still: BusySite, browser: Browser, tmp_path: Path) -> None:
+    async with webapp(tmp_path, still.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings?focus=relay")
         await page.get_by_label("Combine uplinks").uncheck()
         await page.get_by_role("button", name="Save").click()
         await expect(page.locator(".ac-savebar")).to_have_count(0)
         await expect(page.get_by_label("Combine uplinks")).not_to_be_checked()
-        assert not cluster.state.settings.relay
+        assert not still.state.settings.relay
         watched.clean()
 
 
@@ -119,16 +105,15 @@ async def test_magnet_links_and_shared_links_fill_dialog(cluster: BusySite, tmp_
 
 
 @pytest.mark.slow
-async def test_background_tab_shows_completed_downloads(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/settings")
-        await page.wait_for_function("/^↓ .*B.s · Settings · Aria Cluster$/.test(document.title)")
-        await page.evaluate(FAKE_NOTIFICATION)
-        await page.get_by_label("Notify me").check()
-        await page.evaluate(HIDE, True)
-        await cluster.site.complete(cluster.ids("downloading")[0])
-        await page.wait_for_function("document.title.startsWith('✓ ')")
-        await page.wait_for_function("window.shown")
-        await page.evaluate(HIDE, False)
-        await page.wait_for_function("!document.title.startsWith('✓ ')")
-        watched.clean()
+async def test_background_tab_shows_completed_downloads(watched: Watched, cluster: BusySite) -> None:
+    page = await watched.open("/settings")
+    await page.wait_for_function("/^↓ .*B.s · Settings · Aria Cluster$/.test(document.title)")
+    await page.evaluate(FAKE_NOTIFICATION)
+    await page.get_by_label("Notify me").check()
+    await page.evaluate(HIDE, True)
+    await cluster.site.complete(cluster.ids("downloading")[0])
+    await page.wait_for_function("document.title.startsWith('✓ ')")
+    await page.wait_for_function("window.shown")
+    await page.evaluate(HIDE, False)
+    await page.wait_for_function("!document.title.startsWith('✓ ')")
+    watched.clean()

@@ -12,7 +12,7 @@ from playwright.async_api import Browser, expect
 from ariacluster import units
 from ariacluster_ui.i18n import TEXTS
 from tests.support import ports
-from tests.support.browser import Theme, chromium, visiting
+from tests.support.browser import Theme, Watched, visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.servers.stripping_proxy import stripping_proxy
@@ -58,12 +58,6 @@ async def cluster() -> AsyncIterator[BusySite]:
         yield busy
 
 
-@pytest.fixture
-async def browser() -> AsyncIterator[Browser]:
-    async with chromium() as running:
-        yield running
-
-
 @pytest.mark.parametrize(("theme", "phone"), [pytest.param("light", False, marks=pytest.mark.slow), ("dark", True)])
 async def test_pages_are_accessible_and_free_of_errors(
     cluster: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
@@ -97,56 +91,53 @@ async def test_pages_are_accessible_and_free_of_errors(
         watched.clean()
 
 
-async def test_pages_update_live(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        await watched.page.set_viewport_size({"width": 1366, "height": 768})
-        page = await watched.open("/")
-        await expect(page.locator(".ac-attention")).to_contain_text(f"{len(cluster.ids('failed'))} failed")
-        await expect(page.locator(".ac-problem")).to_be_visible()
-        await expect(page.locator(".ac-download-row").nth(4)).to_be_in_viewport(ratio=1)
-        # A tab that misses a push loads the node's history again, so the rows are sent until the test has seen them.
-        send_events = "rows => setInterval(() => ariacluster.receive({type: 'history', rows}), 100)"
-        timer = await page.evaluate(send_events, EVENTS)
-        lines = ["Typo failed on nas. 2 times", "Pi is offline. 2 times", "Film is done."]
-        await expect(page.locator(".ac-feed li:nth-child(-n + 3) p")).to_have_text(lines)
-        await expect(page.locator(".ac-feed")).not_to_contain_text(re.compile("Film (was|failed)"))
-        await page.evaluate("timer => clearInterval(timer)", timer)
-        speed = page.locator(".ac-kpi-down .ac-kpi-number")
-        before = await speed.text_content()
-        await expect(speed).not_to_have_text(before or "")
-        leader = page.locator(".ac-topology-leader .ac-topology-name")
-        await expect(leader).to_have_text(cluster.nodes[0].me.name)
-        await cluster.elect(cluster.nodes[1])
-        await expect(leader).to_have_text(cluster.nodes[1].me.name)
-        await expect(page.locator(".ac-problem")).to_contain_text(f"{cluster.nodes[3].me.name} is offline")
-        await page.locator(".ac-sidebar").get_by_role("link", name="Settings").click()
-        await expect(page.locator("h1")).to_have_text("Settings")
-        await expect(page.locator(".ac-problem")).to_have_count(1)
-        await page.locator(".ac-sidebar").get_by_role("link", name="Dashboard").click()
-        await cluster.site.start(cluster.nodes[3].me.name)
-        await expect(page.locator(".ac-problem")).to_have_count(0)
-        await expect(page.locator(".ac-dot-ok")).to_have_count(0)  # some downloads have failed
+async def test_pages_update_live(watched: Watched, cluster: BusySite) -> None:
+    await watched.page.set_viewport_size({"width": 1366, "height": 768})
+    page = await watched.open("/")
+    await expect(page.locator(".ac-attention")).to_contain_text(f"{len(cluster.ids('failed'))} failed")
+    await expect(page.locator(".ac-problem")).to_be_visible()
+    await expect(page.locator(".ac-download-row").nth(4)).to_be_in_viewport(ratio=1)
+    # A tab that misses a push loads the node's history again, so the rows are sent until the test has seen them.
+    send_events = "rows => setInterval(() => ariacluster.receive({type: 'history', rows}), 100)"
+    timer = await page.evaluate(send_events, EVENTS)
+    lines = ["Typo failed on nas. 2 times", "Pi is offline. 2 times", "Film is done."]
+    await expect(page.locator(".ac-feed li:nth-child(-n + 3) p")).to_have_text(lines)
+    await expect(page.locator(".ac-feed")).not_to_contain_text(re.compile("Film (was|failed)"))
+    await page.evaluate("timer => clearInterval(timer)", timer)
+    speed = page.locator(".ac-kpi-down .ac-kpi-number")
+    before = await speed.text_content()
+    await expect(speed).not_to_have_text(before or "")
+    leader = page.locator(".ac-topology-leader .ac-topology-name")
+    await expect(leader).to_have_text(cluster.nodes[0].me.name)
+    await cluster.elect(cluster.nodes[1])
+    await expect(leader).to_have_text(cluster.nodes[1].me.name)
+    await expect(page.locator(".ac-problem")).to_contain_text(f"{cluster.nodes[3].me.name} is offline")
+    await page.locator(".ac-sidebar").get_by_role("link", name="Settings").click()
+    await expect(page.locator("h1")).to_have_text("Settings")
+    await expect(page.locator(".ac-problem")).to_have_count(1)
+    await page.locator(".ac-sidebar").get_by_role("link", name="Dashboard").click()
+    await cluster.site.start(cluster.nodes[3].me.name)
+    await expect(page.locator(".ac-problem")).to_have_count(0)
+    await expect(page.locator(".ac-dot-ok")).to_have_count(0)  # some downloads have failed
 
-        await page.keyboard.press("g")
-        await page.keyboard.press("n")
-        await expect(page.locator("h1")).to_have_text("Nodes")
-        await page.get_by_role("article", name=cluster.nodes[0].me.name).locator("[aria-haspopup=menu]").click()
-        await page.keyboard.press("ArrowDown")
-        await page.keyboard.press("Enter")
-        await expect(page.get_by_role("dialog")).to_contain_text("Drain")
-        await page.keyboard.press("Enter")
-        await expect(page.locator(".ac-toast")).to_contain_text("Draining ")
-        assert any(member.drain_until for member in cluster.state.members.values())
-        await page.get_by_role("button", name="Undo").click()
-        await until(
-            lambda: not any(member.drain_until for member in cluster.state.members.values()), "draining is undone"
-        )
+    await page.keyboard.press("g")
+    await page.keyboard.press("n")
+    await expect(page.locator("h1")).to_have_text("Nodes")
+    await page.get_by_role("article", name=cluster.nodes[0].me.name).locator("[aria-haspopup=menu]").click()
+    await page.keyboard.press("ArrowDown")
+    await page.keyboard.press("Enter")
+    await expect(page.get_by_role("dialog")).to_contain_text("Drain")
+    await page.keyboard.press("Enter")
+    await expect(page.locator(".ac-toast")).to_contain_text("Draining ")
+    assert any(member.drain_until for member in cluster.state.members.values())
+    await page.get_by_role("button", name="Undo").click()
+    await until(lambda: not any(member.drain_until for member in cluster.state.members.values()), "draining is undone")
 
-        await page.locator(".ac-sidebar").get_by_role("link", name="Settings").click()
-        await page.get_by_role("button", name="Dark").click()
-        await page.reload()
-        assert await page.evaluate("document.documentElement.dataset.theme") == "dark"
-        watched.clean()
+    await page.locator(".ac-sidebar").get_by_role("link", name="Settings").click()
+    await page.get_by_role("button", name="Dark").click()
+    await page.reload()
+    assert await page.evaluate("document.documentElement.dataset.theme") == "dark"
+    watched.clean()
 
 
 async def test_lost_connections_are_reported_and_restored(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
@@ -235,8 +226,8 @@ async def test_numbers_look_like_those_of_the_command_line(cluster: BusySite, br
         assert shown == [[units.format_size(one) for one in sizes], [*durations.values()]]
 
 
-async def test_user_chooses_a_language(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+async def test_user_chooses_a_language(still: BusySite, browser: Browser, tmp_path: Path) -> None:
+    async with webapp(tmp_path, still.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")
         await page.locator("select[name=language]").select_option("de")
         await expect(page.locator("h1")).to_have_text("Einstellungen")
@@ -246,9 +237,9 @@ async def test_user_chooses_a_language(cluster: BusySite, browser: Browser, tmp_
         await page.locator(".ac-sidebar").get_by_role("link", name="Aktivität").click()
         await expect(page.locator(".ac-activity")).to_contain_text("heruntergeladen")
         await page.locator(".ac-sidebar").get_by_role("navigation").get_by_role("link", name="Knoten").click()
-        await page.get_by_role("article", name=cluster.nodes[0].me.name).locator("[aria-haspopup=menu]").click()
+        await page.get_by_role("article", name=still.nodes[0].me.name).locator("[aria-haspopup=menu]").click()
         await page.get_by_role("menuitem", name="Leeren").click()
-        await expect(page.get_by_role("dialog")).to_contain_text(f"{cluster.nodes[0].me.name} leeren?")
+        await expect(page.get_by_role("dialog")).to_contain_text(f"{still.nodes[0].me.name} leeren?")
         await page.get_by_role("button", name="Abbrechen").click()
         await page.locator(".ac-sidebar").get_by_role("link", name="Einstellungen").click()
         await page.locator("select[name=language]").select_option("")

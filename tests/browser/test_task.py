@@ -1,7 +1,6 @@
 """The page of one download and the dialog for new ones, in a real browser with simulated downloads."""
 
 import re
-from collections.abc import AsyncIterator
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -10,9 +9,9 @@ from playwright.async_api import Browser, expect
 
 from ariacluster.protocol.task_resources import LiveNode, LiveResource
 from ariacluster_node.tasks.live_details import LiveDetails
-from tests.support.browser import Theme, chromium, visiting
+from tests.support.browser import Theme, visiting
 from tests.support.demo import webapp
-from tests.support.fakes.busy_site import BusySite, busy_site
+from tests.support.fakes.busy_site import BusySite
 from tests.support.servers.torrent import bencode
 from tests.support.waiting import until
 
@@ -22,24 +21,12 @@ HOSTILE = '<img src=x onerror="window.pwned=1">{{constructor.constructor("window
 TORRENT = bencode({"info": {"name": "a set", "piece length": 4, "pieces": b"x" * 20, "length": 3}})
 
 
-@pytest.fixture
-async def cluster() -> AsyncIterator[BusySite]:
-    async with busy_site(nodes=4, tasks=120, running=True) as site:
-        yield site
-
-
-@pytest.fixture
-async def browser() -> AsyncIterator[Browser]:
-    async with chromium() as running:
-        yield running
-
-
 @pytest.mark.parametrize(("theme", "phone"), [("light", True), pytest.param("dark", False, marks=pytest.mark.slow)])
 async def test_page_and_dialog_are_accessible_and_update_live(
-    cluster: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
+    small: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
 ) -> None:
-    row = await cluster.download(HOSTILE)
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
+    row = await small.download(HOSTILE)
+    async with webapp(tmp_path, small.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
         page = await watched.open(f"/downloads/{row.id}")
         await expect(page.locator("h1")).to_contain_text("onerror")
         await expect(page.locator(".ac-pieces i").first).to_be_visible()
@@ -85,8 +72,8 @@ async def test_page_shows_the_share_of_each_node(
         watched.clean()
 
 
-async def test_links_and_files_are_added_from_any_page(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+async def test_links_and_files_are_added_from_any_page(still: BusySite, browser: Browser, tmp_path: Path) -> None:
+    async with webapp(tmp_path, still.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/nodes")
         await page.evaluate(
             """() => { const data = new DataTransfer(); data.setData("text/plain", "http://pasted.example/x");
@@ -105,10 +92,10 @@ async def test_links_and_files_are_added_from_any_page(cluster: BusySite, browse
         await expect(page.locator(".ac-add-files")).to_contain_text("a set")
         await page.get_by_role("button", name="Add 2").click()
         await expect(page.locator(".ac-toast")).to_contain_text("2 downloads added")
-        assert len(cluster.state.tasks) == 122
+        assert len(still.state.tasks) == 42
         await expect(page.get_by_role("dialog")).to_have_count(0)
         await page.get_by_role("button", name="Undo").click()
-        await until(lambda: len(cluster.state.tasks) == 120, "they are removed")
+        await until(lambda: len(still.state.tasks) == 40, "they are removed")
         watched.clean()
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, Locator, Page, expect
 
-from tests.support.browser import Theme, chromium, visiting
+from tests.support.browser import Theme, Watched, visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.waiting import until
@@ -28,23 +28,17 @@ async def cluster() -> AsyncIterator[BusySite]:
         yield site
 
 
-@pytest.fixture
-async def browser() -> AsyncIterator[Browser]:
-    async with chromium() as running:
-        yield running
-
-
 def rows(page: Page) -> Locator:
     return page.locator("[data-task]")
 
 
 @pytest.mark.parametrize(("theme", "phone"), [("light", True), pytest.param("dark", False, marks=pytest.mark.slow)])
 async def test_hostile_names_are_harmless(
-    cluster: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
+    small: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
 ) -> None:
-    await cluster.download(ARABIC)
-    await cluster.download(HOSTILE, **{"<b>": "{{1}}", ":x": "alert(1)", "long": "x" * 200})
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
+    await small.download(ARABIC)
+    await small.download(HOSTILE, **{"<b>": "{{1}}", ":x": "alert(1)", "long": "x" * 200})
+    async with webapp(tmp_path, small.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
         page = await watched.open("/downloads?show=downloading")
         await expect(page.get_by_text("onerror")).to_be_visible()
         await expect(page.get_by_text(ARABIC)).to_be_visible()
@@ -72,62 +66,65 @@ async def test_hostile_names_are_harmless(
 
 
 @pytest.mark.slow
-async def test_keyboard(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/downloads?show=completed&sort=name")
-        await expect(rows(page)).to_have_count(50)
-        await page.keyboard.press("/")
-        await expect(page.locator("[data-ac-search]")).to_be_focused()
-        await page.keyboard.type("jxp")  # no shortcuts while typing
-        await expect(page).to_have_url(f"{url}/downloads?show=completed&sort=name&q=jxp")
-        await page.locator("[data-ac-search]").fill("")
-        await page.keyboard.press("Escape")
-        await expect(rows(page)).to_have_count(50)
+async def test_keyboard(watched: Watched, cluster: BusySite) -> None:
+    page = await watched.open("/downloads?show=completed&sort=name")
+    await expect(rows(page)).to_have_count(50)
+    await page.keyboard.press("/")
+    await expect(page.locator("[data-ac-search]")).to_be_focused()
+    await page.keyboard.type("jxp")  # no shortcuts while typing
+    await expect(page).to_have_url(f"{watched.url}/downloads?show=completed&sort=name&q=jxp")
+    await page.locator("[data-ac-search]").fill("")
+    await page.keyboard.press("Escape")
+    await expect(rows(page)).to_have_count(50)
 
-        await page.keyboard.press("j")
-        await page.keyboard.press("j")
-        here = rows(page).nth(1)
-        await expect(here.locator("a").first).to_be_focused()
-        await page.keyboard.press("x")
-        await expect(here.get_by_role("checkbox")).to_be_checked()
-        await page.keyboard.press("Shift+J")
-        await expect(page.locator(".ac-bulk")).to_contain_text("2 selected")
-        await page.keyboard.press("Escape")
-        await expect(page.locator(".ac-bulk")).to_have_count(0)
-        await page.keyboard.press("Control+a")
-        await expect(page.locator(".ac-bulk")).to_contain_text("50 selected")
-        await page.keyboard.press("Control+a")
-        total = len(cluster.ids("completed"))
-        await expect(page.locator(".ac-bulk b")).to_have_text(f"{total} selected")
-        await page.keyboard.press("Escape")
+    await page.keyboard.press("j")
+    await page.keyboard.press("j")
+    here = rows(page).nth(1)
+    await expect(here.locator("a").first).to_be_focused()
+    await page.keyboard.press("x")
+    await expect(here.get_by_role("checkbox")).to_be_checked()
+    await page.keyboard.press("Shift+J")
+    await expect(page.locator(".ac-bulk")).to_contain_text("2 selected")
+    await page.keyboard.press("Escape")
+    await expect(page.locator(".ac-bulk")).to_have_count(0)
+    await page.keyboard.press("Control+a")
+    await expect(page.locator(".ac-bulk")).to_contain_text("50 selected")
+    await page.keyboard.press("Control+a")
+    total = len(cluster.ids("completed"))
+    await expect(page.locator(".ac-bulk b")).to_have_text(f"{total} selected")
+    await page.keyboard.press("Escape")
 
-        await page.keyboard.press("?")
-        await expect(page.get_by_role("dialog")).to_contain_text("on to the next page")
-        await page.keyboard.press("j")  # not handled by the page behind it
-        assert await watched.violations() == []
-        await page.keyboard.press("Escape")
-        await expect(page.get_by_role("dialog")).to_have_count(0)
-        await page.keyboard.press("k")
-        await page.keyboard.press("k")
-        await page.keyboard.press("k")
-        await page.keyboard.press("Enter")
-        await expect(page.locator("h1")).to_have_text(min(names_of(cluster, "completed"), key=str.casefold))
-        await page.go_back()
-        await expect(page).to_have_url(f"{url}/downloads?show=completed&sort=name")
-        await expect(rows(page)).to_have_count(50)
-        await page.keyboard.press("k")  # up without a current row: the last one; then down: the next page
-        await page.keyboard.press("j")
-        await expect(page).to_have_url(f"{url}/downloads?show=completed&sort=name&page=2")
-        await expect(rows(page).nth(0).locator("a").first).to_be_focused()
-        watched.clean()
+    await page.keyboard.press("?")
+    await expect(page.get_by_role("dialog")).to_contain_text("on to the next page")
+    await page.keyboard.press("j")  # not handled by the page behind it
+    assert await watched.violations() == []
+    await page.keyboard.press("Escape")
+    await expect(page.get_by_role("dialog")).to_have_count(0)
+    await page.keyboard.press("k")
+    await page.keyboard.press("k")
+    await page.keyboard.press("k")
+    await page.keyboard.press("Enter")
+    await expect(page.locator("h1")).to_have_text(min(names_of(cluster, "completed"), key=str.casefold))
+    await page.go_back()
+    await expect(page).to_have_url(f"{watched.url}/downloads?show=completed&sort=name")
+    await expect(rows(page)).to_have_count(50)
+    await page.keyboard.press("k")  # up without a current row: the last one; then down: the next page
+    await page.keyboard.press("j")
+    await expect(page).to_have_url(f"{watched.url}/downloads?show=completed&sort=name&page=2")
+    await expect(rows(page).nth(0).locator("a").first).to_be_focused()
+    watched.clean()
 
 
 def names_of(cluster: BusySite, status: str) -> list[str]:
     return [row.name for row in cluster.site.tasks() if row.status == status]
 
 
-async def test_actions_on_selected_downloads(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+async def test_actions_on_selected_downloads(browser: Browser, tmp_path: Path) -> None:
+    async with (
+        busy_site(nodes=2, tasks=240) as cluster,  # The search for "iso" needs more than one page.
+        webapp(tmp_path, cluster.url) as (url, _),
+        visiting(browser, url) as watched,
+    ):
         page = await watched.open("/downloads?show=downloading&sort=name")
         await expect(rows(page).nth(4)).to_be_visible()
         await rows(page).nth(0).get_by_role("checkbox").click()
@@ -165,8 +162,8 @@ async def test_actions_on_selected_downloads(cluster: BusySite, browser: Browser
         watched.clean()
 
 
-async def test_removal_is_undone_or_sent(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+async def test_removal_is_undone_or_sent(still: BusySite, browser: Browser, tmp_path: Path) -> None:
+    async with webapp(tmp_path, still.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/downloads?show=paused&sort=name")
         first, second = [await rows(page).nth(i).get_attribute("data-task") or "" for i in range(2)]
         await page.keyboard.press("j")
@@ -179,14 +176,14 @@ async def test_removal_is_undone_or_sent(cluster: BusySite, browser: Browser, tm
         await page.reload()
         await page.get_by_role("button", name="Undo").click()
         await expect(page.locator(f"[data-task='{first}']")).to_be_visible()
-        assert cluster.api.writes == ["POST /tasks/bulk"], "only the dry run"
+        assert still.api.writes == ["POST /tasks/bulk"], "only the dry run"
         await page.locator(f"[data-task='{second}'] a").first.focus()
         await page.keyboard.press("Delete")
         await page.keyboard.press("g")
         await page.keyboard.press("n")
         await expect(page.locator("h1")).to_have_text("Nodes")
-        await until(lambda: second not in cluster.state.tasks, "it is removed, although another page is open")
-        assert first in cluster.state.tasks
+        await until(lambda: second not in still.state.tasks, "it is removed, although another page is open")
+        assert first in still.state.tasks
         watched.clean()
 
 
@@ -204,23 +201,20 @@ async def test_pending_removal_is_sent_when_the_app_stops(cluster: BusySite, bro
 
 
 @pytest.mark.slow
-async def test_rows_keep_their_places_while_some_are_selected(
-    cluster: BusySite, browser: Browser, tmp_path: Path
-) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/downloads?show=downloading&sort=-size")
-        await expect(rows(page).nth(4)).to_be_visible()
-        order = [await rows(page).nth(i).get_attribute("data-task") or "" for i in range(5)]
-        await rows(page).nth(2).get_by_role("checkbox").click()
-        [downloader] = (node.downloader for node in cluster.nodes if order[4] in node.downloader.jobs)
-        downloader.progress(order[4], 0, 100 * 10**9)  # the last one would now be the first
-        looks = "performance.now() > window.since + 5000"  # more than two refreshes
-        await page.evaluate("window.since = performance.now()")
-        await page.wait_for_function(looks)
-        assert [await rows(page).nth(i).get_attribute("data-task") for i in range(5)] == order
-        await page.keyboard.press("Escape")
-        await expect(rows(page).nth(0)).to_have_attribute("data-task", order[4])
-        watched.clean()
+async def test_rows_keep_their_places_while_some_are_selected(watched: Watched, cluster: BusySite) -> None:
+    page = await watched.open("/downloads?show=downloading&sort=-size")
+    await expect(rows(page).nth(4)).to_be_visible()
+    order = [await rows(page).nth(i).get_attribute("data-task") or "" for i in range(5)]
+    await rows(page).nth(2).get_by_role("checkbox").click()
+    [downloader] = (node.downloader for node in cluster.nodes if order[4] in node.downloader.jobs)
+    downloader.progress(order[4], 0, 100 * 10**9)  # the last one would now be the first
+    looks = "performance.now() > window.since + 5000"  # more than two refreshes
+    await page.evaluate("window.since = performance.now()")
+    await page.wait_for_function(looks)
+    assert [await rows(page).nth(i).get_attribute("data-task") for i in range(5)] == order
+    await page.keyboard.press("Escape")
+    await expect(rows(page).nth(0)).to_have_attribute("data-task", order[4])
+    watched.clean()
 
 
 @pytest.mark.slow

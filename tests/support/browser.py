@@ -1,5 +1,6 @@
 """Chromium, controlled by Playwright: pages that record errors and requests to other hosts."""
 
+import os
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -27,6 +28,16 @@ FLAGS = [
     "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", f"--disable-features={UNUSED_FEATURES}",
 ]  # fmt: skip
 """Some of them stop Chromium from contacting the Internet in the background."""
+
+NO_OPTIMIZER = "--js-flags=--max-opt=1"
+"""The pages of a test live too briefly to gain from optimized code."""
+
+WITHOUT_BLUR = """{
+  const sheet = new CSSStyleSheet();
+  sheet.replaceSync("*, ::backdrop { backdrop-filter: none !important }");
+  document.adoptedStyleSheets.push(sheet);
+}"""
+"""Without a graphics card, the blur behind a dialog takes a third of the browser's CPU time."""
 
 DESK: ViewportSize = {"width": 1440, "height": 900}
 PHONE: ViewportSize = {"width": 390, "height": 844}
@@ -96,6 +107,8 @@ def find_chromium() -> str:
 async def chromium(*flags: str) -> AsyncIterator[Browser]:
     """Start the browser. The headless shell is Chromium without its windows, and saves each test seconds of CPU time."""
     program = shutil.which("chromium-headless-shell") or find_chromium()
+    if "PYTEST_CURRENT_TEST" in os.environ:  # Benchmarks measure the browser as users have it.
+        flags = (*flags, NO_OPTIMIZER)
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=program, args=[*FLAGS, *flags])
         try:
@@ -108,7 +121,7 @@ async def chromium(*flags: str) -> AsyncIterator[Browser]:
 async def visiting(
     browser: Browser, url: str, *, theme: Theme = "light", phone: bool = False, calm: bool = True, sharp: bool = False
 ) -> AsyncIterator[Watched]:
-    """Open a page in a new browser profile. `calm`: without animations."""
+    """Open a page in a new browser profile. `calm`: without animations. `sharp`: in the quality of a picture."""
     expect.set_options(timeout=guard_ms())
     context: BrowserContext = await browser.new_context(
         viewport=PHONE if phone else DESK,
@@ -120,6 +133,8 @@ async def visiting(
     )
     context.set_default_timeout(guard_ms())
     try:
+        if calm and not sharp:
+            await context.add_init_script(WITHOUT_BLUR)
         if locked.ENABLED and locked.token_for(urlsplit(url).port):
             await context.request.post(f"{url}/login", form={"password": locked.PASSWORD}, max_redirects=0)
         yield Watched(await context.new_page(), url)
