@@ -6,6 +6,7 @@ import os
 import secrets
 import shutil
 import subprocess
+import sys
 import sysconfig
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -15,7 +16,7 @@ from typing import Any, TypeVar, cast
 
 import psutil
 
-from tests.support import ports, waiting
+from tests.support import fork_server, ports, waiting
 from tests.support.waiting import guard
 
 T = TypeVar("T")
@@ -67,19 +68,32 @@ class Node:
         }
         """The variables for the node, and for a command line that uses it."""
         self._cluster = cluster
-        self._launcher: subprocess.Popen[bytes] | None = None
+        self._launcher_pid = 0
+        self._runs: Callable[[], bool] = lambda: False
 
     def start(self, *flags: str) -> None:
         """Start the node without waiting for it."""
-        command = [
-            PROGRAM, "up", "--name", self.name, "--cluster", self._cluster, "--dir", str(self.downloads),
+        options = [
+            "--name", self.name, "--cluster", self._cluster, "--dir", str(self.downloads),
             "--bind", "127.0.0.1", "--port", str(self.port), "--ui-port", str(self.port + 2), "--rpc-port", "0",
             "--no-mdns", "--no-dht", "--allow-local", "--machine", "server", *flags,
         ]  # fmt: skip
-        with self.log.open("ab") as log:
-            self._launcher = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment
+        if sys.platform == "linux" and fork_server.is_enabled():  # Other tests cover the normal start there.
+            from tests.support import processes
+
+            preload = processes.Preload(("ariacluster_node.main",))
+            forked = asyncio.run(
+                processes.start(
+                    [PROGRAM, *options], self.log.parent, name=self.name, env=self.environment, preload=preload
+                )
             )
+            self.log, self._launcher_pid, self._runs = forked.log, forked.pid, lambda: forked.running
+            return
+        with self.log.open("ab") as log:
+            launcher = subprocess.Popen(
+                [PROGRAM, "up", *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment
+            )
+        self._launcher_pid, self._runs = launcher.pid, lambda: launcher.poll() is None
 
     def process(self) -> psutil.Process:
         """Return the node's own process. On Windows, the program that the user starts is only a launcher."""
@@ -87,20 +101,19 @@ class Node:
 
     def kill(self) -> None:
         """Kill the node's own process, and wait until it has ended. Its children must end by themselves."""
-        assert self._launcher
         self.process().kill()
-        self._launcher.wait(guard())
+        until(lambda: not self._runs(), f"{self.name} has ended")
 
     def close(self) -> None:
         """Kill all processes of the node, and print its log, which pytest shows if the test has failed."""
-        if not self._launcher:
+        if not self._launcher_pid:
             return
-        if self._launcher.poll() is None:
-            launcher = psutil.Process(self._launcher.pid)
+        if self._runs():
+            launcher = psutil.Process(self._launcher_pid)
             for process in (*launcher.children(recursive=True), launcher):
                 with suppress(psutil.Error):
                     process.kill()
-            self._launcher.wait(guard())
+            until(lambda: not self._runs(), f"{self.name} has ended")
         print(f"--- {self.name} ---\n{self.log.read_text('ascii', 'backslashreplace')[-5000:]}")  # noqa: T201
 
     def get(self, path: str) -> Any:

@@ -43,11 +43,7 @@ def test_file_arrives_on_all_nodes_and_is_deleted_there(nodes: list[Node], origi
 
 def test_folder_with_names_that_differ_in_case_arrives_whole(nodes: list[Node], origin: Origin) -> None:
     files = {"README": b"upper", "readme": b"lower", "aux.txt": b"device", "sub/file.bin": BINARY}
-    for path, content in files.items():
-        origin.put(f"/pub/{path}", content)
-    links = "".join(f'<a href="{link}">x</a>' for link in ("README", "readme", "aux.txt", "sub/"))
-    url = origin.put("/pub/", f"<title>Index of /pub/</title>{links}".encode(), "text/html")
-    origin.put("/pub/sub/", b'<title>Index of /pub/sub/</title><a href="file.bin">x</a>', "text/html")
+    url = origin.put_folder("/pub/", files)
 
     added = nodes[0].cli("add", "--watch", "--recursive", url, "--node", "node2", "--deliver-to", "node3")
 

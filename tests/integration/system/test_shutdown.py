@@ -22,9 +22,9 @@ async def test_stopping_leader_transfers_leadership_and_keeps_partial_downloads(
     timeout = ("--node-timeout", "60")
     async with (
         origin.serving() as site,
-        nodes.cluster(tmp_path, programs=[nodes.UNFORKED] * 3, arguments=timeout) as cluster,
+        nodes.cluster(tmp_path, programs=[nodes.UNFORKED], arguments=timeout) as cluster,
     ):
-        leader = await cluster.leader()
+        leader = await cluster.leader()  # The first node has created the cluster, so it leads.
         url = site.url(f"/bytes/{SIZE}/half", rate=700_000)
         status, task = await leader.post("/tasks", {"url": url, "node": leader.name})
         assert status == 201, task
@@ -41,6 +41,7 @@ async def test_stopping_leader_transfers_leadership_and_keeps_partial_downloads(
         assert "event=stopping" in text and "event=stopped" in text
 
         # The server stays slow, or it would fill the buffers while aria2 asks for the size.
+        leader.program = (str(nodes.PROGRAM),)
         await leader.start("--no-mdns", *timeout)
         await leader.ready()
         [done] = await cluster.finished([task["id"]])
