@@ -29,9 +29,6 @@ from tests.support.raft.certificates import tls_of
 from tests.support.raft.ledger import BOOM, FOREIGN, Ledger
 from tests.support.waiting import guard, until
 
-WITHIN_S = 15.0
-"""Generous, because the machine may be busy."""
-
 
 class Site:
     """Nodes `a`, `b`, `c` … of one cluster, started and stopped by name. Their disks persist."""
@@ -172,7 +169,7 @@ async def propose(site: Site, name: str, payload: bytes) -> None:
     deadline = time.monotonic() + guard()
     while True:
         try:
-            return await site.nodes[name].propose(payload, timeout=WITHIN_S)
+            return await site.nodes[name].propose(payload, timeout=guard())
         except NoLeader:
             assert time.monotonic() < deadline
 
@@ -195,7 +192,7 @@ async def test_concurrent_proposals_apply_in_the_same_order(site: Site) -> None:
     await site.founded()
     await site.led()
     payloads = [b"%d" % number for number in range(300)]
-    await asyncio.gather(*(site.nodes["abc"[n % 3]].propose(p, timeout=WITHIN_S) for n, p in enumerate(payloads)))
+    await asyncio.gather(*(site.nodes["abc"[n % 3]].propose(p, timeout=guard()) for n, p in enumerate(payloads)))
     await until(lambda: all(len(ledger.entries) == 300 for ledger in site.ledgers.values()))
     first, *rest = (ledger.entries for ledger in site.ledgers.values())
     assert sorted(first) == sorted(payloads)
@@ -207,7 +204,7 @@ async def test_proposals_of_one_node_keep_their_order(site: Site) -> None:
     await site.led()
     for name in (site.leader(), site.follower()):
         payloads = [f"{name}{number}".encode() for number in range(50)]
-        await asyncio.gather(*(site.nodes[name].propose(payload, timeout=WITHIN_S) for payload in payloads))
+        await asyncio.gather(*(site.nodes[name].propose(payload, timeout=guard()) for payload in payloads))
         assert [entry for entry in site.ledgers[name].entries if entry in payloads] == payloads
 
 
@@ -230,7 +227,7 @@ async def test_leader_refuses_unsupported_payload(site: Site) -> None:
     await site.founded()
     await site.led()
     with pytest.raises(UnsupportedCommand):
-        await site.nodes[site.follower()].propose(FOREIGN + b" words", timeout=WITHIN_S)
+        await site.nodes[site.follower()].propose(FOREIGN + b" words", timeout=guard())
     await propose(site, site.follower(), b"one")
     await site.same(b"one")
 
@@ -277,12 +274,14 @@ async def test_cancelled_start_leaks_nothing(site: Site) -> None:
     await until(lambda: node.status().is_leader)
 
 
-async def test_new_leader_takes_over_when_the_leader_stops(site: Site) -> None:
+@pytest.mark.serial
+async def test_new_leader_takes_over_within_a_second_when_the_leader_stops(site: Site) -> None:
     await site.founded()
     old = await site.led()
     term = site.nodes[old].status().term
     await propose(site, old, b"before")
     await site.down(old)
+    await until(lambda: any(node.status().is_leader for node in site.nodes.values()), timeout=1)
     new = await site.led()
     assert new != old
     assert site.nodes[new].status().term > term
@@ -400,7 +399,7 @@ async def test_stop_fails_pending_calls(site: Site) -> None:
     await node.stop()
     for call in waiting:
         with pytest.raises((NoLeader, UnknownOutcome)):
-            await asyncio.wait_for(call, WITHIN_S)
+            await asyncio.wait_for(call, guard())
 
 
 # -- learners and voters --------------------------------------------------------------------------------------------
@@ -420,7 +419,7 @@ async def test_cluster_grows_from_one_to_three(site: Site) -> None:
     await site.same(b"one", b"b", b"c")
     await site.voting("abc")
     assert founder.status().is_leader and founder.status().term == term  # no election took place
-    await founder.add_voter("c", timeout=WITHIN_S)  # idempotent
+    await founder.add_voter("c", timeout=guard())  # idempotent
     await site.down("a")
     await site.led()
     await propose(site, "b", b"without the founder")
@@ -436,7 +435,7 @@ async def test_learners_apply_and_propose_but_do_not_vote(site: Site) -> None:
     await site.voting("a")
     assert [f.node for f in site.nodes["a"].followers()] == ["b", "c"]
     await site.down("bc")
-    await site.nodes["a"].propose(b"two", timeout=WITHIN_S)
+    await site.nodes["a"].propose(b"two", timeout=guard())
     for learner in "bc":
         await site.up(learner, "a")
     await site.same(b"one", b"two")
@@ -479,7 +478,7 @@ async def test_only_the_leader_changes_voters_and_one_at_a_time(site: Site) -> N
     leader = site.nodes["a"]
     await until(lambda: all(f.connected and f.lag == 0 for f in leader.followers()))
     both = await asyncio.gather(
-        *(leader.add_voter(learner, timeout=WITHIN_S) for learner in "bc"), return_exceptions=True
+        *(leader.add_voter(learner, timeout=guard()) for learner in "bc"), return_exceptions=True
     )
     assert [type(outcome) for outcome in both] == [type(None), Conflict]
     await site.promote("c")
@@ -505,7 +504,7 @@ async def test_demoted_voter_continues_as_a_learner(site: Site) -> None:
     await site.voting(left)
     await propose(site, gone, b"still here")
     await site.same(b"still here")
-    await site.nodes[leader].remove_voter(gone, timeout=WITHIN_S)  # idempotent
+    await site.nodes[leader].remove_voter(gone, timeout=guard())  # idempotent
     await site.down(left)
     await site.leaderless()
     with pytest.raises(NoLeader):
@@ -595,7 +594,7 @@ async def test_leadership_transfers_on_request(site: Site) -> None:
     old = await site.led()
     term = site.nodes[old].status().term
     await until(lambda: all(f.connected and f.lag == 0 for f in site.nodes[old].followers()))
-    await site.nodes[old].transfer(timeout=WITHIN_S)
+    await site.nodes[old].transfer(timeout=guard())
     assert site.nodes[old].status().leader not in (None, old)
     assert not site.nodes[old].holds_lease()
     new = await site.led()
@@ -609,7 +608,7 @@ async def test_leadership_transfers_to_the_named_node(site: Site) -> None:
     for _ in range(2):
         leader = await site.led()
         heir = max(name for name in "abc" if name != leader)
-        await site.nodes[leader].transfer(timeout=WITHIN_S, to=heir)
+        await site.nodes[leader].transfer(timeout=guard(), to=heir)
         assert await site.led() == heir
     await propose(site, "a", b"after")
     await site.same(b"after")
@@ -627,27 +626,20 @@ async def test_leadership_transfer_needs_a_target(site: Site) -> None:
         await node.transfer(timeout=1.0, to="b")
 
 
-async def test_leader_lease_ends_with_its_quorum(site: Site) -> None:
-    await site.founded()
-    leader = await site.led()
-    await until(lambda: site.nodes[leader].holds_lease())
-    assert not any(node.holds_lease() for name, node in site.nodes.items() if name != leader)
-    await site.down("abc".replace(leader, ""))
-    await until(lambda: not site.nodes[leader].holds_lease(), timeout=5.0)
-    await until(lambda: site.nodes[leader].status().leader is None, timeout=5.0)
-
-
-async def test_proposal_without_quorum_fails_in_time(site: Site) -> None:
+@pytest.mark.serial
+async def test_lease_ends_and_proposals_fail_in_time_without_a_quorum(site: Site) -> None:
     await site.founded()
     last = await site.led()
+    await until(site.nodes[last].holds_lease)
+    assert not any(node.holds_lease() for name, node in site.nodes.items() if name != last)
     await site.down("abc".replace(last, ""))
     for call in (site.nodes[last].propose(b"lost", timeout=1.0), site.nodes[last].barrier(timeout=1.0)):
         began = time.monotonic()
         with pytest.raises((NoLeader, UnknownOutcome)):
             await call
         assert time.monotonic() - began < 1.5
+    await until(lambda: site.nodes[last].status().leader is None and not site.nodes[last].holds_lease(), timeout=3)
     await until(lambda: not site.nodes[last].status().has_quorum)
-    await until(lambda: site.nodes[last].status().leader is None)
     with pytest.raises(NoLeader):
         await site.nodes[last].propose(b"lost", timeout=0.2)
 
@@ -689,7 +681,7 @@ async def test_status_changes_notify_listeners(site: Site) -> None:
         await site.promote(name)
     await until(lambda: known[-1:] == [("a", ("a", "b", "c"))])
     await until(lambda: all(f.connected and f.lag == 0 for f in node.followers()))
-    await node.transfer(timeout=WITHIN_S)
+    await node.transfer(timeout=guard())
     new = await site.led()
     await until(lambda: known[-1:] == [(new, ("a", "b", "c"))])
 
@@ -705,7 +697,7 @@ async def test_read_after_barrier_is_current_on_every_node(site: Site) -> None:
         writer, reader = "abcd"[number % 4], "abcd"[(number * 7 + 1) % 4]
         payload = b"%d" % number
         await propose(site, writer, payload)
-        await site.nodes[reader].barrier(timeout=WITHIN_S)
+        await site.nodes[reader].barrier(timeout=guard())
         assert payload in site.ledgers[reader].entries, f"{reader} read stale data"
 
 

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import hashlib
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -24,7 +24,11 @@ from ariacluster_node.system import tcp
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.peer_http import Server, client_context, served
+from tests.support.servers.scripted import listening
 from tests.support.waiting import until
+
+QUICK_S = 5.0
+"""Shorter than the time after which a node closes an idle connection or dials again anyway."""
 
 CLOSED_PORT = 9
 DATA = b"document"
@@ -83,25 +87,7 @@ async def cluster(names: str, *, open_nodes: str) -> AsyncIterator[list[Peer]]:
             yield peers
 
 
-@contextlib.asynccontextmanager
-async def listening(
-    handle: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[Any]],
-) -> AsyncIterator[int]:
-    """Yield the port of a stranger."""
-    handlers: list[asyncio.Task[Any]] = []
-
-    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        handlers.append(asyncio.ensure_future(handle(reader, writer)))
-        handlers[-1].add_done_callback(lambda _: writer.transport.abort())
-
-    with contextlib.closing(await asyncio.start_server(accept, "127.0.0.1", 0)) as server:
-        yield server.sockets[0].getsockname()[1]
-    for handler in handlers:
-        handler.cancel()
-    await asyncio.gather(*handlers, return_exceptions=True)
-
-
-def forwarding_to(peer: Peer) -> contextlib.AbstractAsyncContextManager[int]:
+def forwarding_to(peer: Peer) -> contextlib.AbstractAsyncContextManager[str]:
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(ConnectionError):
             while data := await reader.read(65536):
@@ -169,7 +155,7 @@ async def test_connections_leave_a_tunnel_when_the_lan_is_back(monkeypatch: pyte
         [in_tunnel] = (await b.link_to(a)).connections
         monkeypatch.setattr(websocket, "is_tunnel_address", lambda _: False)
         b.set_open(True)
-        await until(in_tunnel.is_closing)
+        await until(in_tunnel.is_closing, timeout=QUICK_S)
         assert (await b.link_to(a)).route == Route("127.0.0.1", is_tunnel=False, is_call_back=True)
 
 
@@ -188,7 +174,9 @@ async def test_removal_ends_links_and_call_backs() -> None:
         await a.link_to(b)
         await a.reaches(b)
         await a.node.replica.change(Unregister(b.id))
-        await until(lambda: not (a.links.all_best() or b.links.all_best() or b.server.limiter.connections))
+        await until(
+            lambda: not (a.links.all_best() or b.links.all_best() or b.server.limiter.connections), timeout=QUICK_S
+        )
 
 
 async def test_all_nodes_name_a_missing_path_until_one_side_opens() -> None:
@@ -201,7 +189,7 @@ async def test_all_nodes_name_a_missing_path_until_one_side_opens() -> None:
         await until(lambda: named() == [[(a.id, b.id)]] * 3)
         b.set_open(True)
         await b.node.replica.change(Register(b.member))
-        await until(lambda: named() == [[]] * 3)
+        await until(lambda: named() == [[]] * 3, timeout=QUICK_S)
 
 
 # -- addresses --------------------------------------------------------------------------------------------------
@@ -217,25 +205,25 @@ async def test_moved_member_is_found_among_false_addresses_and_saved(monkeypatch
         for number in range(1, 255):
             a.node.discovered.note_host(b.id, f"127.0.0.{number}")
         async with background_tasks(a.node.local_node.run()):
-            await until(lambda: a.node.data_folder.memberships[-1].api_addresses[b.id] == b.server.address, timeout=20)
+            await until(lambda: a.node.data_folder.memberships[-1].api_addresses[b.id] == b.server.address)
             await until(lambda: bool(given_to_raft))
         assert given_to_raft == {"127.0.0.1:8001"}
 
 
 async def test_stranger_that_accepts_first_does_not_hold_up_the_race(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(member_links, "HANDSHAKE_TIMEOUT_S", 60.0)
-    async with listening(lambda reader, _: reader.read()) as port, cluster("ab", open_nodes="") as (a, b):
-        await a.node.local_node.update_membership(addresses={b.id: (f"127.0.0.1:{port}", b.server.address)})
+    monkeypatch.setattr(member_links, "HANDSHAKE_TIMEOUT_S", 3600.0)
+    async with listening(lambda *_: asyncio.sleep(3600)) as address, cluster("ab", open_nodes="") as (a, b):
+        await a.node.local_node.update_membership(addresses={b.id: (address, b.server.address)})
         assert (await a.link_to(b)).socket.remote == ("127.0.0.1", b.server.port)
 
 
 async def test_forwarding_address_counts_only_if_a_member_has_named_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with cluster("ab", open_nodes="") as (a, b), forwarding_to(b) as port:
+    async with cluster("ab", open_nodes="") as (a, b), forwarding_to(b) as address:
         dialed = record_dials(a, monkeypatch)
-        announce(a, b, port)
-        await until(lambda: f"127.0.0.1:{port}" in dialed)
+        announce(a, b, int(address.rpartition(":")[2]))
+        await until(lambda: address in dialed)
         assert not a.links.all_best() and not b.links.all_best()
-        await a.node.local_node.update_membership(api_addresses={b.id: f"127.0.0.1:{port}"})
+        await a.node.local_node.update_membership(api_addresses={b.id: address})
         assert (await a.link_to(b)).is_forwarded
         assert (await b.link_to(a)).is_forwarded
         await b.reaches(a)
@@ -283,7 +271,7 @@ async def test_call_back_goes_only_to_an_address_that_the_node_has_dialed() -> N
             service.setblocking(False)
             incoming.socket.remote = service.getsockname()
             await (await b.link_to(a)).socket.send(CallBack(bytes(TICKET_BYTES)))
-            await until(incoming.closed.is_set)
+            await until(incoming.closed.is_set, timeout=QUICK_S)
             with pytest.raises(BlockingIOError):
                 service.accept()
 
@@ -299,7 +287,7 @@ async def test_ticket_may_arrive_in_pieces_works_once_and_grants_nothing(monkeyp
         await loop.sock_sendall(call, ticket[:5])
         await until(lambda: any(known._ticket for known in a.server.limiter._silent.values()))
         await loop.sock_sendall(call, ticket[5:])
-        await until(lambda: not a.client.call_backs._waiting)
+        await until(lambda: not a.client.call_backs._waiting, timeout=QUICK_S)
 
         with await tcp.dial("127.0.0.1", a.server.port) as repeated:
             await loop.sock_sendall(repeated, ticket)

@@ -155,7 +155,7 @@ async def test_removal_closes_only_the_connections_of_that_member(remover: str) 
         served(app_of(respond), ends["server"]) as server,
         peer_client(ends["client"]) as client,
         client.request_file(member_at(A, server.address), "GET", "/endless", {}) as response,
-        asyncio.timeout(guard(10)),
+        asyncio.timeout(guard()),
     ):
         await client.fetch_document(member_at(A, server.address), "0")  # leaves an idle connection
         received = response.blocks()
@@ -166,7 +166,7 @@ async def test_removal_closes_only_the_connections_of_that_member(remover: str) 
         pin(ends[remover], ends[remover].identity.node_id)
         with pytest.raises(Unavailable):
             await anext(received)
-        await until(lambda: server.limiter.connections == 0)
+        await until(lambda: server.limiter.connections == 0, timeout=5)  # The client closes an idle one after 15 s.
         with pytest.raises(Unavailable):
             await client.fetch_document(member_at(A, server.address), "0")
 
@@ -201,7 +201,7 @@ async def test_response_that_arrives_in_parts_of_records_does_not_stall() -> Non
         served(app_of(respond), trusting(A, B)) as server,
         relay_to(server) as address,
         peer_client(trusting(B, A)) as client,
-        asyncio.timeout(guard(15)),
+        asyncio.timeout(guard()),
     ):
         for size in (20_000, 1, 150_000, 600_000, 1):
             assert await client.fetch_document(member_at(A, address), str(size)) == bytes(size)
@@ -212,6 +212,7 @@ async def test_silent_connections_and_unfinished_handshakes_are_closed(
     monkeypatch: pytest.MonkeyPatch, limit: str, value: float
 ) -> None:
     monkeypatch.setattr(client_limits, "SWEEP_INTERVAL_S", 0.05)
+    monkeypatch.setattr(client_limits, "REQUEST_TIMEOUT_S", 3600.0)  # Otherwise, it would close them in both cases.
     monkeypatch.setattr(client_limits, limit, value)
     hello = ssl.MemoryBIO()
     with pytest.raises(ssl.SSLWantReadError):
@@ -219,7 +220,7 @@ async def test_silent_connections_and_unfinished_handshakes_are_closed(
     async with (
         served(web.Application(), trusting(A)) as server,
         contextlib.AsyncExitStack() as stack,
-        asyncio.timeout(guard(5)),
+        asyncio.timeout(guard()),
     ):
         readers = []
         for data in (b"", b"\x16", hello.read(), b""):

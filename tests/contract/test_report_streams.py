@@ -4,6 +4,7 @@ import asyncio
 import base64
 import contextlib
 import hashlib
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 from urllib.parse import urlsplit
@@ -16,14 +17,22 @@ from ariacluster.domain.member import Member
 from ariacluster.protocol.routes import PEER_REPORTS
 from ariacluster_node.api import peers as peers_module
 from ariacluster_node.cluster import peer_client as peer_client_module
-from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
+from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.cluster.peer_messages import MAX_REPORT, Overview, ReportFrame, encode
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker.status_reporting import LeaderStream
 from tests.support.fakes.site import FakeSite, SiteNode, turns
 from tests.support.peer_http import client_context, member_at, peer_client, served, session_as
+from tests.support.servers.scripted import listening
 from tests.support.waiting import guard, until
+
+
+@pytest.fixture(autouse=True)
+def _no_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A missed heartbeat also ends a stream, which would hide that an end has not reacted by itself."""
+    for module in (peers_module, peer_client_module):
+        monkeypatch.setattr(module, "HEARTBEAT_S", 3600.0)
 
 
 class Way:
@@ -115,7 +124,7 @@ async def test_stream_ends_with_leadership(way: Way) -> None:
         await turns()
         way.site.consensus.lead(way.b.me.id)
         with pytest.raises(NoLeader):
-            await asyncio.wait_for(coming, guard(5))
+            await asyncio.wait_for(coming, guard())
         async with way.link_of_a.report_stream(way.members["b"]) as other:
             await other.send(report_of(way.a))
             await until(lambda: way.b.node_status.view(way.a.me.id).online)
@@ -128,7 +137,7 @@ async def test_deposed_leader_refuses_the_next_report(way: Way) -> None:
         way.site.consensus.leaseless.add(way.a.me.id)
         await stream.send(report_of(way.b))
         with pytest.raises(NoLeader):
-            await asyncio.wait_for(stream.receive(), guard(5))
+            await asyncio.wait_for(stream.receive(), guard())
 
 
 async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
@@ -137,7 +146,7 @@ async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
         await until(lambda: len(way.a.status_reporter._follower_streams) == 1)
         await way.cut("a")
         with pytest.raises(Unavailable):
-            await asyncio.wait_for(stream.receive(), guard(5))
+            await asyncio.wait_for(stream.receive(), guard())
         with pytest.raises(Unavailable):
             await stream.send(report_of(way.b))
     await until(lambda: not way.a.status_reporter._follower_streams)
@@ -168,7 +177,7 @@ async def test_report_on_another_node_ends_the_stream(way: Way) -> None:
         await stream.send(report_of(way.b))
         await stream.send(report_of(way.a))
         with pytest.raises(AriaClusterError) as refused:
-            await asyncio.wait_for(stream.receive(), guard(5))
+            await asyncio.wait_for(stream.receive(), guard())
     assert refused.value.code == "invalid_input"
 
 
@@ -180,7 +189,7 @@ async def test_report_counts_only_for_the_owner_of_the_certificate(way: Way) -> 
     async with way.link_of_a.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b, watching=True))
         with pytest.raises(InvalidInput):
-            await asyncio.wait_for(stream.receive(), guard(5))
+            await asyncio.wait_for(stream.receive(), guard())
     assert cpu(way.a, way.b)() is None
 
 
@@ -217,7 +226,7 @@ async def test_invalid_report_only_closes_its_stream(
 ) -> None:
     node, url = leader
     async with session.ws_connect(url) as good, session.ws_connect(url) as bad:
-        async with asyncio.timeout(guard(5)):
+        async with asyncio.timeout(guard()):
             with contextlib.suppress(OSError):
                 await send(bad)
             assert (await bad.receive()).type in (aiohttp.WSMsgType.CLOSE, aiohttp.WSMsgType.CLOSED)
@@ -270,39 +279,34 @@ async def test_slow_reader_still_reports_and_gets_fewer_overviews(
         transport.resume_reading()
 
 
+@contextlib.asynccontextmanager
+async def stream_to(node: SiteNode, address: str) -> AsyncIterator[Any]:
+    async with (
+        peer_client(node.adapters.peer_tls) as peers,
+        peers.report_stream(member_at(node.me.id, address)) as stream,
+    ):
+        yield stream
+
+
 async def test_unresponsive_leader_is_detected(leader: tuple[SiteNode, str], monkeypatch: pytest.MonkeyPatch) -> None:
     """As after a power failure: no reply, and the connection is not closed."""
     monkeypatch.setattr(peer_client_module, "HEARTBEAT_S", 0.05)
-    ends = asyncio.Event()
 
     async def swallow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            head = await reader.readuntil(b"\r\n\r\n")
-            key = next(
-                line.split(b": ")[1] for line in head.split(b"\r\n") if line.lower().startswith(b"sec-websocket-key")
-            )
-            writer.write(
-                b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-                b"Sec-WebSocket-Accept: " + _accept(key) + b"\r\n\r\n"
-            )
-            await ends.wait()
-        finally:
-            writer.close()
+        [key] = re.findall(rb"(?i)sec-websocket-key: (\S+)", await reader.readuntil(b"\r\n\r\n"))
+        writer.write(
+            b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+            b"Sec-WebSocket-Accept: " + _accept(key) + b"\r\n\r\n"
+        )
+        await asyncio.Event().wait()
 
-    server = await asyncio.start_server(swallow, "127.0.0.1", 0, ssl=leader[0].adapters.peer_tls.server_context)
-    peers = HttpPeerClient(leader[0].adapters.peer_tls)
-    await peers.start()
-    try:
-        async with peers.report_stream(
-            member_at(leader[0].me.id, f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
-        ) as stream:
-            with pytest.raises(Unavailable):
-                await asyncio.wait_for(stream.receive(), guard(5))
-    finally:
-        ends.set()
-        await peers.stop()
-        server.close()
-        await server.wait_closed()
+    node, _ = leader
+    async with (
+        listening(swallow, tls=node.adapters.peer_tls.server_context) as address,
+        stream_to(node, address) as stream,
+    ):
+        with pytest.raises(Unavailable):
+            await asyncio.wait_for(stream.receive(), guard())
 
 
 async def test_unresponsive_node_is_detected(
@@ -322,38 +326,28 @@ async def test_ping_on_closed_connection_ends_the_stream(
     """A node that wakes up finds the leader's last ping, and can't answer it any more."""
     node, url = leader
     monkeypatch.setattr(peers_module, "HEARTBEAT_S", 0.05)
-    peers = HttpPeerClient(node.adapters.peer_tls)
-    await peers.start()
-    try:
-        async with peers.report_stream(member_at(leader[0].me.id, urlsplit(url).netloc)) as stream:
-            with contextlib.suppress(Unavailable):
-                while True:  # until the leader has given up
-                    await asyncio.sleep(0.2)
-                    await stream.send(report_of(node))
-            with pytest.raises(Unavailable):
-                await stream.receive()
-    finally:
-        await peers.stop()
+    async with stream_to(node, urlsplit(url).netloc) as stream:
+        with contextlib.suppress(Unavailable):
+            while True:  # until the leader has given up
+                await asyncio.sleep(0.2)
+                await stream.send(report_of(node))
+        with pytest.raises(Unavailable):
+            await stream.receive()
 
 
 async def test_invalid_overview_closes_the_stream(
     leader: tuple[SiteNode, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    _, url = leader
+    node, url = leader
 
     async def odd(line: LeaderStream) -> Overview:
         await asyncio.sleep(0.01)
         return Overview(nodes="seven")  # type: ignore[arg-type]
 
     monkeypatch.setattr(LeaderStream, "next", odd)
-    peers = HttpPeerClient(leader[0].adapters.peer_tls)
-    await peers.start()
-    try:
-        async with peers.report_stream(member_at(leader[0].me.id, urlsplit(url).netloc)) as stream:
-            with pytest.raises(Unavailable):
-                await asyncio.wait_for(stream.receive(), guard(5))
-    finally:
-        await peers.stop()
+    async with stream_to(node, urlsplit(url).netloc) as stream:
+        with pytest.raises(Unavailable):
+            await asyncio.wait_for(stream.receive(), guard())
 
 
 def _accept(key: bytes) -> bytes:

@@ -11,6 +11,7 @@ import pytest
 
 from ariacluster.host.autostart import supervisor
 from ariacluster.host.autostart.supervisor import Supervisor
+from tests.support.waiting import guard
 
 SUPERVISE = """
 import asyncio, pathlib, sys
@@ -45,7 +46,7 @@ def launch(tmp_path: Path) -> Iterator[Launch]:
     yield start
     Supervisor(tmp_path).stop()
     for process in started:
-        process.wait(30)
+        process.wait(guard())
 
 
 def log_of(folder: Path) -> str:
@@ -60,9 +61,9 @@ def test_stop_returns_once_the_node_has_ended(
     script = SERVE.format(on_terminate="stop.set" if obeys else "lambda: None")
     assert Supervisor(tmp_path).start(lambda: launch(script), lambda: "None" in log_of(tmp_path)) == ""
     node = psutil.Process(int(log_of(tmp_path).split()[1]))
-    assert launch("print('second node')").wait(30) == 0
+    assert launch("print('second node')").wait(guard()) == 0
     Supervisor(tmp_path).stop()
-    assert not psutil.wait_procs([node], 0 if obeys else 5)[1]
+    assert not psutil.wait_procs([node], 0 if obeys else guard())[1]
     assert ("left in order" in log_of(tmp_path)) is obeys
     assert "second node" not in log_of(tmp_path) and "error" not in log_of(tmp_path)
 
@@ -72,7 +73,7 @@ def test_failed_node_gives_its_reason_and_starts_again(tmp_path: Path, launch: L
     assert (
         Supervisor(tmp_path).start(lambda: launch("raise SystemExit('error: No disk.')"), lambda: False) == "No disk."
     )
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + guard()
     while log_of(tmp_path).count("No disk.") < 2:
         assert time.monotonic() < deadline
         time.sleep(0.05)
@@ -80,12 +81,12 @@ def test_failed_node_gives_its_reason_and_starts_again(tmp_path: Path, launch: L
 
 @pytest.mark.parametrize("code", [0, supervisor.INVALID_SETTINGS])
 def test_node_stays_down_if_a_restart_would_not_help(tmp_path: Path, launch: Launch, code: int) -> None:
-    assert launch(f"print('started'); raise SystemExit({code})").wait(30) == 0
+    assert launch(f"print('started'); raise SystemExit({code})").wait(guard()) == 0
     assert log_of(tmp_path).count("started") == 1
 
 
 def test_full_log_is_renamed(tmp_path: Path, launch: Launch) -> None:
     Supervisor(tmp_path).log.write_bytes(bytes(supervisor.MAX_LOG_BYTES + 1))
-    launch("print('started')").wait(30)
+    launch("print('started')").wait(guard())
     assert log_of(tmp_path).split() == ["started"]
     assert (tmp_path / "node.old.log").stat().st_size > supervisor.MAX_LOG_BYTES

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from ariacluster.host import files
+from tests.support.waiting import guard
 
 EVERY_BYTE = bytes(range(256)) + b"\r\n\n"
 
@@ -157,7 +158,7 @@ def test_other_errors_are_not_in_use(file: Path) -> None:
 
 def test_change_time_shows_an_edit_that_keeps_the_modification_time(file: Path) -> None:
     before = files.lstat(file)
-    deadline = time.monotonic() + 5
+    deadline = time.monotonic() + guard()
     while files.lstat(file).st_ctime_ns == before.st_ctime_ns:  # The system's clock moves in steps.
         assert time.monotonic() < deadline
         with file.open("r+b") as editor:
