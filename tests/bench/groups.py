@@ -166,7 +166,7 @@ async def uplinks(count: int) -> list[Line]:
             url = origin.put(path, f"<title>Index of {path}</title>{links}".encode(), "text/html")
             await owner.request("PATCH", "/settings", {"relay": relay})
             began = time.perf_counter()
-            await all_completed(lab, owner, [(await owner.post("/groups", {"url": url}))["task"]["id"]], within=600)
+            await all_completed(lab, owner, [(await owner.post("/groups", {"url": url}))["task"]["id"]], timeout=600)
             times.append(time.perf_counter() - began)
     (three, one), what = times, f"{count:,} files of 100 kB, speed of three uplinks against one"
     return [Line(part="uplinks", what=what, ours=three, best=one, unit="s", ratio=one / three, aim="≥ 2.5")]

@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import os
 import shutil
+import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
@@ -11,6 +12,8 @@ from typing import Any
 
 import aiohttp
 import msgspec
+
+from tests.support.waiting import until
 
 from . import lab as lan
 from .control import LabError
@@ -87,12 +90,24 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
+def _start_detached(command: list[str], log: Path) -> subprocess.Popen[bytes]:
+    environment = os.environ | lan.holder_environment()
+    with log.open("wb") as output:
+        return subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment, start_new_session=True
+        )
+
+
 async def _up(words: Any) -> None:
     if lan.holder_in(words.folder):
         raise LabError("a lab is already running: see `ps`, or stop it with `down`")
     if not words.keep:
         shutil.rmtree(words.folder / "hosts", ignore_errors=True)
-    lan.start_holder(words.folder, ipv6_only=words.ipv6_only, ula=not words.no_ula, leashed=False)
+    command = lan.holder_command(words.folder, ipv6_only=words.ipv6_only, ula=not words.no_ula)
+    holder = _start_detached(command, log := words.folder / "holder.log")
+    await until(lambda: lan.holder_in(words.folder) or holder.poll() is not None, "the lab starts")
+    if holder.returncode is not None:
+        raise LabError(f"the lab does not start: {log.read_text(errors='replace')}")
     lab = await Lab.attach(words.folder)
     for number in range(1, words.count + 1):
         await lab.add(f"host{number}")

@@ -4,6 +4,7 @@ Each connection carries one request and one reply. The socket is opened through 
 socket paths are limited to 107 bytes and test folders can be longer.
 """
 
+import math
 import os
 import socket
 import struct
@@ -13,6 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+
+from tests.support.waiting import guard
 
 NAME = "control"
 _MAX_BYTES = 100_000
@@ -53,19 +56,20 @@ def call(
     words: Mapping[str, object] | None = None,
     *,
     files: Sequence[int] = (),
-    within: float | None = 30.0,
+    timeout: float | None = None,
 ) -> tuple[Any, list[int]]:
     """Send a request and return the reply and its file descriptors. Blocks.
 
-    Raise LabError if the holder refuses, is not running, or times out. A timeout of None waits forever.
+    Raise LabError if the holder refuses, is not running, or has not answered after `guard(timeout)`, which may be infinite.
     """
+    seconds = guard(timeout)
     with _connected(folder) as control:
-        control.settimeout(within)
+        control.settimeout(None if seconds == math.inf else seconds)
         try:
             send(control, {"action": action, **(words or {})}, files)
             reply, received = receive(control)
         except TimeoutError:
-            raise LabError(f"{action}: no answer within {within} s") from None
+            raise LabError(f"{action}: no answer within {seconds:.0f} s") from None
         except (EOFError, OSError):
             raise LabError(f"{action}: the lab has ended") from None
     if "error" in reply:

@@ -28,27 +28,34 @@ async def tasks(host: Host) -> dict[str, Any]:
     return {task["id"]: task for task in await host.get("/tasks?limit=1000")}
 
 
-async def all_completed(lab: Lab, host: Host, ids: list[str], *, within: float = 40.0) -> dict[str, Any]:
+async def all_completed(lab: Lab, host: Host, ids: list[str], *, timeout: float | None = None) -> dict[str, Any]:
     """Wait until these tasks are completed, and return all tasks of `host`."""
 
     async def done() -> bool:
         known = await tasks(host)
         return all(task_id in known and known[task_id]["status"] == "completed" for task_id in ids)
 
-    await until(done, "every task is completed", timeout=within)
+    await until(done, "every task is completed", timeout=timeout)
     return await tasks(host)
+
+
+async def all_have_tasks(hosts: Iterable[Host], ids: set[str]) -> None:
+    """Wait until each of these nodes has exactly these tasks."""
+
+    async def have_them() -> bool:
+        return all([(await tasks(host)).keys() == ids for host in hosts])
+
+    await until(have_them, "all nodes have all tasks")
 
 
 async def downloading(lab: Lab, host: Host, task_id: str, *, least: int = 1) -> dict[str, Any]:
     """Return the task once it has downloaded this many bytes."""
 
-    async def runs() -> dict[str, Any] | None:
+    async def runs() -> dict[str, Any]:
         task: dict[str, Any] = (await tasks(host))[task_id]
-        return task if task["status"] == "downloading" and task["completed_bytes"] >= least else None
+        return task if task["status"] == "downloading" and task["completed_bytes"] >= least else {}
 
-    found: dict[str, Any] | None = await until(runs, f"{least} bytes are there", timeout=20)
-    assert found is not None
-    return found
+    return await until(runs, f"{least} bytes are there")
 
 
 async def arriving(lab: Lab, host: Host, task_id: str) -> None:
@@ -62,7 +69,7 @@ async def arriving(lab: Lab, host: Host, task_id: str) -> None:
         found = await asyncio.to_thread(lambda: list(host.downloads.glob(place)))
         return any(file.stat().st_blocks > 0 for file in found)  # the files are sparse
 
-    await until(some, f"the first bytes are at {host.name}", timeout=20)
+    await until(some, f"the first bytes are at {host.name}")
 
 
 def found(hosts: Iterable[Host], name: str) -> list[Host]:
@@ -85,10 +92,10 @@ def staging_leftovers(hosts: Iterable[Host]) -> list[Path]:
     )
 
 
-async def tidy(lab: Lab, hosts: list[Host], *, within: float = 15.0) -> None:
+async def tidy(lab: Lab, hosts: list[Host]) -> None:
     """Wait until no staging folder is left."""
 
     async def clean() -> bool:
         return not await asyncio.to_thread(staging_leftovers, hosts)
 
-    await until(clean, f"nothing is left in staging: {staging_leftovers(hosts)}", timeout=within)
+    await until(clean, f"nothing is left in staging: {staging_leftovers(hosts)}")

@@ -1,12 +1,13 @@
 """The holder of a lab: the init process of its namespaces, so the kernel removes everything when it exits.
 
-Run `python -m tests.lab.holder FOLDER [--ipv6-only] [--no-ula] [--leashed]` under `available.namespaces`. With
-`--leashed`, it exits when its stdin closes, and so with the test that started it.
+Run `python -m tests.lab.holder --folder FOLDER [--ipv6-only] [--no-ula] [--end-with PID]`. With `--end-with`, it exits when
+that process does, such as the test that has started it.
 
 It is single-threaded, because namespaces are entered per thread. It handles requests in order; only those that wait for
 a process are answered later.
 """
 
+import argparse
 import fcntl
 import os
 import selectors
@@ -18,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from . import control, kernel
 from .control import LabError
@@ -30,15 +31,18 @@ _SOCKETS = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 
 
 class Holder:
-    """Serves the control socket in `folder`. Each request calls the method of the same name."""
+    """Serves the control socket in `folder`. Each request calls the method of the same name.
 
-    def __init__(self, folder: Path, *, ipv6_only: bool, ula: bool, leashed: bool) -> None:
+    `creator` is a pidfd of the process with which the lab ends, if any.
+    """
+
+    def __init__(self, folder: Path, *, ipv6_only: bool, ula: bool, creator: int | None) -> None:
         self.folder = folder
         self.ipv6_only = ipv6_only
         self.ula = ula
         self.machines: dict[str, Machine] = {}
         self.switch = Switch()
-        self._leashed = leashed
+        self._creator = creator
         self._selector = selectors.DefaultSelector()
         self._waiting: defaultdict[int, list[socket.socket]] = defaultdict(list)  # clients waiting for a pid to exit
         self._children: dict[int, Child] = {}
@@ -75,8 +79,8 @@ class Holder:
         signal.signal(signal.SIGCHLD, lambda *_: None)
         self._selector.register(listener, selectors.EVENT_READ)
         self._selector.register(woken, selectors.EVENT_READ)
-        if self._leashed:
-            self._selector.register(0, selectors.EVENT_READ)
+        if self._creator is not None:
+            self._selector.register(self._creator, selectors.EVENT_READ)
         while True:
             for key, _ in self._selector.select():
                 if key.fileobj is listener:
@@ -85,7 +89,7 @@ class Holder:
                 elif key.fileobj == woken:
                     os.read(woken, 4096)
                     self._reap()
-                elif key.fileobj == 0 or (isinstance(key.fileobj, socket.socket) and self._serve_one(key.fileobj)):
+                elif key.fd == self._creator or self._serve_one(cast(socket.socket, key.fileobj)):
                     return
 
     # -- requests -----------------------------------------------------------------------------------------------
@@ -248,19 +252,22 @@ class Holder:
         return pid
 
 
-def main(arguments: list[str]) -> None:
-    folder, *flags = arguments
-    held = os.open(folder, os.O_RDONLY)
+def main() -> None:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--folder", type=Path, required=True)
+    parser.add_argument("--ipv6-only", action="store_true")
+    parser.add_argument("--no-ula", action="store_true")
+    parser.add_argument("--end-with", type=int)
+    options, _ = parser.parse_known_args()  # As a fork, it also gets the arguments of Python.
     try:
-        fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(os.open(options.folder, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         sys.exit("another lab runs in this folder")
-    holder = Holder(
-        Path(folder), ipv6_only="--ipv6-only" in flags, ula="--no-ula" not in flags, leashed="--leashed" in flags
-    )
-    holder.serve()
+    creator = kernel.pidfd_open(options.end_with) if options.end_with else None
+    kernel.become_init()
+    Holder(options.folder, ipv6_only=options.ipv6_only, ula=not options.no_ula, creator=creator).serve()
     os._exit(0)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    main()

@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import math
 import signal
 import socket
+import sys
 import tempfile
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
@@ -15,13 +17,13 @@ from aiohttp import web
 
 from ariacluster.protocol.routes import DEFAULT_PORT
 from tests.support.servers.origin import Origin
+from tests.support.waiting import guard
 
 from .control import LabError
 from .machine import NODE_MODULE
 
 LIVEZ = "/livez"
 _REQUEST_TIMEOUT_S = 15
-_GRACE_S = 10.0  # between SIGTERM and SIGKILL
 _TAIL_BYTES = 3000
 
 
@@ -29,7 +31,7 @@ class Controller(Protocol):
     """The part of a lab that a host uses."""
 
     async def call(
-        self, action: str, *, files: Sequence[int] = (), within: float | None = 30.0, **words: object
+        self, action: str, *, files: Sequence[int] = (), timeout: float | None = None, **words: object
     ) -> Any: ...
     async def take(self, action: str, **words: object) -> int: ...
 
@@ -111,12 +113,12 @@ class Host:
         """Start this checkout's node like `ariacluster up FLAGS`. Doesn't wait for the API."""
         await self._api_address.call("start", host=self.name, module=module, flags=flags, environment=env or {})
 
-    async def stop(self, within: float = _GRACE_S) -> int:
+    async def stop(self, timeout: float | None = None) -> int:
         """Send SIGTERM, resuming a paused node, and return the exit code: -9 if it had to be killed."""
         await self._api_address.call("signal", host=self.name, number=signal.SIGTERM)
         await self.resume()
         try:
-            return int(await self._api_address.call("wait", host=self.name, within=within))
+            return int(await self._api_address.call("wait", host=self.name, timeout=timeout))
         except LabError:
             await self.kill()
             return -signal.SIGKILL
@@ -136,9 +138,9 @@ class Host:
         """Continue after `pause`."""
         await self._api_address.call("resume", host=self.name)
 
-    async def ended(self, within: float = 30.0) -> int:
+    async def ended(self, timeout: float | None = None) -> int:
         """Wait for the node to exit and return its code. Raise LabError on timeout."""
-        return int(await self._api_address.call("wait", host=self.name, within=within))
+        return int(await self._api_address.call("wait", host=self.name, timeout=timeout))
 
     async def wipe(self) -> None:
         """Stops the node, if it runs, and removes its data folder; downloads stay."""
@@ -152,13 +154,24 @@ class Host:
         """Run a command on the host. If `files` gives its stdin, stdout and stderr, the returned output is empty."""
         if files is not None:
             code = await self._api_address.call(
-                "exec", host=self.name, command=command, environment=env or {}, files=files, within=None
+                "exec", host=self.name, command=command, environment=env or {}, files=files, timeout=math.inf
             )
             return Ran(int(code), "")
         with tempfile.TemporaryFile() as nothing, tempfile.TemporaryFile() as output:
             ran = await self.exec(*command, files=[nothing.fileno(), output.fileno(), output.fileno()], env=env)
             output.seek(0)
             return Ran(ran.code, output.read().decode(errors="replace"))
+
+    async def cli(self, *arguments: str) -> Ran:
+        """Run a command of the CLI, with lines that are too long to be wrapped."""
+        return await self.exec(sys.executable, "-m", "ariacluster", *arguments, env={"COLUMNS": "1000"})
+
+    async def lock(self, password: str = "correct horse battery") -> str:
+        """Lock the cluster with the CLI, and return its output."""
+        (file := self.facts.files / "password").write_text(f"{password}\n")
+        locked = await self.cli("cluster", "lock", "--yes", "--password-file", str(file))
+        assert locked.code == 0, locked.output
+        return locked.output
 
     # -- network ------------------------------------------------------------------------------------------------
 
@@ -230,7 +243,7 @@ class Host:
                 f"{'https' if tls else 'http'}://{_bracketed(where)}:{DEFAULT_PORT}",
                 connector=connector,
                 headers=None if of else await self._as_owner(),
-                timeout=aiohttp.ClientTimeout(_REQUEST_TIMEOUT_S),
+                timeout=aiohttp.ClientTimeout(guard(_REQUEST_TIMEOUT_S)),
             ) as session:
                 yield session
         finally:
@@ -293,12 +306,15 @@ class LanOrigin(Origin):
         address = f"[{self.host.address}]" if ":" in self.host.address else self.host.address
         return super().url(path, **options).replace("127.0.0.1", address, 1)
 
-    async def shut(self) -> None:
+    def abort_connections(self) -> None:
         """Close all connections, including those with a dead peer, which would never drain."""
         if self._runner is not None and self._runner.server is not None:
             for connection in self._runner.server.connections:
                 if connection.transport is not None:
                     connection.transport.abort()
+
+    async def shut(self) -> None:
+        self.abort_connections()
         await super().shut()
 
     async def open(self, port: int = 0) -> None:

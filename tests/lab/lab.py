@@ -4,31 +4,27 @@ import asyncio
 import os
 import select
 import shutil
-import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self
 
 import msgspec
 
-from tests.support.waiting import until
+from tests.support import processes
+from tests.support.waiting import guard, until
 
 from . import control, kernel
-from .available import available, namespaces, path
+from .available import available, path
 from .control import LabError
 from .host import Facts, Host, LanOrigin
-from .machine import ROOT
-
-T = TypeVar("T")
+from .machine import NODE_MODULE, ROOT
 
 ORIGIN = "origin"
-_WITHIN_S = 20.0
-_LOOK_PAUSE_S = 0.1
+_HOLDER = "tests.lab.holder"
 
 
 class Lab:
@@ -47,16 +43,23 @@ class Lab:
         self._ipv6_only = ipv6_only
         self._ula = ula
         self._temporary = folder is None
-        self._holder: subprocess.Popen[bytes] | None = None
+        self._holder: processes.Process | None = None
         self._origin: LanOrigin | None = None
 
     async def __aenter__(self) -> Self:
         if self._temporary:
             self.folder = Path(await asyncio.to_thread(tempfile.mkdtemp, prefix="lab-"))
         try:
-            self._holder = await asyncio.to_thread(
-                start_holder, self.folder, ipv6_only=self._ipv6_only, ula=self._ula, leashed=True
+            command = holder_command(self.folder, ipv6_only=self._ipv6_only, ula=self._ula)
+            self._holder = await processes.start(
+                [*command, "--end-with", str(os.getpid())],
+                self.folder,
+                name="holder",
+                env=holder_environment(),
+                cwd=ROOT,
+                preload=processes.Preload((_HOLDER, NODE_MODULE)),
             )
+            await self._holder.wait_until(lambda: holder_in(self.folder), "the lab runs")
             for number in range(1, self._count + 1):
                 await self.add(f"host{number}")
         except BaseException:
@@ -68,9 +71,13 @@ class Lab:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if error is not None:
-            for host in self.hosts:  # pytest shows it with the failure
-                sys.stderr.write(await host.log_tail() + "\n")
+            await self.show_logs()
         await self._end()
+
+    async def show_logs(self) -> None:
+        """Print the end of each node's log, which pytest shows with a failure."""
+        for host in self.hosts:
+            sys.stderr.write(await host.log_tail() + "\n")
 
     @classmethod
     async def attach(cls, folder: Path) -> Self:
@@ -150,7 +157,7 @@ class Lab:
         """The hosts whose node runs and is not paused."""
         return [host for host in await self.look() if host.facts.running and not host.facts.paused]
 
-    async def alive(self, hosts: Sequence[Host] | None = None, *, within: float = 30.0) -> None:
+    async def alive(self, hosts: Sequence[Host] | None = None, *, timeout: float | None = None) -> None:
         """Wait until the APIs of these hosts (default: all running) respond. Fail at once if a node has exited."""
         waiting = list(hosts if hosts is not None else await self.running())
 
@@ -160,14 +167,12 @@ class Lab:
                     raise AssertionError(f"{host.name} ended with {host.facts.code}\n{await host.log_tail()}")
             answers = await asyncio.gather(*(host.alive() for host in waiting))
             waiting[:] = [host for host, answered in zip(waiting, answers, strict=True) if not answered]
-            if waiting:
-                await asyncio.sleep(_LOOK_PAUSE_S)
             return not waiting
 
         try:
-            await until(answer, timeout=within)
-        except TimeoutError:
-            raise AssertionError(f"no API within {within} s: {', '.join(host.name for host in waiting)}") from None
+            await until(answer, "the APIs respond", timeout=timeout)
+        except TimeoutError as error:
+            raise AssertionError(f"{error}; still silent: {waiting}") from None
 
     async def node_statuses(self) -> dict[str, Any]:
         """Return `GET /status` by running host, with None for a node that is unreachable or has no cluster."""
@@ -178,7 +183,7 @@ class Lab:
         """The ids of all clusters that running nodes belong to."""
         return {status["cluster"]["id"] for status in (await self.node_statuses()).values() if status}
 
-    async def one_cluster(self, *, within: float = 10.0, members: int | None = None) -> str:
+    async def one_cluster(self, *, timeout: float | None = None, members: int | None = None) -> str:
         """Wait until all running nodes agree on cluster and leader and have a quorum. Return the cluster id.
 
         `members` defaults to the number of running nodes. The AssertionError shows each node's last status.
@@ -192,24 +197,35 @@ class Lab:
             wanted = len(last) if members is None else members
             if len(known) == 1 and (gist := known.pop()) and gist[1] and gist[2] and gist[3] == wanted:
                 return gist[0]
-            await asyncio.sleep(_LOOK_PAUSE_S)
             return ""
 
         try:
-            return await until(united, timeout=within)
-        except TimeoutError:
+            return await until(united, "there is one cluster", timeout=timeout)
+        except TimeoutError as error:
             seen = "\n".join(f"  {name}: {_summarize(status)}" for name, status in last.items())
-            raise AssertionError(
-                f"not one cluster within {within} s; last status (cluster, leader, has quorum, members):\n{seen}"
-            ) from None
+            raise AssertionError(f"{error}; last status (cluster, leader, has quorum, members):\n{seen}") from None
+
+    async def form_cluster(self, *flags: str) -> str:
+        """Start a node on each host, and return the id of their cluster once they agree on it."""
+        await asyncio.gather(*(host.start(*flags) for host in self.hosts))
+        await self.alive(self.hosts)
+        return await self.one_cluster()
+
+    async def all_report(self, condition: Callable[[Any], object], what: str) -> None:
+        """Wait until the condition holds for `cluster` in the status of each running node."""
+
+        async def holds() -> bool:
+            return all(status and condition(status["cluster"]) for status in (await self.node_statuses()).values())
+
+        await until(holds, what)
 
     # -- the holder ---------------------------------------------------------------------------------------------
 
     async def call(
-        self, action: str, *, files: Sequence[int] = (), within: float | None = 30.0, **words: object
+        self, action: str, *, files: Sequence[int] = (), timeout: float | None = None, **words: object
     ) -> Any:
         """Return the holder's reply. Raise LabError if it refuses or has exited."""
-        answer, _ = await asyncio.to_thread(control.call, self.folder, action, words, files=files, within=within)
+        answer, _ = await asyncio.to_thread(control.call, self.folder, action, words, files=files, timeout=timeout)
         return answer
 
     async def take(self, action: str, **words: object) -> int:
@@ -229,39 +245,34 @@ class Lab:
         if self._origin is not None:
             await self._origin.shut()
         if self._holder is not None:
-            await asyncio.to_thread(_unleash, self._holder)
+            with suppress(LabError):  # The test may have ended the lab already.
+                await self.down()
+            self._holder.kill()
+            await self._holder.wait()
         if self._temporary:
             await asyncio.to_thread(shutil.rmtree, self.folder, ignore_errors=True)
 
 
-def start_holder(folder: Path, *, ipv6_only: bool, ula: bool, leashed: bool) -> subprocess.Popen[bytes]:
-    """Start a holder and wait for its socket. If leashed, it exits when its pipe closes, at the latest with this
-    process.
-
-    Raise LabError if labs are unavailable or one already runs in the folder.
-    """
+def holder_command(folder: Path, *, ipv6_only: bool, ula: bool) -> list[str]:
+    """Create the folder, and return the command that runs a lab there. Raise LabError if that is not possible."""
     if reason := available():
         raise LabError(reason)
     if pid := holder_in(folder):
         raise LabError(f"a lab runs in {folder} already (pid {pid}): end it first")
     folder.mkdir(parents=True, exist_ok=True)
-    flags = [*["--ipv6-only"] * ipv6_only, *["--no-ula"] * (not ula), *["--leashed"] * leashed]
-    with (folder / "holder.log").open("wb") as log:
-        holder = subprocess.Popen(
-            [*namespaces(), sys.executable, "-m", "tests.lab.holder", str(folder.resolve()), *flags],
-            stdin=subprocess.PIPE if leashed else subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            cwd=ROOT,
-            env={**os.environ, "PATH": path(), "PYTHONPATH": str(ROOT)},
-            start_new_session=True,
-        )
-    try:
-        _wait_for_socket(folder, holder)
-    except BaseException:
-        _unleash(holder)
-        raise
-    return holder
+    return [
+        sys.executable,
+        "-m",
+        _HOLDER,
+        f"--folder={folder.resolve()}",
+        *["--ipv6-only"] * ipv6_only,
+        *["--no-ula"] * (not ula),
+    ]
+
+
+def holder_environment() -> dict[str, str]:
+    """Return the variables with which the holder finds its code and the network tools."""
+    return {"PATH": path(), "PYTHONPATH": str(ROOT)}
 
 
 def holder_in(folder: Path) -> int:
@@ -277,30 +288,9 @@ def end(folder: Path) -> None:
     holder = kernel.pidfd_open(control.holder_of(folder))
     try:
         control.call(folder, "down")
-        select.select([holder], [], [], _WITHIN_S)
+        select.select([holder], [], [], guard())
     finally:
         os.close(holder)
-
-
-def _wait_for_socket(folder: Path, holder: subprocess.Popen[bytes]) -> None:
-    deadline = time.monotonic() + _WITHIN_S
-    while time.monotonic() < deadline:
-        if holder_in(folder):
-            return
-        if holder.poll() is not None:
-            break
-        time.sleep(0.01)
-    raise LabError(f"the lab does not start: {(folder / 'holder.log').read_text(errors='replace')}")
-
-
-def _unleash(holder: subprocess.Popen[bytes]) -> None:
-    """Stop the holder and wait until all its processes have exited."""
-    if holder.stdin:
-        holder.stdin.close()
-        with suppress(subprocess.TimeoutExpired):
-            holder.wait(_WITHIN_S)
-    holder.kill()
-    holder.wait()
 
 
 def _look(folder: Path) -> tuple[list[dict[str, Any]], list[int]]:

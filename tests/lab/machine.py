@@ -234,7 +234,7 @@ class Machine:
         return {**environment, MARK: f"{self.files.parent.parent}:{self.name}"}
 
     def _fork_node(self, arguments: Sequence[str], output: int, environment: Mapping[str, str]) -> ForkedNode:
-        """Start the node as a fork of the holder, so that a lab imports the code only once."""
+        """Start the node as a fork of the holder, so that its code is imported only once."""
         self.power_on()
         fork_server.preload(NODE_MODULE)
         request = fork_server.Request([NODE_MODULE, *arguments], self._marked(environment), str(self.files))

@@ -4,14 +4,12 @@ Rules match the sender's MAC address and the receiver's port. So they survive ad
 and work across both switches.
 """
 
-import os
 import subprocess
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from . import kernel
-from .available import path
 from .control import LabError
 
 LANS = ("lan1", "lan2")
@@ -35,10 +33,7 @@ table bridge lab {{
 
 def run(*command: str, stdin: str = "", pass_fds: Sequence[int] = ()) -> None:
     """Run a network tool. Raise LabError with its error output."""
-    environment = {**os.environ, "PATH": path()}
-    done = subprocess.run(
-        command, input=stdin, env=environment, capture_output=True, text=True, check=False, pass_fds=pass_fds
-    )
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False, pass_fds=pass_fds)
     if done.returncode != 0:
         raise LabError(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
 

@@ -5,7 +5,6 @@ The tests share a cluster of three voters and a spare host for clones.
 
 import asyncio
 import contextlib
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -20,7 +19,8 @@ from tests.support.peer_http import client_context
 from tests.support.waiting import guard, until
 
 from . import available
-from .host import Host, LanOrigin
+from .downloads import all_completed
+from .host import Host
 from .lab import Lab
 
 pytestmark = [
@@ -30,11 +30,8 @@ pytestmark = [
 ]
 
 MEMBERS = 3
-FORMED_WITHIN = 15.0
-VOTE_WITHIN = 20.0
-FOUND_WITHIN = 20.0
-OFFLINE_WITHIN = 15.0
-REFUSED_WITHIN = 20.0
+FOUND_S = 20.0
+"""A node must announce its new address, and not wait for the next periodic query of the others."""
 
 SIZE = 1_500_000
 RATE = 500_000
@@ -66,24 +63,14 @@ async def voting(lab: Lab) -> AsyncIterator[Trio]:
             await spare.stop()
         await asyncio.gather(*(host.start() for host in three if not host.facts.running))
         await lab.alive()
-        await lab.one_cluster(within=FORMED_WITHIN, members=MEMBERS)
-        leader = await until(lambda: _leader(lab), "all three vote", timeout=VOTE_WITHIN)
-        assert leader is not None
+        await lab.all_report(lambda cluster: cluster["voters"] == MEMBERS, "all three vote")
+        await lab.one_cluster(members=MEMBERS)
+        leader = lab.host((await three[0].status())["cluster"]["leader"]["name"])
         follower, third = (host for host in three if host is not leader)
         yield Trio(leader, follower, third, spare)
     except BaseException:
-        for host in lab.hosts:  # pytest shows it with the failure
-            sys.stderr.write(await host.log_tail() + "\n")
+        await lab.show_logs()
         raise
-
-
-async def _leader(lab: Lab) -> Host | None:
-    """Return the leader, or None until all three vote and agree on it."""
-    clusters = [(status or {}).get("cluster", {}) for status in (await lab.node_statuses()).values()]
-    names = {(cluster.get("leader") or {}).get("name") for cluster in clusters}
-    if {cluster.get("voters") for cluster in clusters} != {MEMBERS} or len(names) != 1 or None in names:
-        return None
-    return lab.host(str(names.pop()))
 
 
 async def nodes(host: Host) -> dict[str, Any]:
@@ -100,11 +87,7 @@ async def downloads(lab: Lab, host: Host, name: str, *, wanted: Host) -> None:
     origin = await lab.origin()
     url = origin.url(f"/bytes/100000/{name}")
     task = await wanted.post("/tasks", {"url": url, "out": name, "node": await id_of(host)})
-
-    async def done() -> bool:
-        return bool((await wanted.get(f"/tasks/{task['id']}"))["status"] == "completed")
-
-    await until(done, f"{host.name} downloaded {name}", timeout=20)
+    await all_completed(lab, wanted, [task["id"]])
     assert (host.downloads / name).read_bytes() == origin.body(url)
 
 
@@ -128,18 +111,9 @@ async def known_at_its_address(lab: Lab, *moved: Host) -> None:
         return all(len(reported) == MEMBERS and expected.items() <= reported.items() for reported in last.values())
 
     try:
-        await until(known, timeout=FOUND_WITHIN)
+        await until(known, timeout=FOUND_S)
     except TimeoutError:
         raise AssertionError(f"not all nodes show {moved} at the new address and {MEMBERS} members: {last}") from None
-
-
-def kill_connections(origin: LanOrigin) -> None:
-    """Kill connections to an old address. Unsent data would keep them open for minutes."""
-    assert origin._runner is not None
-    assert origin._runner.server is not None
-    for connection in origin._runner.server.connections:
-        if connection.transport is not None:
-            connection.transport.abort()
 
 
 async def test_members_keep_their_identity_when_addresses_change(lan: Lab) -> None:
@@ -160,7 +134,7 @@ async def test_members_keep_their_identity_when_addresses_change(lan: Lab) -> No
         await known_at_its_address(lab, now.leader)
         await now.third.start("--no-mdns")
         await lab.alive()
-        await lab.one_cluster(within=FOUND_WITHIN, members=MEMBERS)
+        await lab.one_cluster(members=MEMBERS)
         await known_at_its_address(lab, *lab.hosts[:MEMBERS])
         await downloads(lab, now.third, "found-through-the-other", wanted=now.leader)
 
@@ -170,7 +144,7 @@ async def test_members_keep_their_identity_when_addresses_change(lan: Lab) -> No
             await move(lab, host, f"10.77.0.{number}")
         await now.third.start()
         await lab.alive()
-        await lab.one_cluster(within=FOUND_WITHIN, members=MEMBERS)
+        await lab.one_cluster(members=MEMBERS)
         await known_at_its_address(lab, *lab.hosts[:MEMBERS])
         await downloads(lab, now.third, "all-moved", wanted=now.leader)
 
@@ -185,7 +159,7 @@ async def test_wiped_host_is_a_new_node(lan: Lab) -> None:
         await wiped.wipe()
         await wiped.start()
         await lab.alive()
-        await lab.one_cluster(within=FORMED_WITHIN, members=MEMBERS + 1)
+        await lab.one_cluster(members=MEMBERS + 1)
         after = await id_of(wiped)
         assert after != before
 
@@ -198,7 +172,7 @@ async def test_wiped_host_is_a_new_node(lan: Lab) -> None:
                 for t in known
             )
 
-        await until(both_listed, "the old one is offline, the new one online", timeout=OFFLINE_WITHIN)
+        await until(both_listed, "the old one is offline, the new one online")
         cluster = (await now.third.status())["cluster"]
         assert cluster["has_quorum"]
         assert [node["id"] for node in cluster["missing"]] == [before]
@@ -212,7 +186,7 @@ async def test_wiped_host_is_a_new_node(lan: Lab) -> None:
             known = [await nodes(host) for host in three]
             return all(len(t) == MEMBERS and t[after]["role"] == "voter" for t in known)
 
-        await until(new_one_votes, "the new one votes", timeout=VOTE_WITHIN)
+        await until(new_one_votes, "the new one votes")
 
 
 async def test_only_the_first_of_a_node_and_its_clone_runs(lan: Lab) -> None:
@@ -234,7 +208,7 @@ async def test_only_the_first_of_a_node_and_its_clone_runs(lan: Lab) -> None:
         await lab.clone(copied, elsewhere)
         await elsewhere.start()
         await lab.alive()
-        await lab.one_cluster(within=FOUND_WITHIN, members=MEMBERS)
+        await lab.one_cluster(members=MEMBERS)
         assert await id_of(elsewhere) == node
         await known_at_its_address(lab, elsewhere)
         await copied.start()
@@ -250,7 +224,7 @@ async def test_only_the_first_of_a_node_and_its_clone_runs(lan: Lab) -> None:
 
 async def refused(host: Host, node: str, other: Host) -> None:
     """Check that the node exits and names the `other` host with its id, and the likely cause."""
-    assert await host.ended(REFUSED_WITHIN) == 1
+    assert await host.ended() == 1
     text = (await host.log_text()).splitlines()[-1]
     # The other nodes know that host by its IPv4 or its IPv6 address, whichever has answered them first.
     addresses = (other.api, f"[{other.facts.ula}]:{other.api.rpartition(':')[2]}")
@@ -347,12 +321,12 @@ async def test_download_resumes_soon_after_an_address_change(lan: Lab) -> None:
             known = await now.follower.get(f"/tasks/{task}")
             return bool(known["status"] == status and known["completed_bytes"] > 0)
 
-        await until(lambda: has_reached("downloading"), "it runs", timeout=10)
+        await until(lambda: has_reached("downloading"), "it runs")
         await move(lab, now.follower, "10.77.0.120")
         try:
             await until(lambda: has_reached("completed"), "it is completed")
         finally:
-            kill_connections(origin)
+            origin.abort_connections()
         assert (now.follower.downloads / "moving").read_bytes() == origin.body(path)
         assert (await now.follower.get(f"/tasks/{task}"))["attempt"] == 1
         assert origin.served[path] < 1.5 * SIZE, "most bytes were fetched once"
@@ -369,7 +343,7 @@ async def test_node_uses_next_free_ports_and_is_found_there() -> None:
             await host.start("--no-mdns", "--ui")
 
             async def found() -> bool:
-                ran = await host.exec(sys.executable, "-m", "ariacluster", "status")
+                ran = await host.cli("status")
                 return ran.code == 0 and host.name in ran.output
 
             await until(found, "the command line finds the node")

@@ -11,9 +11,10 @@ import pytest
 from tests.support.waiting import until
 
 from . import available
-from .downloads import tasks
+from .downloads import all_have_tasks
 from .host import Host
 from .lab import Lab
+from .test_voters import has_only_vote, voting
 
 pytestmark = [pytest.mark.integration, available.needed]
 
@@ -49,14 +50,15 @@ async def until_private(lab: Lab, *hosts: Host, private: bool = True) -> None:
         statuses = [await host.status() for host in hosts]
         return all(status and status["cluster"]["private"] == private for status in statuses)
 
-    await until(reached, f"private is {private}", timeout=20)
+    await until(reached, f"private is {private}")
 
 
-async def send(host: Host, to: Host, path: str, port: int = 8000) -> socket.socket:
+async def send(host: Host, to: Host | str, path: str, port: int = 8000) -> socket.socket:
     """Send a GET request, which the kernel accepts even for a paused node. The caller closes the connection."""
     connection, loop = await host.socket(), asyncio.get_running_loop()
-    await loop.sock_connect(connection, (to.address, port))
-    await loop.sock_sendall(connection, f"GET {path} HTTP/1.1\r\nHost: {to.address}\r\n\r\n".encode())
+    address = to if isinstance(to, str) else to.address
+    await loop.sock_connect(connection, (address, port))
+    await loop.sock_sendall(connection, f"GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n".encode())
     return connection
 
 
@@ -72,7 +74,7 @@ async def status_of(connection: socket.socket) -> int:
     return int((await receive(connection))[9:12] or 0)
 
 
-async def get(host: Host, to: Host, path: str, port: int = 8000) -> int:
+async def get(host: Host, to: Host | str, path: str, port: int = 8000) -> int:
     with await send(host, to, path, port) as connection:
         return await status_of(connection)
 
@@ -92,7 +94,7 @@ async def only_announced(lab: Lab, listener: Host, *hosts: Host) -> None:
         heard.update(json.loads(line)["name"] for line in found.output.splitlines())
         return heard >= expected
 
-    await until(all_heard, f"{expected} are announced", timeout=20)
+    await until(all_heard, f"{expected} are announced")
     assert heard == expected
 
 
@@ -106,15 +108,12 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         await connect(laptop)
         await asyncio.gather(nas.start("--machine", "server"), start_laptop(laptop, "--ui"))
         await lab.alive()
-        before = await lab.one_cluster(within=20)
+        before = await lab.one_cluster()
         first = (await laptop.post("/tasks", {**WAITS, "url": "http://192.0.2.1/first"}))["id"]
         assert await get(nas, laptop, "/ui/state", WEB_APP) == 200
-
-        async def nas_has_the_vote() -> bool:
-            cluster = (await laptop.status())["cluster"]
-            return bool(cluster["voters"] == 1 and cluster["leader"] and cluster["leader"]["name"] == nas.name)
-
-        await until(nas_has_the_vote, "the NAS has the only vote", timeout=20)
+        await has_only_vote(lab, nas)
+        await lab.one_cluster()
+        await voting(lab, 1)
         await laptop.pause()
         await lab.split(laptop, *cafe)
         await connect(laptop)
@@ -149,7 +148,7 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
             code, body = await laptop.call("POST", "/cluster/recover", {"confirm": before})
             return body if code == 200 else None
 
-        after = await until(recovered, "the laptop is recovered", timeout=15)
+        after = await until(recovered, "the laptop is recovered")
         second = (await laptop.post("/tasks", {**WAITS, "url": "http://192.0.2.1/second"}))["id"]
         assert (after["private"], after["others"]) == (True, [])
         await only_announced(lab, cafe[1], stranger)
@@ -159,13 +158,9 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         await stranger.kill()
         await lab.split(*cafe)
         await connect(laptop)
-        assert await lab.one_cluster(within=30) == after["id"]
+        assert await lab.one_cluster() == after["id"]
         await until_private(lab, laptop, private=False)
-
-        async def united() -> bool:
-            return (await tasks(nas)).keys() == {first, second}
-
-        await until(united, "the NAS has all tasks")
+        await all_have_tasks([nas], {first, second})
 
 
 @pytest.mark.slow
@@ -189,7 +184,7 @@ async def test_new_router_silences_laptops_until_their_owner_calls_it_home() -> 
             clusters = [(await host.status())["cluster"] for host in (*laptops, container)]
             return [cluster["leader"] and cluster["members"] for cluster in clusters] == [2, 2, 1, 1]
 
-        await until(formed, "there are three clusters", timeout=20)
+        await until(formed, "there are three clusters")
         await lab.cut(one, other)
         await lab.split(old)
         for number, host in enumerate((*laptops, container)):
@@ -205,13 +200,13 @@ async def test_new_router_silences_laptops_until_their_owner_calls_it_home() -> 
                 ("online", other.address),
             }
 
-        await until(together, "the two laptops work together", timeout=20)
+        await until(together, "the two laptops work together")
         assert [await get(new, host, "/livez") for host in laptops] == [403, 403, 403]
         await one.post("/cluster/home", {})
         await until_private(lab, one, other, private=False)
         assert [await get(new, host, "/livez") for host in (one, other, lone, container)] == [200, 200, 403, 200]
 
-        assert (await lone.exec(sys.executable, "-m", "ariacluster", "cluster", "home")).code == 0
+        assert (await lone.cli("cluster", "home")).code == 0
         assert await get(new, lone, "/healthz", WEB_APP) == 200
         await only_announced(lab, new, *laptops)
         assert (await new.call("POST", "/cluster/home", {"home": False}, of=lone))[0] == 403

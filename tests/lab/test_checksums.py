@@ -50,7 +50,7 @@ async def hand_off(lab: Lab, host: Host, task_id: str) -> None:
 async def assert_starts_over(lab: Lab, origin: LanOrigin, task_id: str) -> None:
     """Assert that the task fails its checksum, and then completes with the right content."""
     origin.throttle(PATH, None)
-    task = (await all_completed(lab, lab.hosts[0], [task_id], within=90))[task_id]
+    task = (await all_completed(lab, lab.hosts[0], [task_id], timeout=90))[task_id]
     assert WRONG_CHECKSUM in messages(task)
     [holder] = found(lab.hosts, "big")
     is_right = await asyncio.to_thread((holder.downloads / "big").read_bytes) == origin.body(PATH)

@@ -20,13 +20,13 @@ HEADER_BYTES = {"ipv4": 52, "ipv6": 72}
 """IP and TCP with timestamps."""
 
 
-async def arrived(lab: Lab, name: str, *hosts: Host, within: float = 120) -> None:
+async def arrived(lab: Lab, name: str, *hosts: Host, timeout: float | None = None) -> None:
     """Wait until these hosts have published the file."""
 
     async def is_there() -> bool:
         return len(found(hosts, name)) == len(hosts)
 
-    await until(is_there, f"{name} is on {hosts}", timeout=within)
+    await until(is_there, f"{name} is on {hosts}", timeout=timeout)
 
 
 async def count_bytes(receiver: Host, name: str, sender: Host) -> None:
@@ -49,7 +49,7 @@ async def interrupt_copy(lab: Lab, origin: LanOrigin, size: int, victim: Host) -
     sender, receiver, other, *_ = lab.hosts
     name = f"kill-{victim.name}"
     task_id = await submit(other, origin, name, size=size, node=sender.name)
-    await all_completed(lab, other, [task_id], within=120)
+    await all_completed(lab, other, [task_id])
     await count_bytes(receiver, name, sender)
     await other.post(f"/tasks/{task_id}/copy", {"node": receiver.name})
 

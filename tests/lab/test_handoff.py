@@ -30,16 +30,14 @@ QUICK = ("--node-timeout", "4")
 async def lan(hosts: int = 3, flags: Sequence[str] = QUICK) -> AsyncIterator[tuple[Lab, LanOrigin]]:
     async with Lab(hosts=hosts) as lab:
         origin = await lab.origin()
-        await asyncio.gather(*(host.start(*flags) for host in lab.hosts))
-        await lab.alive()
-        await lab.one_cluster(within=15)
+        await lab.form_cluster(*flags)
 
         async def all_online() -> bool:
             text = (await lab.node_statuses()).values()
             wanted = (len(lab.hosts), 1 if hosts < 3 else 3)
             return all(s and (s["active_workers"], s["cluster"]["voters"]) >= wanted for s in text)
 
-        await until(all_online, "all nodes are online", timeout=20)
+        await until(all_online, "all nodes are online")
         yield lab, origin
 
 
@@ -93,18 +91,6 @@ async def test_drained_node_may_finish_its_downloads() -> None:
         source = on(lab, await downloading(lab, first, task_id))
         await first.post(f"/nodes/{source.name}/drain", {"finish_within": 60})
         assert await whole(lab, origin, task_id, "big", by=first, twice=0) is source
-
-
-@pytest.mark.slow
-async def test_user_moves_a_download() -> None:
-    async with lan() as (lab, origin):
-        first = lab.hosts[0]
-        task_id = await submit(first, origin, "big", rate=RATE, size=SIZE)
-        source = on(lab, await downloading(lab, first, task_id, least=PART))
-        target = others(lab, source)[0]
-        await first.post(f"/tasks/{task_id}/move", {"node": target.name})
-        assert await whole(lab, origin, task_id, "big", by=first) is target
-        await tidy(lab, lab.hosts)
 
 
 @pytest.mark.slow

@@ -8,7 +8,6 @@ import contextlib
 import json
 import sys
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -45,7 +44,7 @@ async def test_one_machine_gets_only_its_share_of_streams_and_connections() -> N
     async with Lab(hosts=3) as lab, contextlib.AsyncExitStack() as stack:
         server, greedy, other = lab.hosts
         await server.start()
-        await lab.one_cluster(within=40)
+        await lab.one_cluster()
         statuses = [await hold_request(stack, greedy, server, "/events") for _ in range(MAX_STREAMS + 5)]
         assert statuses.count(200) == MAX_STREAMS
         for _ in range(MAX_CLIENT_CONNECTIONS + 20):
@@ -53,7 +52,7 @@ async def test_one_machine_gets_only_its_share_of_streams_and_connections() -> N
         connections = await server.exec("ss", "-Htn", "state", "established", "dst", greedy.address)
         assert MAX_STREAMS <= len(connections.output.splitlines()) <= MAX_CLIENT_CONNECTIONS
         assert await hold_request(stack, other, server, "/events") == 200
-        assert "anyone on this network" in (await server.exec(sys.executable, "-m", "ariacluster", "status")).output
+        assert "anyone on this network" in (await server.cli("status")).output
 
 
 PORT = 9000
@@ -87,7 +86,7 @@ async def service(host: Host, answer: Any = None) -> AsyncIterator[list[str]]:
 async def test_addresses_of_the_interfaces_are_refused_except_for_the_owner() -> None:
     async with Lab(hosts=1) as lab, service(host := lab.hosts[0]) as seen:
         await host.start("--no-mdns", "--no-dht")
-        await lab.one_cluster(within=40)
+        await lab.one_cluster()
 
         async def ended(task: str) -> Any:
             async def result() -> Any:
@@ -107,7 +106,7 @@ async def test_addresses_of_the_interfaces_are_refused_except_for_the_owner() ->
         assert seen == []
 
         link = f"http://{host.address}:{PORT}/mine"
-        ran = await host.exec(sys.executable, "-m", "ariacluster", "--url", host.address, "add", "-o", "json", link)
+        ran = await host.cli("--url", host.address, "add", "-o", "json", link)
         assert (await ended(json.loads(ran.output)[0]["id"]))["status"] == "completed"
 
 
@@ -117,7 +116,7 @@ async def test_server_that_shares_its_name_with_this_machine_cannot_use_the_owne
         names.write_text(f"127.0.0.1 localhost\n{stranger.address} evil.test\n{host.facts.ula} evil.test\n")
         assert (await host.exec("sh", "-c", f"mount --make-rprivate / && mount --bind {names} /etc/hosts")).code == 0
         await host.start("--no-mdns", "--no-dht")
-        await lab.one_cluster(within=40)
+        await lab.one_cluster()
 
         async def redirect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             with contextlib.closing(writer):
@@ -129,7 +128,7 @@ async def test_server_that_shares_its_name_with_this_machine_cannot_use_the_owne
         listener.bind(("0.0.0.0", PORT))
         with contextlib.closing(server := await asyncio.start_server(redirect, sock=listener)):
             link = f"http://evil.test:{PORT}/film"
-            await host.exec(sys.executable, "-m", "ariacluster", "--url", host.address, "add", "--watch", link)
+            await host.cli("--url", host.address, "add", "--watch", link)
         assert "GET /film" in seen and "GET /admin" not in seen, seen
 
 
@@ -181,15 +180,14 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
 
 
 @pytest.mark.slow
-async def test_members_meet_while_a_stranger_announces_them_elsewhere(tmp_path: Path) -> None:
-    (tmp_path / "password").write_text("correct horse battery")
+async def test_members_meet_while_a_stranger_announces_them_elsewhere() -> None:
     async with Lab(hosts=3) as lab:
         nas, laptop, stranger = lab.hosts
         await nas.start()
         await lab.alive()
         await laptop.start("--machine", "desktop")
         await lab.alive()
-        cluster = await lab.one_cluster(within=40, members=2)
+        cluster = await lab.one_cluster(members=2)
         await has_only_vote(lab, nas)
         members = {(await DataFolder(host.data).identity()).node_id: host.address for host in (nas, laptop)}
         plan = json.dumps({"own": stranger.address, "cluster": cluster, "members": members})
@@ -202,16 +200,14 @@ async def test_members_meet_while_a_stranger_announces_them_elsewhere(tmp_path: 
                 assert not attack.done(), attack.result().output
                 return await laptop.alive() and (await laptop.call("GET", f"/tasks/{task['id']}"))[0] == 200
 
-            await until(has_task, f"they meet {what}", timeout=20)
+            await until(has_task, f"they meet {what}")
             for host in (nas, laptop):
                 saved = await DataFolder(host.data).membership()
                 assert saved and f"{stranger.address}:" not in str((saved.peers, saved.api_addresses))
 
         try:
             await fall_asleep(laptop)
-            lock = ["cluster", "lock", "--yes", "--password-file", str(tmp_path / "password")]
-            locked = await nas.exec(sys.executable, "-m", "ariacluster", *lock)
-            assert locked.code == 0, locked.output
+            await nas.lock()
             await wake_up(laptop)
             await meet("after the lock")
             assert (await stranger.call("GET", "/tasks", of=laptop))[0] == 401
@@ -232,21 +228,21 @@ async def test_members_meet_while_a_stranger_announces_them_elsewhere(tmp_path: 
             await asyncio.gather(attack, return_exceptions=True)
 
 
+async def both_are_online(host: Host) -> bool:
+    return [one["status"] != "offline" for one in await host.get("/nodes")] == [True, True]
+
+
 @pytest.mark.slow
 async def test_node_on_loopback_works_with_one_on_all_addresses() -> None:
     async with Lab(hosts=1) as lab:
         [host] = lab.hosts
         await host.start("--no-mdns")
-        await lab.one_cluster(within=40)
+        await lab.one_cluster()
         second = [sys.executable, "-m", "ariacluster_node.main", "--no-ui", "--no-mdns", "--bind", "localhost"]
         second += ["--port", "8010", "--join", "localhost", "--name", "second", "--data", f"{host.data}2"]
         running = asyncio.create_task(host.exec(*second, "--dir", f"{host.downloads}2"))
         try:
-
-            async def is_online() -> bool:
-                return [one["status"] != "offline" for one in await host.get("/nodes")] == [True, True]
-
-            await until(is_online, "both are online")
+            await until(lambda: both_are_online(host), "both are online")
             origin = await lab.origin()
             task = await host.post("/tasks", {"url": origin.url("/bytes/10/f"), "node": "second"})
 
@@ -269,16 +265,12 @@ async def test_nodes_that_share_only_the_network_of_a_machine_work_together() ->
     async with Lab(hosts=1) as lab:
         [host] = lab.hosts
         await host.start()
-        await lab.one_cluster(within=40)
+        await lab.one_cluster()
         second = ["env", f"RUNTIME_DIRECTORY={host.data}-run", sys.executable, "-m", "ariacluster_node.main", "--no-ui"]
         second += ["--port", "8010", "--name", "second", "--data", f"{host.data}2", "--dir", f"{host.downloads}2"]
         running = asyncio.create_task(host.exec(*second))
         try:
-
-            async def is_online() -> bool:
-                return [one["status"] != "offline" for one in await host.get("/nodes")] == [True, True]
-
-            await until(is_online, "both are online")
+            await until(lambda: both_are_online(host), "both are online")
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)

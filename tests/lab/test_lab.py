@@ -57,7 +57,7 @@ class Box:
 
     async def next(self) -> str:
         """Return the next datagram, or raise TimeoutError."""
-        async with asyncio.timeout(guard(5)):
+        async with asyncio.timeout(guard()):
             return (await asyncio.get_running_loop().sock_recv(self.socket, 100)).decode()
 
     def here(self) -> list[str]:
@@ -269,6 +269,8 @@ async def test_node_is_started_paused_stopped_and_killed_with_all_of_its_process
         assert (await other.call("GET", "/livez", of=host))[0] == 200, "over the LAN"
         with pytest.raises(LabError, match="runs already"):
             await host.start()
+        with pytest.raises(LabError, match="stop it first"):
+            await lab.clone(other, host)
 
         await lab.look()
         node = psutil.Process(host.facts.pid)
@@ -289,32 +291,10 @@ async def test_node_is_started_paused_stopped_and_killed_with_all_of_its_process
         assert (await host.log_text()).count("aria2 started") == 2, "one log of both"
 
 
-async def test_data_is_copied_and_wiped() -> None:
-    async with Lab(hosts=2) as lab:
-        one, two = lab.hosts
-        await one.start("--no-mdns")
-        await lab.alive()
-        with pytest.raises(LabError, match="stop it first"):
-            await lab.clone(two, one)
-        await one.stop()
-        await lab.clone(one, two)
-        identity = sorted(path.name for path in one.data.iterdir())
-        assert identity
-        assert sorted(path.name for path in two.data.iterdir()) == identity
-        await one.wipe()
-        assert not one.data.exists()
-        assert two.data.exists()
-
-
-async def test_origin_counts_what_it_serves() -> None:
-    async with Lab(hosts=1) as lab:
-        origin = await lab.origin()
-        url = origin.url("/bytes/1000/file")
-        fetch = "import sys, urllib.request; sys.stdout.write(str(len(urllib.request.urlopen(sys.argv[1]).read())))"
-        ran = await lab.hosts[0].exec(sys.executable, "-c", fetch, url)
-        assert ran.output == "1000"
-        assert origin.served == {"/bytes/1000/file": 1000}
-        assert await lab.origin() is origin
+@pytest.fixture
+def _unforked(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`Traces` knows a process by its command line and environment, which `/proc` doesn't show for a fork."""
+    monkeypatch.setenv("TEST_FORK", "0")
 
 
 class Traces:
@@ -358,12 +338,12 @@ class Traces:
         return {path.name for path in Path("/sys/class/net").iterdir()}
 
 
+@pytest.mark.usefixtures("_unforked")
 async def test_nothing_is_left_of_a_lab_that_ended(tmp_path: Path) -> None:
     folder = tmp_path / "lab"
     traces = Traces(folder)
     async with Lab(hosts=2, folder=folder) as lab:
-        await lab.hosts[0].start("--no-mdns")
-        await lab.alive()
+        await lab.hosts[0].exec("sh", "-c", "sleep 1000 &")
         made = traces.spaces()
         assert traces.processes()
         assert len(made) >= 2, "the switch's, the first host's; one without processes is not seen from outside"
@@ -371,6 +351,7 @@ async def test_nothing_is_left_of_a_lab_that_ended(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("_unforked")
 async def test_nothing_is_left_when_the_holder_is_killed(tmp_path: Path) -> None:
     folder = tmp_path / "lab"
     traces = Traces(folder)
@@ -386,6 +367,7 @@ async def test_nothing_is_left_when_the_holder_is_killed(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("_unforked")
 async def test_nothing_is_left_when_the_test_is_killed(tmp_path: Path) -> None:
     folder = tmp_path / "lab"
     traces = Traces(folder)

@@ -14,11 +14,11 @@ import pytest
 from ariacluster.protocol import routes
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.peers.mutual_tls import Identity, PeerTls, create_identity
-from tests.support.waiting import until
+from tests.support.waiting import guard, until
 
 from . import available
 from .downloads import ALONE, all_completed, on, tasks
-from .host import Host, Ran
+from .host import Host
 from .lab import Lab
 from .test_voters import fall_asleep, wake_up
 
@@ -43,15 +43,11 @@ async def capturing(lab: Lab, host: Host, file: Path) -> AsyncIterator[None]:
     stop = file.with_suffix(".stop")
     capture = asyncio.create_task(host.exec(sys.executable, "-c", CAPTURE, str(file), str(stop)))
     try:
-        await until(lambda: asyncio.to_thread(file.exists), "the capture runs", timeout=20)
+        await until(lambda: asyncio.to_thread(file.exists), "the capture runs")
         yield
     finally:
         stop.touch()
         await capture
-
-
-async def cli(host: Host, *arguments: str) -> Ran:
-    return await host.exec(sys.executable, "-m", "ariacluster", *arguments)
 
 
 async def logs(lab: Lab, host: Host, text: str) -> None:
@@ -68,7 +64,7 @@ async def is_accepted(source: Host, identity: Identity, target: Host, port: int)
     with await source.socket() as plain:
 
         def connect() -> bool:
-            plain.settimeout(10)
+            plain.settimeout(guard())
             plain.connect((target.address, port))
             with context.wrap_socket(plain) as tls:
                 if port == routes.DEFAULT_PORT:
@@ -83,7 +79,6 @@ async def is_accepted(source: Host, identity: Identity, target: Host, port: int)
 
 @pytest.mark.slow
 async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) -> None:
-    (tmp_path / "password").write_text(PASSWORD + "\n")
     async with Lab(hosts=7) as lab:
         *members, stranger, invited = lab.hosts
         *awake, sleeper = members
@@ -94,8 +89,8 @@ async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) ->
             await host.start(
                 "--slots", "50", "--join", nas.address, *([] if host in awake else ["--machine", "desktop"])
             )
-        await lab.alive(within=60)
-        await lab.one_cluster(within=40)
+        await lab.alive()
+        await lab.one_cluster()
         early_code = (await stranger.post(routes.CLUSTER_INVITATIONS))["code"]
         await fall_asleep(sleeper)
 
@@ -118,20 +113,19 @@ async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) ->
         await until(all_run, "200 downloads run")
         async with capturing(lab, nas, tmp_path / "packets"):
             await nas.request("DELETE", f"/nodes/{stranger.name}?force=true")
-            locked = await cli(nas, "cluster", "lock", "--yes", "--password-file", str(tmp_path / "password"))
-            assert locked.code == 0 and sleeper.name in locked.output, locked.output
+            assert sleeper.name in await nas.lock(PASSWORD)
             assert [(await stranger.call("GET", "/tasks", of=host))[0] for host in awake] == [401] * 4
 
             running = await tasks(nas)
             assert [task["status"] for task in running.values()] == ["downloading"] * 200
             for path in paths:
                 origin.throttle(path, None)
-            for task in (await all_completed(lab, nas, list(running), within=60)).values():
+            for task in (await all_completed(lab, nas, list(running))).values():
                 path = paths[int(task["name"])]
                 assert (on(lab, task).downloads / task["name"]).read_bytes() == origin.body(path)
                 assert (task["attempt"], origin.served[path]) == (1, SIZE), "it was not interrupted"
 
-            command = shlex.split((await cli(nas, "cluster", "invite")).output.splitlines()[-1])
+            command = shlex.split((await nas.cli("cluster", "invite")).output.splitlines()[-1])
             assert command[:2] == ["ariacluster", "join"]
             await invited.start("--join", *command[2:])
             await logs(lab, invited, "node started")
@@ -232,7 +226,7 @@ async def test_cluster_that_starts_locked_stays_locked_through_a_recovery(tmp_pa
     async with Lab(hosts=4) as lab:
         *members, stranger = lab.hosts
         await stranger.start()
-        await lab.one_cluster(within=30)
+        await lab.one_cluster()
         await asyncio.gather(*(host.start(*flags) for host in members))
 
         async def united() -> bool:
@@ -246,7 +240,7 @@ async def test_cluster_that_starts_locked_stays_locked_through_a_recovery(tmp_pa
         survivor, *others = members
         await asyncio.gather(*(host.kill() for host in others))
         await logs(lab, survivor, "working without a leader")
-        assert (await cli(survivor, "cluster", "recover", "--yes")).code == 0
+        assert (await survivor.cli("cluster", "recover", "--yes")).code == 0
         await asyncio.gather(*(host.start() for host in others))
         await until(united, "the others have followed")
         assert (await stranger.call("POST", routes.LOGIN, {"password": PASSWORD}, of=others[0]))[0] == 200

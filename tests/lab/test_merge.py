@@ -8,14 +8,13 @@ import pytest
 from tests.support.waiting import until
 
 from . import available
-from .downloads import ALONE, all_completed, downloading, submit, tasks
+from .downloads import all_completed, all_have_tasks, downloading, submit, tasks
 from .host import Host
 from .lab import Lab
+from .test_voters import voting
 
 pytestmark = [pytest.mark.integration, available.needed]
 
-FORMED_WITHIN = 15.0
-HEALED_WITHIN = 30.0
 SIZE = 6_000_000
 RATE = 600_000
 """File size in bytes, and bytes per second: downloads last through the merge."""
@@ -24,16 +23,10 @@ WAITS = {"out": "waits", "tags": {"no": "node"}}
 """A task that no node can take."""
 
 
-async def one_in_each(lab: Lab, *hosts: Host) -> None:
-    """Wait until each of these has its own cluster."""
-
-    async def apart() -> bool:
-        text = await lab.node_statuses()
-        ids = {(text[host.name] or {}).get("cluster", {}).get("id") for host in hosts}
-        leaders = [(text[host.name] or {}).get("cluster", {}).get("leader") for host in hosts]
-        return len(ids) == len(hosts) and all(ids) and all(leaders)
-
-    await until(apart, "each has a cluster of its own", timeout=FORMED_WITHIN)
+async def one_in_each(lab: Lab) -> None:
+    """Wait until each node has its own cluster."""
+    await lab.all_report(lambda cluster: cluster["leader"], "each has a leader")
+    assert len(await lab.clusters()) == len(lab.hosts)
 
 
 @pytest.mark.slow
@@ -45,7 +38,7 @@ async def test_merging_two_single_nodes_does_not_disturb_downloads() -> None:
         await lab.multicast("off")
         await asyncio.gather(one.start(), other.start())
         await lab.alive()
-        await one_in_each(lab, one, other)
+        await one_in_each(lab)
         finished = [await submit(host, origin, f"finished-{host.name}") for host in lab.hosts]
         for host, task_id in zip(lab.hosts, finished, strict=True):
             await all_completed(lab, host, [task_id])
@@ -57,15 +50,10 @@ async def test_merging_two_single_nodes_does_not_disturb_downloads() -> None:
             await downloading(lab, host, task_id)
 
         await lab.multicast("on")
-
-        async def seen() -> bool:
-            text = await lab.node_statuses()
-            return all(s and len(s["cluster"]["others"]) == 1 for s in text.values())
-
-        await until(seen, "each sees the other", timeout=HEALED_WITHIN)
+        await lab.all_report(lambda cluster: len(cluster["others"]) == 1, "each sees the other")
         assert len(await lab.clusters()) == 2
         await one.post("/cluster/merge", {})
-        await lab.one_cluster(within=HEALED_WITHIN)
+        await lab.one_cluster()
         known = await all_completed(lab, one, [*finished, *running])
         assert set(known) == {*finished, *running, paused["id"]}
         assert known[paused["id"]]["status"] == "pending"
@@ -87,11 +75,11 @@ async def test_single_node_without_tasks_joins_the_one_with_tasks() -> None:
         await lab.alive([empty])
         await busy.start()
         await lab.alive([busy])
-        await one_in_each(lab, empty, busy)
+        await one_in_each(lab)
         task = await busy.post("/tasks", {**WAITS, "url": "http://192.0.2.1/f"})
         stays = (await busy.status())["cluster"]["id"]
         await lab.multicast("on")
-        assert await lab.one_cluster(within=HEALED_WITHIN) == stays
+        assert await lab.one_cluster() == stays
         assert task["id"] in await tasks(empty)
 
 
@@ -103,23 +91,13 @@ async def test_multi_node_clusters_stay_separate_until_merged() -> None:
         await lab.split(c, d)
         await asyncio.gather(*(host.start() for host in lab.hosts))
         await lab.alive()
-
-        async def two_of_two() -> bool:
-            text = await lab.node_statuses()
-            return all(s and s["cluster"]["members"] == 2 and s["cluster"]["leader"] for s in text.values())
-
-        await until(two_of_two, "two clusters of two", timeout=FORMED_WITHIN)
+        await lab.all_report(lambda cluster: cluster["members"] == 2 and cluster["leader"], "two clusters of two")
         await lab.bridge()
         left = [await submit(a, origin, f"left{number}") for number in range(3)]
         running = await submit(a, origin, "running", rate=RATE, size=SIZE)
         await downloading(lab, a, running)
         right = [await submit(d, origin, f"right{number}") for number in range(3)]
-
-        async def seen() -> bool:
-            text = await lab.node_statuses()
-            return all(s and len(s["cluster"]["others"]) == 1 for s in text.values())
-
-        await until(seen, "each sees the other")
+        await lab.all_report(lambda cluster: len(cluster["others"]) == 1, "each sees the other")
         status = await a.status()
         assert status["cluster"]["others"][0]["members"] == 2
         assert any("ariacluster join" in problem for problem in status["problems"])
@@ -127,7 +105,8 @@ async def test_multi_node_clusters_stay_separate_until_merged() -> None:
 
         answer = await a.post("/cluster/merge", {})
         assert answer["id"] == (await d.status())["cluster"]["id"]
-        await lab.one_cluster(within=HEALED_WITHIN, members=4)
+        await lab.one_cluster(members=4)
+        origin.throttle(f"/bytes/{SIZE}/running", None)
         known = await all_completed(lab, b, [*left, *right, running])
         assert set(known) == {*left, *right, running}
         assert known[running]["attempt"] == 1
@@ -143,29 +122,12 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
     """
     async with Lab(hosts=3) as lab:
         origin = await lab.origin()
-        await asyncio.gather(*(host.start() for host in lab.hosts))
-        await lab.alive()
-        await lab.one_cluster(within=FORMED_WITHIN)
-
-        async def all_vote() -> bool:
-            return all(s and s["cluster"]["voters"] == 3 for s in (await lab.node_statuses()).values())
-
-        await until(all_vote, "all three vote", timeout=20)
+        await lab.form_cluster()
+        await voting(lab, 3)
         survivor = lab.hosts[0]
         finished = await submit(survivor, origin, "finished")
         await all_completed(lab, survivor, [finished])
-        node = (await survivor.status())["node"]["name"]
-        running = (
-            await survivor.post(
-                "/tasks",
-                {
-                    "url": origin.url(f"/bytes/{SIZE}/running", rate=RATE),
-                    "out": "running",
-                    "node": node,
-                    "options": ALONE,
-                },
-            )
-        )["id"]
+        running = await submit(survivor, origin, "running", rate=RATE, size=SIZE, node=survivor.name)
         await downloading(lab, survivor, running)
         before = (await survivor.status())["cluster"]["id"]
         for host in lab.hosts[1:]:
@@ -175,14 +137,14 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
             code, body = await lab.hosts[1].call("POST", "/tasks", {**WAITS, "url": origin.url("/bytes/1/unheard-of")})
             return body["id"] if code == 201 else None
 
-        unseen = await until(decide, "the majority continues", timeout=10)
+        unseen = await until(decide, "the majority continues")
         await asyncio.gather(*(host.kill() for host in lab.hosts[1:]))
 
         async def refused() -> Any:
             code, body = await survivor.call("PATCH", "/settings", {"max_attempts": 2})
             return body if code == 503 and body["code"] == "no_quorum" else None
 
-        problem = await until(refused, "writes are refused", timeout=10)
+        problem = await until(refused, "writes are refused")
         assert all(host.name in problem["detail"] for host in lab.hosts[1:]), problem
         status = await survivor.status()
         assert {node["name"] for node in status["cluster"]["missing"]} == {host.name for host in lab.hosts[1:]}
@@ -203,13 +165,8 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
         await lab.heal()
         await asyncio.gather(*(host.start() for host in lab.hosts[1:]))
         await lab.alive()
-        assert await lab.one_cluster(within=HEALED_WITHIN) == answer["id"]
-
-        async def united() -> bool:
-            tables = [await tasks(host) for host in lab.hosts]
-            return all(table.keys() == {finished, running, alone, later, unseen} for table in tables)
-
-        await until(united, "all nodes have all tasks")
+        assert await lab.one_cluster() == answer["id"]
+        await all_have_tasks(lab.hosts, {finished, running, alone, later, unseen})
         assert (await survivor.status())["problem_codes"] == ["attention.count"], "only the task that no node can take"
 
 
@@ -217,14 +174,8 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
 async def test_cluster_recovered_during_a_partition_reunites() -> None:
     """Both sides accepted tasks after a premature `recover`. Nothing is lost, and removed tasks stay removed."""
     async with Lab(hosts=3) as lab:
-        await asyncio.gather(*(host.start() for host in lab.hosts))
-        await lab.alive()
-        before = await lab.one_cluster(within=FORMED_WITHIN)
-
-        async def all_vote() -> bool:
-            return all(s and s["cluster"]["voters"] == 3 for s in (await lab.node_statuses()).values())
-
-        await until(all_vote, "all three vote", timeout=20)
+        before = await lab.form_cluster()
+        await voting(lab, 3)
         hasty, *others = lab.hosts
 
         async def take(host: Host, name: str) -> str:
@@ -233,21 +184,16 @@ async def test_cluster_recovered_during_a_partition_reunites() -> None:
 
         both, removed = await take(hasty, "both"), await take(hasty, "removed")
         await lab.cut(hasty)
-        there = await until(lambda: take(others[0], "there"), "the majority continues", timeout=10)
+        there = await until(lambda: take(others[0], "there"), "the majority continues")
         await others[0].request("DELETE", f"/tasks/{removed}")
 
         async def recovered() -> Any:
             code, body = await hasty.call("POST", "/cluster/recover", {"confirm": before})
             return body["id"] if code == 200 else None
 
-        after = await until(recovered, "the other one is recovered", timeout=15)
+        after = await until(recovered, "the other one is recovered")
         here = await take(hasty, "here")
         await lab.multicast("off")  # the announcement of the new cluster is lost and not repeated
         await lab.heal()
-        assert await lab.one_cluster(within=HEALED_WITHIN) == after
-
-        async def united() -> bool:
-            tables = [await tasks(host) for host in lab.hosts]
-            return all(table.keys() == {both, there, here} for table in tables)
-
-        await until(united, "all nodes have all tasks")
+        assert await lab.one_cluster() == after
+        await all_have_tasks(lab.hosts, {both, there, here})

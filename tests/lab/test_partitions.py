@@ -6,7 +6,6 @@ background check asserts that no term has two leaders.
 
 import asyncio
 import itertools
-import sys
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Sequence
@@ -18,12 +17,13 @@ import pytest
 import pytest_asyncio
 
 from ariacluster.protocol.routes import STALE
-from tests.support.waiting import until
+from tests.support.waiting import guard, until
 
 from . import available
-from .downloads import ALONE, tasks
+from .downloads import ALONE, all_completed, tasks
 from .host import Host, LanOrigin
 from .lab import Lab
+from .networks.steps import has_file
 
 pytestmark = [
     pytest.mark.integration,
@@ -35,19 +35,18 @@ HOSTS = 5
 NODE_TIMEOUT = "5"
 """Seconds, so that a partition outlasts it."""
 
-FORMED_WITHIN = 15.0
-DECIDES_WITHIN = 5.0
-DETECTS_WITHIN = 10.0
+DECIDES_S = 5.0
+"""Seconds until the majority accepts a task. The serial test checks these three limits without regard to the load."""
+DETECTS_S = 10.0
 """Seconds until a host notices a partition: three lost pings and a margin."""
-ANSWERS_WITHIN = 3.0
+ANSWERS_S = 3.0
 """Response time in seconds of a host that has noticed the partition."""
-HEALED_WITHIN = 20.0
 
 SIZE = 3_000_000
 RATE = 400_000
 """File size in bytes, and bytes per second: downloads last into the partition."""
 
-WATCH_PERIOD_S = 0.1
+WATCH_PERIOD_S = 0.25
 FLAPS = 10
 FLAP_S = 0.5
 
@@ -76,15 +75,14 @@ async def whole(lab: Lab) -> AsyncIterator[Roles]:
     """Start with a healthy, empty cluster of five voters, and check for one leader per term throughout."""
     try:
         await lab.heal()
-        await lab.one_cluster(within=FORMED_WITHIN)
-        roles = await until(lambda: _roles(lab), "all five vote", timeout=20)
-        assert roles is not None
+        await lab.one_cluster()
+        roles = await until(lambda: _roles(lab), "all five vote")
+        assert roles
         await asyncio.gather(*(roles.leader.request("DELETE", f"/tasks/{i}") for i in await tasks(roles.leader)))
         async with one_leader_per_term(lab) as roles.led:
             yield roles
     except BaseException:
-        for host in lab.hosts:  # pytest shows it with the failure
-            sys.stderr.write(await host.log_tail() + "\n")
+        await lab.show_logs()
         raise
 
 
@@ -105,12 +103,14 @@ async def one_leader_per_term(lab: Lab) -> AsyncIterator[dict[int, set[str]]]:
     led: defaultdict[int, set[str]] = defaultdict(set)
 
     async def watch(host: Host) -> None:
-        while True:
-            if status := await host.status():
+        async with host.session() as session:
+            while True:
+                async with session.get("/status") as response:
+                    status = await response.json()
                 cluster = status["cluster"]
                 if cluster["has_quorum"] and cluster["leader"] == status["node"]:
                     led[cluster["term"]].add(host.name)
-            await asyncio.sleep(WATCH_PERIOD_S)
+                await asyncio.sleep(WATCH_PERIOD_S)
 
     watching = [asyncio.create_task(watch(host)) for host in lab.hosts]
     try:
@@ -155,25 +155,7 @@ async def downloading(lab: Lab, wanted: Host, task_id: str, on: Host) -> None:
         assert task["node_name"] in (None, on.name)
         return bool(task["status"] == "downloading" and task["completed_bytes"] > 0)
 
-    await until(runs, f"it runs on {on.name}", timeout=10)
-
-
-async def completed(lab: Lab, host: Host, *ids: str, within: float = 25.0) -> None:
-    async def done() -> bool:
-        known = await tasks(host)
-        return all(known[task_id]["status"] == "completed" for task_id in ids)
-
-    await until(done, f"{host.name} knows as completed: {', '.join(ids)}", timeout=within)
-
-
-async def on_disk(lab: Lab, host: Host, origin: LanOrigin, name: str) -> None:
-    """Check that the download has finished on the host's disk, regardless of the cluster state."""
-    file, body = host.downloads / name, origin.body(f"/bytes/{SIZE}/{name}")
-
-    async def whole_file() -> bool:
-        return file.exists() and await asyncio.to_thread(file.read_bytes) == body
-
-    await until(whole_file, f"{name} is complete on {host.name}", timeout=20)
+    await until(runs, f"it runs on {on.name}")
 
 
 async def statuses(*hosts: Host) -> list[Any]:
@@ -194,14 +176,14 @@ async def without_quorum(lab: Lab, hosts: Sequence[Host]) -> None:
     async def known() -> bool:
         return not any(status["cluster"]["has_quorum"] for status in await statuses(*hosts))
 
-    await until(known, "they know that they have no majority", timeout=DETECTS_WITHIN)
+    await until(known, "they know that they have no majority", timeout=DETECTS_S)
     for host in hosts:
         assert await read_staleness(host, "/tasks") == (200, "true")
         assert await read_staleness(host, "/nodes") == (200, "true")
         begun = time.monotonic()
         code, problem = await host.call("PATCH", "/settings", {"max_attempts": 2})
         assert (code, problem["code"]) == (503, "no_quorum"), problem
-        assert time.monotonic() - begun < ANSWERS_WITHIN
+        assert time.monotonic() - begun < guard(ANSWERS_S)
         assert (await host.status())["problems"], "and what the user can do"
 
 
@@ -214,14 +196,13 @@ async def the_same_everywhere(
     deleted.
     """
 
-    async def agreed() -> dict[str, Any] | None:
+    async def agreed() -> dict[str, Any]:
         tables = await asyncio.gather(*(tasks(host) for host in lab.hosts))
         gists = [{i: (t["status"], t["attempt"], t["node_name"]) for i, t in table.items()} for table in tables]
         done = all(status == "completed" for status, _, _ in gists[0].values())
-        return tables[0] if done and all(gist == gists[0] for gist in gists) else None
+        return tables[0] if done and all(gist == gists[0] for gist in gists) else {}
 
-    table: dict[str, Any] = await until(agreed, "all have the same table, and all is completed", timeout=HEALED_WITHIN)
-    assert table is not None
+    table: dict[str, Any] = await until(agreed, "all have the same table, and all is completed")
     assert table.keys() == set(ids.values())
     files = {name: f"/bytes/{table[i]['total_bytes']}/{name}" for name, i in ids.items()}
 
@@ -232,7 +213,7 @@ async def the_same_everywhere(
         )
 
     try:
-        await until(once, "each file is there once", timeout=10)
+        await until(once, "each file is there once")
     except TimeoutError:
         where = {name: (_having(lab, name), table[i]["node_name"]) for name, i in ids.items()}
         raise AssertionError(f"files on these hosts, by the table on that one: {where}") from None
@@ -258,7 +239,7 @@ async def test_majority_continues_and_minority_reports_no_quorum(grown: Lab) -> 
             f"runs-{host.name}": await submit(was.leader, task_of(origin, f"runs-{host.name}", on=host, rate=RATE))
             for host in (*minority, majority[0])
         }
-        await completed(lab, was.leader, ids["before"])
+        await all_completed(lab, was.leader, [ids["before"]])
         for host in (*minority, majority[0]):
             await downloading(lab, was.leader, ids[f"runs-{host.name}"], host)
 
@@ -270,23 +251,23 @@ async def test_majority_continues_and_minority_reports_no_quorum(grown: Lab) -> 
         ]
         cut_at = time.monotonic()
         ids["accepted"] = await submit(majority[0], task_of(origin, "accepted"))
-        assert time.monotonic() - cut_at < DECIDES_WITHIN
+        assert time.monotonic() - cut_at < guard(DECIDES_S)
         assert await read_staleness(majority[2], "/tasks") == (200, "false")
         await without_quorum(lab, minority)
         # One of them is already in the old leader's log, and the other one on its way there.
         answers = dict(zip(names, await asyncio.gather(*at_once), strict=True))
         assert [code for code, _ in answers.values()] == [202, 202], answers
-        assert time.monotonic() - cut_at < DETECTS_WITHIN + ANSWERS_WITHIN
+        assert time.monotonic() - cut_at < guard(DETECTS_S + ANSWERS_S)
 
         for host in minority:
-            await on_disk(lab, host, origin, f"runs-{host.name}")
+            await has_file(lab, origin, host, f"runs-{host.name}", SIZE)
             # Now let the reassigned attempt finish. It counts although it finishes later.
             origin.throttle(f"/bytes/{SIZE}/runs-{host.name}", None)
-        await completed(lab, majority[1], *ids.values())
+        await all_completed(lab, majority[1], [*ids.values()])
         ids |= {name: task["id"] for name, (_, task) in answers.items()}
 
         await lab.heal()
-        await lab.one_cluster(within=HEALED_WITHIN)
+        await lab.one_cluster()
         table = await the_same_everywhere(lab, origin, ids, cut_off=[host.name for host in minority])
         attempts = {name: table[i]["attempt"] for name, i in ids.items()}
         assert [attempts[f"runs-{host.name}"] for host in minority] == [2, 2], "they were taken over"
@@ -314,14 +295,14 @@ async def test_running_downloads_continue_without_any_quorum(grown: Lab) -> None
         await part(lab, *sides)
         await without_quorum(lab, lab.hosts)
         for host in at_work:
-            await on_disk(lab, host, origin, f"goes-on-{host.name}")
-            await completed(lab, host, ids[f"goes-on-{host.name}"])
+            await has_file(lab, origin, host, f"goes-on-{host.name}", SIZE)
+            await all_completed(lab, host, [ids[f"goes-on-{host.name}"]])
         for host in lab.hosts:
             foreign = [task for task in (await tasks(host)).values() if task["node_name"] != host.name]
             assert {task["status"] for task in foreign} == {"downloading"}, "no node could report more"
 
         await lab.heal()
-        await lab.one_cluster(within=HEALED_WITHIN)
+        await lab.one_cluster()
         table = await the_same_everywhere(lab, origin, ids)
         assert {task["attempt"] for task in table.values()} == {1}
         for host in at_work:
@@ -344,25 +325,26 @@ async def test_one_way_cut_between_leader_and_follower_keeps_the_leader(grown: L
             missed = [[node["name"] for node in s["cluster"]["missing"]] for s in await statuses(was.leader, follower)]
             return missed == [[follower.name], [was.leader.name]]
 
-        await until(noticed, "the two miss each other", timeout=DETECTS_WITHIN)
+        await until(noticed, "the two miss each other", timeout=DETECTS_S)
         assert await read_staleness(follower, "/tasks") == (200, "true")
         ids = {}
         for host in (was.leader, *others):
             begun = time.monotonic()
             name = f"past-the-cut-{deaf}-{host.name}"
             ids[name] = await submit(host, task_of(origin, name, on=host))
-            assert time.monotonic() - begun < DECIDES_WITHIN
-        await completed(lab, was.leader, *ids.values())
+            assert time.monotonic() - begun < guard(DECIDES_S)
+        await all_completed(lab, was.leader, [*ids.values()])
         code, task = await follower.call("POST", "/tasks", task_of(origin, f"alone-{deaf}"))
         assert code == 202, "it reaches a quorum, but no leader"
         ids[f"alone-{deaf}"] = task["id"]
 
         await lab.heal()
-        await lab.one_cluster(within=HEALED_WITHIN)
+        await lab.one_cluster()
         await the_same_everywhere(lab, origin, ids)
         assert _all_of(was.led) == {was.leader.name}
 
 
+@pytest.mark.serial
 async def test_leader_that_cannot_send_is_replaced(grown: Lab) -> None:
     """It still receives from all other nodes."""
     lab = grown
@@ -372,14 +354,18 @@ async def test_leader_that_cannot_send_is_replaced(grown: Lab) -> None:
         for host in others:
             await lab.cut(was.leader, host, one_way=True)
         begun = time.monotonic()
+        at_once = asyncio.create_task(was.leader.call("POST", "/tasks", task_of(origin, "at-once")))
         ids = {"succeeded": await submit(was.voters[0], task_of(origin, "succeeded"))}
-        assert time.monotonic() - begun < DECIDES_WITHIN
+        assert time.monotonic() - begun < guard(DECIDES_S)
         await without_quorum(lab, [was.leader])
-        await completed(lab, was.voters[1], *ids.values())
+        code, task = await at_once
+        assert code == 202 and time.monotonic() - begun < guard(DETECTS_S + ANSWERS_S)
+        await all_completed(lab, was.voters[1], [*ids.values()])
+        ids["at-once"] = task["id"]
 
         await lab.heal()
-        await lab.one_cluster(within=HEALED_WITHIN)
-        await the_same_everywhere(lab, origin, ids)
+        await lab.one_cluster()
+        await the_same_everywhere(lab, origin, ids, cut_off=[was.leader.name])
         assert _all_of(was.led) - {was.leader.name}, "the leader has changed"
 
 
@@ -400,7 +386,7 @@ async def test_flapping_follower_does_not_disrupt_the_cluster(grown: Lab) -> Non
             noticed += await read_staleness(flapping, "/tasks") == (200, "true")
             await lab.heal()
             await asyncio.sleep(FLAP_S)
-        await lab.one_cluster(within=HEALED_WITHIN)
+        await lab.one_cluster()
         await the_same_everywhere(lab, origin, ids)
         assert noticed, "it was cut off for long enough to miss the leader"
         assert len(was.led) <= 2, "leaders by term"

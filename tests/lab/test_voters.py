@@ -7,29 +7,21 @@ import pytest
 from tests.support.waiting import until
 
 from . import available
+from .downloads import all_completed, submit
 from .host import Host
 from .lab import Lab
 
 pytestmark = [pytest.mark.integration, available.needed]
 
 
-async def voting(lab: Lab, count: int, *, within: float = 20.0) -> None:
-    async def so_many() -> bool:
-        return all(status and status["cluster"]["voters"] == count for status in (await lab.node_statuses()).values())
-
-    await until(so_many, f"{count} vote", timeout=within)
+async def voting(lab: Lab, count: int) -> None:
+    await lab.all_report(lambda cluster: cluster["voters"] == count, f"{count} vote")
 
 
 async def download(lab: Lab, host: Host, name: str) -> str:
     """Download a file and return the name of the node that did it."""
-    origin = await lab.origin()
-    task = await host.post("/tasks", {"url": origin.url(f"/bytes/1000/{name}"), "out": name})
-
-    async def node() -> str:
-        found = await host.get(f"/tasks/{task['id']}")
-        return str(found["node_name"]) if found["status"] == "completed" else ""
-
-    return await until(node, f"{name} is downloaded", timeout=20)
+    task_id = await submit(host, await lab.origin(), name, size=1000)
+    return str((await all_completed(lab, host, [task_id]))[task_id]["node_name"])
 
 
 async def has_only_vote(lab: Lab, host: Host) -> None:
@@ -37,7 +29,7 @@ async def has_only_vote(lab: Lab, host: Host) -> None:
         cluster = (await host.status() or {}).get("cluster", {})
         return bool(cluster.get("voters") == 1 and (cluster["leader"] or {}).get("name") == host.name)
 
-    await until(leads_alone, f"{host.name} has the only vote", timeout=20)
+    await until(leads_alone, f"{host.name} has the only vote")
 
 
 async def accepts_changes(host: Host) -> None:
@@ -69,7 +61,7 @@ async def test_nas_works_whatever_the_laptop_does() -> None:
         await accepts_changes(nas)
         assert await download(lab, nas, "while-asleep") == nas.name
         await wake_up(laptop)
-        await lab.one_cluster(within=15)
+        await lab.one_cluster()
         assert await download(lab, laptop, "from-the-laptop") == nas.name
 
         assert (await nas.stop(), await laptop.stop()) == (0, 0)
@@ -87,7 +79,7 @@ async def test_last_machine_keeps_working_when_the_others_leave_in_turn() -> Non
         await voting(lab, 3)
 
         await fall_asleep(desktop)
-        await until(lambda: has_one_voter(nas), "the silence of the desktop counts as sleep", timeout=20)
+        await until(lambda: has_one_voter(nas), "the silence of the desktop counts as sleep")
         assert await visitor.stop() == 0
         await has_only_vote(lab, nas)
         await accepts_changes(nas)
@@ -97,7 +89,7 @@ async def test_last_machine_keeps_working_when_the_others_leave_in_turn() -> Non
         await lab.alive()
         await voting(lab, 3)
         # Either of the two may be the last to have the vote, and can pass it on only to a node that it is connected to.
-        await until(lambda: has_connected(visitor, desktop), "the visitor is connected to the desktop", timeout=20)
+        await until(lambda: has_connected(visitor, desktop), "the visitor is connected to the desktop")
         assert list(await asyncio.gather(nas.stop(), visitor.stop())) == [0, 0]
         await has_only_vote(lab, desktop)
         await accepts_changes(desktop)
@@ -114,16 +106,16 @@ async def has_one_voter(host: Host) -> bool:
 
 
 async def test_two_machines_and_a_drained_third_survive_the_loss_of_any_one() -> None:
-    """The drained node votes, and downloads nothing."""
+    """They join the address of the first, which then dies. The drained node votes, and downloads nothing."""
     async with Lab(hosts=3) as lab:
         one, other, drained = lab.hosts
-        await asyncio.gather(
-            one.start("--node-timeout", "4"),
-            other.start("--node-timeout", "4"),
-            drained.start("--drained", "--node-timeout", "4"),
-        )
+        # A new leader may assign a task to the dead node, and must then wait for the node timeout.
+        flags = ("--no-mdns", "--node-timeout", "4")
+        await one.start(*flags)
+        await other.start(*flags, "--join", one.api)
+        await drained.start(*flags, "--join", one.api, "--drained")
         await lab.alive()
-        await lab.one_cluster(within=15)
+        await lab.one_cluster()
         await voting(lab, 3)
         for number in range(4):
             assert await download(lab, drained, f"file{number}") != drained.name
@@ -131,6 +123,8 @@ async def test_two_machines_and_a_drained_third_survive_the_loss_of_any_one() ->
         assert (shown["status"], shown["problem"], (await one.status())["problems"]) == ("draining", "", [])
         await one.kill()
         assert await download(lab, drained, "after") == other.name
+        assert (other.downloads / "after").read_bytes() == (await lab.origin()).body("/bytes/1000/after")
+        await lab.one_cluster(members=3)
         assert (await other.status())["cluster"]["voters"] == 3, "a crash doesn't change the voters"
         assert await drained.stop() == 0
         await has_only_vote(lab, other)

@@ -25,7 +25,7 @@ async def kill(cluster: Cluster, host: Host) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def stop(cluster: Cluster, host: Host) -> AsyncIterator[None]:
-    code = await host.stop(within=60)
+    code = await host.stop(timeout=60)
     assert code == 0, f"{host.name} has stopped with the exit code {code}"
     yield
     await cluster.start(host)
@@ -121,7 +121,7 @@ async def inject(cluster: Cluster, choice: random.Random, seconds: float) -> int
             left -= gap + duration
             await asyncio.sleep(gap)
             async with locks[host]:
-                await cluster.lab.alive([host], within=120)  # a kill must not hide that the node has crashed
+                await cluster.lab.alive([host], timeout=120)  # a kill must not hide that the node has crashed
                 cluster.log(f"FAULT {fault.__name__} {host.name} begins")
                 async with fault(cluster, host):
                     await asyncio.sleep(duration)

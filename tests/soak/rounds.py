@@ -94,7 +94,7 @@ class Run:
     async def _start(self) -> None:
         hosts = self._cluster.hosts
         await asyncio.gather(*map(self._cluster.start, hosts))
-        await self._cluster.lab.one_cluster(within=PATIENCE_S, members=len(hosts))
+        await self._cluster.lab.one_cluster(timeout=PATIENCE_S, members=len(hosts))
         status, _ = await hosts[1].call("GET", "/tasks", of=hosts[0])
         assert status == 401, "the cluster is not locked"
         await self._cluster.log_in()
@@ -159,8 +159,8 @@ class Run:
     async def _inspect(self) -> list[str]:
         """Judge the disks against the list of every node."""
         lab, hosts = self._cluster.lab, self._cluster.hosts
-        await lab.alive(hosts, within=PATIENCE_S)
-        await lab.one_cluster(within=PATIENCE_S)
+        await lab.alive(hosts, timeout=PATIENCE_S)
+        await lab.one_cluster(timeout=PATIENCE_S)
         async with asyncio.timeout(PATIENCE_S):
             lists = {host.name: await self._cluster.tasks(fresh=True, via=host) for host in hosts}
 

@@ -79,7 +79,7 @@ class _Computer:
     async def start(self, *flags: str) -> None:
         folders = "--data", str(self._disk / "data"), "--dir", str(self.downloads)
         await self.host.start(*folders, "--machine", KINDS[self.name], "--node-timeout", "12", *flags)
-        await self._lab.alive([self.host], within=120)
+        await self._lab.alive([self.host], timeout=120)
 
     async def run(self, arguments: Sequence[str], on_line: Callable[[str], None]) -> int | None:
         kills, lines = self._kills, asyncio.StreamReader(limit=1 << 24)

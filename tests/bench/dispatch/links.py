@@ -71,7 +71,7 @@ async def start_cluster(lab: Lab) -> None:
     """Start a node on each host, with an uplink of its own, and wait until all of them work."""
     await asyncio.gather(*(host.start("--tag", f"uplink={host.name}") for host in lab.hosts))
     await lab.alive(lab.hosts)
-    await lab.one_cluster(within=20)
+    await lab.one_cluster()
 
     async def all_vote() -> bool:
         statuses = (await lab.node_statuses()).values()

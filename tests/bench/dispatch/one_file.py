@@ -76,7 +76,7 @@ async def _download(lab: Lab, origin: LanOrigin, size: int, name: str, fault: Fa
     owner = on(lab, await first.get(f"/tasks/{task_id}"))
     if fault:
         await fault(next(host for host in lab.hosts if host is not owner))
-    await all_completed(lab, owner, [task_id], within=600)
+    await all_completed(lab, owner, [task_id], timeout=600)
     taken = time.perf_counter() - begun
 
     def is_right() -> bool:

@@ -30,7 +30,7 @@ async def spread(size: int, link: str) -> list[Line]:
         async def seconds(name: str, hosts: list[Host], **fields: Any) -> float:
             began = time.perf_counter()
             await submit(hosts[0], origin, name, size=size, node=hosts[0].name, options={}, **fields)
-            await arrived(lab, name, *hosts, within=900)
+            await arrived(lab, name, *hosts, timeout=900)
             return time.perf_counter() - began
 
         one, everywhere = await seconds("one", lab.hosts[:1]), await seconds("all", lab.hosts, copies="all")
@@ -61,7 +61,7 @@ async def download(lab: Lab, origin: LanOrigin, size: int) -> str:
     """Download the file `alone` to the first host, then limit all links to `LAN`. Return the id of the task."""
     first = lab.hosts[0]
     task_id = await submit(first, origin, "alone", size=size, node=first.name, options={})
-    await all_completed(lab, first, [task_id], within=300)
+    await all_completed(lab, first, [task_id], timeout=300)
     for host in lab.hosts:
         await host.shape(LAN)
     return task_id

@@ -1,12 +1,11 @@
 """The steps that the tests of this folder share."""
 
 import asyncio
-import sys
 from itertools import permutations
 from typing import Any
 
 from tests.lab.downloads import STAGING, submit
-from tests.lab.host import Host, LanOrigin, Ran
+from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
 from tests.lab.test_copies import arrived
 from tests.support.waiting import until
@@ -14,11 +13,6 @@ from tests.support.waiting import until
 SIZE = 300_000
 PORTS = (8000, 8001)
 """The ports of the API and of Raft."""
-
-
-async def cli(host: Host, *arguments: str) -> Ran:
-    """Run a command of the CLI, with lines that are too long to be wrapped."""
-    return await host.exec(sys.executable, "-m", "ariacluster", *arguments, env={"COLUMNS": "1000"})
 
 
 async def start(lab: Lab, host: Host, *flags: str) -> None:
@@ -70,7 +64,7 @@ async def reaches(lab: Lab, source: Host, target: Host, **fields: Any) -> None:
 
 async def has_file(lab: Lab, origin: LanOrigin, host: Host, name: str, size: int = SIZE) -> None:
     """Wait for the file of `submit`, and check its content."""
-    await arrived(lab, name, host, within=60)
+    await arrived(lab, name, host)
     is_right = await asyncio.to_thread(
         lambda: (host.downloads / name).read_bytes() == origin.body(f"/bytes/{size}/{name}")
     )

@@ -8,6 +8,7 @@ import pytest
 from tests.lab import available
 from tests.lab.host import Host
 from tests.lab.lab import Lab
+from tests.support.waiting import guard
 
 from .equipment import Internet, add_wifi, enable_firewall, make_container, pull_cable, shell
 
@@ -16,22 +17,22 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, available.networks_need
 OPEN, OTHER = 7000, 7001
 
 
-async def connect(source: Host, target: Host, address: str, port: int, within: float) -> None:
+async def connect(source: Host, target: Host, address: str, port: int, timeout: float) -> None:
     ipv6 = ":" in address
     with await target.socket(ipv6=ipv6) as listener, await source.socket(ipv6=ipv6) as client:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(("", port))
         listener.listen()
-        await asyncio.wait_for(asyncio.get_running_loop().sock_connect(client, (address, port)), within)
+        await asyncio.wait_for(asyncio.get_running_loop().sock_connect(client, (address, port)), timeout)
 
 
 async def reaches(source: Host, target: Host, address: str = "", port: int = OPEN) -> None:
-    await connect(source, target, address or target.address, port, within=20)
+    await connect(source, target, address or target.address, port, timeout=guard())
 
 
 async def is_blocked(source: Host, target: Host, address: str = "", port: int = OPEN) -> None:
     with pytest.raises(TimeoutError):
-        await connect(source, target, address or target.address, port, within=0.3)
+        await connect(source, target, address or target.address, port, timeout=0.3)
 
 
 @pytest.mark.parametrize("ipv6_only", [False, True])

@@ -17,7 +17,7 @@ from tests.lab.test_voters import accepts_changes, has_only_vote, voting
 from tests.support.waiting import until
 
 from .equipment import enable_firewall, make_container, shell
-from .steps import PORTS, SIZE, all_online, cli, has_file, node_shows, reaches, start, work_together
+from .steps import PORTS, SIZE, all_online, has_file, node_shows, reaches, start, work_together
 
 pytestmark = [pytest.mark.integration, available.networks_needed]
 
@@ -38,7 +38,7 @@ async def deliver_folder(lab: Lab, origin: LanOrigin, source: Host, target: Host
     await target.post("/groups", {"text": "\n".join(map(origin.url, paths)), "name": "folder", "defaults": defaults})
     for path in paths:
         name = f"folder/{Path(path).name}"
-        await arrived(lab, name, target, within=40)
+        await arrived(lab, name, target)
         assert (target.downloads / name).read_bytes() == origin.body(path)
         assert not origin.served_to[path][target.address]
 
@@ -66,7 +66,7 @@ async def all_name_missing_path(lab: Lab, one: Host, other: Host) -> None:
         sentences.add(problem)
         assert all(f"{end.name} ({end.address})" in problem for end in (one, other)), problem
         for command in ("status", "doctor"):
-            output = " ".join((await cli(host, command)).output.split())
+            output = " ".join((await host.cli(command)).output.split())
             assert output.count(UFW) == 1 and "cluster recover" not in output, output
     assert len(sentences) == 1
 
@@ -94,7 +94,7 @@ async def test_workstation_behind_firewall_delivers_its_files(ipv6_only: bool) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_locked", [False, True], ids=["open", "locked"])
-async def test_folders_handoffs_relays_and_reads_work_by_call_back(is_locked: bool, tmp_path: Path) -> None:
+async def test_folders_handoffs_relays_and_reads_work_by_call_back(is_locked: bool) -> None:
     async with Lab(hosts=2) as lab:
         nas, workstation = lab.hosts
         origin = await lab.origin()
@@ -103,9 +103,7 @@ async def test_folders_handoffs_relays_and_reads_work_by_call_back(is_locked: bo
         await start(lab, workstation, "--tag", f"uplink={workstation.name}", "--join", nas.address)
         await all_online(lab, nas, workstation)
         if is_locked:
-            (tmp_path / "password").write_text("correct horse battery\n")
-            locked = await cli(nas, "cluster", "lock", "--yes", "--password-file", str(tmp_path / "password"))
-            assert locked.code == 0, locked.output
+            await nas.lock()
 
         await deliver_folder(lab, origin, workstation, nas)
         await read_through(lab, origin, nas, workstation)
@@ -204,7 +202,7 @@ async def test_five_nodes_with_mixed_firewalls_survive_their_leader() -> None:
         await start(lab, first)
         for host in lab.hosts[1:]:
             await start(lab, host, "--join", first.address)
-        await voting(lab, voter_count(5), within=40)
+        await voting(lab, voter_count(5))
         await first.post(routes.CLUSTER_TRANSFER, {"node": closed.name})
         await node_shows(lab, first, closed, role="leader")
         await work_together(lab, origin, *lab.hosts)
@@ -223,8 +221,7 @@ async def test_five_nodes_with_mixed_firewalls_survive_their_leader() -> None:
 
 
 @pytest.mark.slow
-async def test_removed_node_follows_the_lock_of_a_member_behind_a_firewall(tmp_path: Path) -> None:
-    (tmp_path / "password").write_text("correct horse battery")
+async def test_removed_node_follows_the_lock_of_a_member_behind_a_firewall() -> None:
     async with Lab(hosts=3) as lab:
         desktop, nas, stranger = lab.hosts
         await enable_firewall(nas)
@@ -234,7 +231,7 @@ async def test_removed_node_follows_the_lock_of_a_member_behind_a_firewall(tmp_p
         await has_only_vote(lab, nas)
         await nas.call("DELETE", f"/nodes/{desktop.name}?force=true")
         assert len(await nas.get("/nodes")) == 1
-        await cli(nas, "cluster", "lock", "--yes", "--password-file", str(tmp_path / "password"))
+        await nas.lock()
 
         async def is_refused() -> bool:
             return (await stranger.call("GET", "/tasks", of=desktop))[0] == 401

@@ -15,10 +15,10 @@ from tests.lab.machine import SUBNET
 from tests.support.waiting import until
 
 from .equipment import Internet, enable_firewall, make_container, shell
+from .steps import start
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, available.networks_needed]
 
-WITHIN_S = 60.0
 UFW = "sudo ufw allow 8000,8001/tcp"
 UNFINISHED = {"url": "http://example.org/waits", "tags": {"no": "node"}}
 """A task that no node can take. It keeps its node from joining another cluster by itself."""
@@ -32,15 +32,6 @@ async def run(host: Host, arguments: str, code: int = 0) -> str:
 
 async def run_printed_join(host: Host, text: str) -> None:
     await run(host, re.findall(r"ariacluster (join [^`\s]+)", text)[-1] + " --yes")
-
-
-async def start(lab: Lab, host: Host, *flags: str) -> None:
-    async def has_leader() -> bool:
-        status = await host.status()
-        return bool(status and status["cluster"]["leader"])
-
-    await host.start(*flags)
-    await until(has_leader, f"{host.name} has a leader")
 
 
 async def problem_with(lab: Lab, host: Host, words: str, *, without: str = "cluster recover") -> str:
@@ -60,20 +51,20 @@ async def test_workstation_with_a_firewall_may_start_first_and_its_links_and_inv
         task = await submit(workstation, origin, "file", size=1000)
         await all_completed(lab, workstation, [task])
         await nas.start()
-        await lab.one_cluster(within=WITHIN_S)
+        await lab.one_cluster()
         await run(workstation, "join")
         for host in (nas, workstation):
             [link] = re.findall(r"http://\S+", await run(host, f"share {task}"))
             assert await shell(other, f"curl -sf --noproxy '*' --max-time 20 {link} | wc -c") == "1000"
         await other.start("--join", (await run(workstation, "cluster invite")).split()[-1])
-        await lab.one_cluster(within=WITHIN_S)
+        await lab.one_cluster()
 
 
 async def test_two_machines_with_firewalls_and_an_open_one_may_start_together() -> None:
     async with Lab(hosts=3, ula=False) as lab:
         await asyncio.gather(*map(enable_firewall, lab.hosts[:2]))
         await asyncio.gather(*(host.start() for host in lab.hosts))
-        await lab.one_cluster(within=WITHIN_S)
+        await lab.one_cluster()
 
 
 async def test_status_has_the_command_for_a_used_workstation_that_hears_no_mdns() -> None:
@@ -84,7 +75,7 @@ async def test_status_has_the_command_for_a_used_workstation_that_hears_no_mdns(
         await workstation.post("/tasks", UNFINISHED)
         await start(lab, nas)
         await run_printed_join(workstation, await problem_with(lab, nas, UFW))
-        await lab.one_cluster(within=WITHIN_S)
+        await lab.one_cluster()
 
 
 async def test_two_firewalls_are_named_and_opening_one_is_enough() -> None:
@@ -97,7 +88,7 @@ async def test_two_firewalls_are_named_and_opening_one_is_enough() -> None:
             for text in (problem, await run(host, "join", code=1)):
                 assert UFW in text and all(end.name in text for end in lab.hosts)
         await enable_firewall(lab.hosts[1], open_ports=[8000, 8001])
-        await lab.one_cluster(within=WITHIN_S)
+        await lab.one_cluster()
 
 
 async def test_join_fails_while_the_newcomer_has_no_path_to_the_leader() -> None:
@@ -134,7 +125,7 @@ async def test_printed_command_works_between_two_houses_with_the_same_addresses(
             await start(lab, other)
             text = await (run(nas, "cluster invite") if way == "invitation" else run(nas, f"join {address}", code=1))
             await run_printed_join(other, text)
-        await lab.one_cluster(within=WITHIN_S)
+        await lab.one_cluster()
 
 
 async def test_older_containers_with_the_same_address_join_a_new_nas() -> None:

@@ -1,19 +1,16 @@
 """Clusters across two houses, and VPNs that get in the way at home."""
 
-import asyncio
-
 import pytest
 
 from tests.lab import available
 from tests.lab.downloads import all_completed, submit, tasks
-from tests.lab.host import Host
 from tests.lab.lab import Lab
 from tests.lab.machine import SUBNET
-from tests.lab.test_away import get, start_laptop, status_of, until_private
+from tests.lab.test_away import get, start_laptop, until_private
 from tests.lab.test_voters import voting
 
 from .equipment import Internet
-from .steps import SIZE, all_online, cli, node_shows, reaches, start, work_together
+from .steps import SIZE, all_online, node_shows, reaches, start, work_together
 
 pytestmark = [pytest.mark.integration, available.networks_needed]
 
@@ -26,7 +23,7 @@ async def test_join_over_wireguard_connects_two_houses() -> None:
         for host in (nas, remote):
             await internet.join_vpn(host)
             await start(lab, host)
-        joined = await cli(remote, "join", internet.vpn_address(nas))
+        joined = await remote.cli("join", internet.vpn_address(nas))
         assert joined.code == 0, joined.output
         await work_together(lab, origin, nas, remote)
         await reaches(lab, nas, remote, network="vpn", address=internet.vpn_address(remote))
@@ -96,7 +93,7 @@ async def test_laptop_that_starts_away_works_without_vote_and_serves_no_stranger
         await start(lab, pi)
         await start_laptop(laptop)
         await all_online(lab, nas, pi, laptop)
-        await voting(lab, 3, within=40)
+        await voting(lab, 3)
 
         await laptop.stop()
         await internet.move(laptop, internet.elsewhere)
@@ -106,24 +103,15 @@ async def test_laptop_that_starts_away_works_without_vote_and_serves_no_stranger
         ids = [await submit(nas, origin, f"any{number}", size=SIZE, rate=SIZE) for number in range(6)]
         completed = await all_completed(lab, nas, ids)
         assert laptop.name not in {completed[task_id]["node_name"] for task_id in ids}
-        watched = await cli(laptop, "add", "--watch", origin.url(f"/bytes/{SIZE}/watched"))
+        watched = await laptop.cli("add", "--watch", origin.url(f"/bytes/{SIZE}/watched"))
         assert watched.code == 0, watched.output
 
-        assert await status_at(stranger, internet.vpn_address(nas)) == 200
-        assert await status_at(stranger, internet.vpn_address(laptop)) == 403
-        assert await status_at(stranger, laptop.address) == 403
+        assert await get(stranger, internet.vpn_address(nas), "/tasks") == 200
+        assert await get(stranger, internet.vpn_address(laptop), "/tasks") == 403
+        assert await get(stranger, laptop.address, "/tasks") == 403
         assert (await nas.get(f"/nodes/{laptop.name}"))["role"] == "learner"
 
         await internet.move(laptop, internet.home)
         await until_private(lab, laptop, private=False)
         await node_shows(lab, nas, laptop, away=False)
-        await voting(lab, 3, within=60)
-
-
-async def status_at(client: Host, address: str) -> int:
-    """Return the HTTP status with which the node at this address answers a request for its downloads."""
-    loop = asyncio.get_running_loop()
-    with await client.socket() as connection:
-        await loop.sock_connect(connection, (address, 8000))
-        await loop.sock_sendall(connection, f"GET /tasks HTTP/1.1\r\nHost: {address}\r\n\r\n".encode())
-        return await status_of(connection)
+        await voting(lab, 3)

@@ -20,7 +20,7 @@ async def check_home_and_cafe(
     await connect(laptop)
     await start(lab, nas)
     await start_laptop()
-    await lab.alive([laptop], within=150)
+    await lab.alive([laptop], timeout=150)
     await all_online(lab, nas, laptop)
     await until_private(lab, laptop, private=False)
     assert await get(router, laptop, "/tasks") == 200

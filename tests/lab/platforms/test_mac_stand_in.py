@@ -14,7 +14,7 @@ from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
 from tests.lab.networks.steps import all_online, start
 from tests.lab.platforms.laptops import check_home_and_cafe
-from tests.lab.platforms.test_windows import add_folder, put_folder
+from tests.lab.platforms.test_windows import add_folder
 from tests.lab.test_handoff import ALLOWED, PART, RATE, SIZE
 from tests.support import aria2_programs
 from tests.support.folders import files_in
@@ -53,7 +53,7 @@ async def test_names_that_differ_only_in_case_both_arrive(tmp_path: Path, downlo
     files = {"README": b"upper", "readme": b"lower", "CD/1": b"first", "cd/1": b"second"}
     async with home(tmp_path) as (lab, origin, nas, mac):
         node = mac if downloader == "mac" else nas
-        await add_folder(lab, nas, put_folder(origin, "pub", files), node=node.name, copies="all")
+        await add_folder(lab, nas, origin.put_folder("/pub/", files), node=node.name, copies="all")
         assert files_in(nas.downloads / "pub") == files
         arrived = await asyncio.to_thread(files_in, tmp_path / "exfat/pub")
         assert sorted(arrived.values()) == sorted(files.values())

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 
 import pytest
 from playwright.async_api import expect
@@ -17,7 +17,7 @@ from tests.lab.downloads import all_completed, downloading, on, submit
 from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
 from tests.lab.networks.equipment import enable_firewall
-from tests.lab.networks.steps import all_online, cli, has_file, node_shows, start, work_together
+from tests.lab.networks.steps import all_online, has_file, node_shows, start, work_together
 from tests.lab.networks.test_firewalls import deliver_folder, read_through
 from tests.lab.platforms import short_log
 from tests.lab.platforms.forwarding import port_of, servers_on
@@ -53,30 +53,16 @@ async def home(*flags: str) -> AsyncIterator[tuple[Lab, LanOrigin, Host, Windows
         windows, origin = await Windows.install(desktop), await lab.origin()
         await start(lab, nas, *flags)
         await windows.start(*flags)
-        await lab.alive(within=START_S)
+        await lab.alive(timeout=START_S)
         await all_online(lab, nas, desktop)
         yield lab, origin, nas, windows
         assert "Traceback" not in await desktop.log_text()
 
 
-def put_folder(origin: LanOrigin, name: str, files: dict[str, bytes]) -> str:
-    """Serve the files with an index page, and return its URL. A path may lead into one subfolder."""
-    pages: dict[str, set[str]] = {"": set()}
-    for path, content in files.items():
-        origin.put(f"/{name}/{path}", content)
-        folder, slash, file = path.rpartition("/")
-        pages.setdefault(folder + slash, set()).add(file)
-        pages[""].add(folder + slash or file)
-    for folder, entries in pages.items():
-        links = "".join(f'<a href="./{quote(entry)}">x</a>' for entry in sorted(entries))
-        origin.put(f"/{name}/{folder}", f"<title>Index of /{name}/{folder}</title>{links}".encode(), "text/html")
-    return origin.url(f"/{name}/")
-
-
 async def add_folder(lab: Lab, host: Host, url: str, **fields: Any) -> str:
     """Add a folder or a model, and return its id once it is completed."""
     task_id: str = (await host.post(routes.GROUPS, {"url": url, "defaults": fields}))["task"]["id"]
-    await all_completed(lab, host, [task_id], within=90)
+    await all_completed(lab, host, [task_id], timeout=90)
     return task_id
 
 
@@ -86,7 +72,7 @@ async def test_windows_node_joins_copies_both_ways_and_resumes_after_a_kill() ->
         await work_together(lab, origin, nas, desktop)
 
         files = {"Größe 日本.bin": BINARY, "sub/empty": b""}
-        url = put_folder(origin, "pub", files)
+        url = origin.put_folder("/pub/", files)
         added = await windows.cli("add", "-w", "-r", url, "--node", desktop.name, "--copies", "all")
         assert added.code == 0, added.output
         assert files_in(desktop.downloads / "pub") == files_in(nas.downloads / "pub") == files
@@ -104,27 +90,25 @@ async def test_windows_node_joins_copies_both_ways_and_resumes_after_a_kill() ->
         origin.throttle(path, None)
         origin.served[path] = 0
         await windows.start()
-        await lab.alive(within=START_S)
+        await lab.alive(timeout=START_S)
         await has_file(lab, origin, desktop, "large", SIZE)
         assert origin.served[path] < SIZE, "the download has started again from zero"
 
 
 @pytest.mark.slow
-async def test_windows_node_joins_a_locked_cluster_installs_a_snapshot_votes_and_leads(tmp_path: Path) -> None:
-    (tmp_path / "password").write_text("correct horse battery")
+async def test_windows_node_joins_a_locked_cluster_installs_a_snapshot_votes_and_leads() -> None:
     async with Lab(hosts=3) as lab:
         nas, server, desktop = lab.hosts
         windows, origin = await Windows.install(desktop), await lab.origin()
         for host in (nas, server):
             await host.start(module=short_log.__name__)
             await all_online(lab, nas, host)
-        locked = await cli(nas, "cluster", "lock", "--yes", "--password-file", str(tmp_path / "password"))
-        assert locked.code == 0, locked.output
+        await nas.lock()
         early = [await submit(nas, origin, f"early{number}", paused=True) for number in range(100)]
 
-        invitation = shlex.split((await cli(nas, "cluster", "invite")).output.splitlines()[-1])[2:]
+        invitation = shlex.split((await nas.cli("cluster", "invite")).output.splitlines()[-1])[2:]
         await windows.start("--join", *invitation, module=short_log.__name__)
-        await lab.alive(within=START_S)
+        await lab.alive(timeout=START_S)
         await all_online(lab, *lab.hosts)
         await logs(lab, desktop, "log replaced by snapshot")
         await node_shows(lab, nas, desktop, role="voter")
@@ -145,7 +129,7 @@ async def test_windows_node_joins_a_locked_cluster_installs_a_snapshot_votes_and
         await logs(lab, server, "snapshot restored")
         await windows.kill_node()
         await windows.start()
-        await lab.alive(within=START_S)
+        await lab.alive(timeout=START_S)
         await all_online(lab, *lab.hosts)
         assert len(await desktop.get(routes.TASKS)) == 2
         assert "Traceback" not in await desktop.log_text()
@@ -166,7 +150,7 @@ async def test_windows_node_downloads_over_https_and_bittorrent_and_serves_the_w
         desktop = windows.host
         await windows.kill_node()
         await windows.start("--allow-local", "--ui", "--ca-certificate", f"Z:{certificate}")
-        await lab.alive(within=START_S)
+        await lab.alive(timeout=START_S)
         links = (trusted.url("/bytes/3000000/secure.bin"), seeded.url, untrusted.url("/bytes/1000/forged.bin"))
         seeder = f"127.0.0.1:{seeded.tracker.announces[0].port}"
         async with servers_on(desktop, seeder, *(urlsplit(link).netloc for link in links)):
@@ -174,7 +158,7 @@ async def test_windows_node_downloads_over_https_and_bittorrent_and_serves_the_w
             secure, torrent, forged = [
                 (await desktop.post(routes.TASKS, {"url": url, **fields}))["id"] for url in links
             ]
-            await all_completed(lab, desktop, [secure, torrent], within=90)
+            await all_completed(lab, desktop, [secure, torrent], timeout=90)
             assert "certificate" in (await desktop.get(f"/tasks/{forged}"))["error_message"]
         assert (nas.downloads / "secure.bin").read_bytes() == trusted.body(links[0])
         assert files_in(nas.downloads / album.name) == files_in(album)
@@ -222,13 +206,15 @@ async def test_names_that_windows_cannot_have_arrive_inside_the_download_folder(
         desktop = windows.host
         for source, target in ((nas, desktop), (desktop, nas)):
             folder = f"from-{source.name}"
-            await add_folder(lab, nas, put_folder(origin, folder, files), node=source.name, deliver_to=target.name)
+            await add_folder(
+                lab, nas, origin.put_folder(f"/{folder}/", files), node=source.name, deliver_to=target.name
+            )
             assert sorted(files_in(target.downloads / folder).values()) == sorted(files.values())
 
         hostile = ["..\\..\\escaped", "D:\\escaped", "\\\\host1\\share\\escaped", "con", "file.txt:stream"]
         urls = [origin.url(f"/bytes/{100 + number}/x", disposition=name) for number, name in enumerate(hostile)]
         ids = [(await nas.post(routes.TASKS, {"url": url, "node": desktop.name}))["id"] for url in urls]
-        await all_completed(lab, nas, ids, within=90)
+        await all_completed(lab, nas, ids, timeout=90)
 
         arrived = files_in(desktop.downloads)
         assert {origin.body(url) for url in urls} <= set(arrived.values())
@@ -246,7 +232,7 @@ async def test_half_done_download_moves_to_and_from_windows_with_its_bytes() -> 
             [target] = others(lab, source)
             await nas.post(f"/tasks/{task_id}/move", {"node": target.name})
         # The rate stays low. At full speed, the source would fill its buffers before it stops, and drop those bytes.
-        await all_completed(lab, nas, [task_id], within=90)
+        await all_completed(lab, nas, [task_id], timeout=90)
         assert (target.downloads / "a/b/moved").read_bytes() == origin.body(path)
         assert origin.served_to[path].keys() == {nas.address, windows.host.address}
         assert origin.served[path] < SIZE + SIZE // 4
@@ -270,7 +256,7 @@ async def test_firewall_on_one_side_is_passed_by_calling_back(closed: str) -> No
         await enable_firewall(hidden)
         await start(lab, nas)
         await windows.start()
-        await lab.alive(within=START_S)
+        await lab.alive(timeout=START_S)
         await work_together(lab, origin, nas, desktop)
         await read_through(lab, origin, reachable, hidden)
         await deliver_folder(lab, origin, hidden, reachable)

@@ -5,12 +5,11 @@ Wine's server creates all sockets, so each machine needs its own. The host's fol
 
 import asyncio
 import json
-import os
-import sys
 from collections.abc import Mapping
 from typing import Self
 
 from tests.lab.host import Host, Ran
+from tests.lab.platforms import windows_node
 from tests.support import wine
 
 
@@ -35,7 +34,7 @@ class Windows:
 
     async def start(self, *flags: str, module: str = "ariacluster_node.main") -> None:
         """Start the node without waiting for its API."""
-        await self.host.start(*flags, module=__name__, env={**self._environment, "TEST_MODULE": module})
+        await self.host.start(*flags, module=windows_node.__name__, env={**self._environment, "TEST_MODULE": module})
 
     async def python(self, *arguments: str) -> Ran:
         return await self.host.exec(wine.PYTHON, *arguments, env=self._environment)
@@ -53,9 +52,3 @@ class Windows:
         killed = await self.python("-c", f"import psutil; psutil.Process({pid}).kill()")
         assert killed.code == 0, killed.output
         await self.host.ended()
-
-
-if __name__ == "__main__":
-    # The lab starts this module in place of the node, in the host's folder, and with paths of Linux.
-    flags = [flag.replace(f"{os.getcwd()}/", "D:\\") for flag in sys.argv[1:]]
-    os.execv(wine.PYTHON, [wine.PYTHON, "-m", os.environ["TEST_MODULE"], "--no-dht", *flags])
