@@ -20,7 +20,7 @@ _LOAD_ON_WINDOWS = 3.0
 """Windows has no load average, and under Wine it shares the machine with other tests."""
 
 _CORES = os.cpu_count() or 1
-_SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.001, 0.1
+_SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.001, 0.25
 
 
 @dataclass
