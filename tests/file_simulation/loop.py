@@ -2,11 +2,12 @@
 
 import asyncio
 import errno
+import itertools
 import random
 import secrets
 from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -66,6 +67,21 @@ class Process:
 PROCESS: ContextVar[Process | None] = ContextVar("process", default=None)
 
 
+def numbered_hash(self: Any) -> int:
+    """Hash an object by a number that its loop gives it. The default is its address, so the order of a set would vary."""
+    if not hasattr(self, "_number"):
+        self._number = next(cast(VirtualLoop, getattr(self, "_loop", None) or asyncio.get_running_loop()).numbers)
+    return self._number  # type: ignore[no-any-return]
+
+
+class _Future(asyncio.Future[Any]):
+    __hash__ = numbered_hash
+
+
+class _Task(asyncio.Task[Any]):
+    __hash__ = numbered_hash
+
+
 class VirtualLoop(asyncio.BaseEventLoop):
     """Jumps to its next timer. Work for a thread runs at once after a random delay, so that its order varies with the seed."""
 
@@ -75,6 +91,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.now = 0.0
         self._turns = 0
         self._selector = self
+        self.numbers = itertools.count()
+        self.set_task_factory(lambda loop, coro, **options: _Task(coro, loop=loop, **options))
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return _Future(loop=self)
 
     def time(self) -> float:
         return self.now

@@ -164,7 +164,7 @@ class Round(Timeline):
             self.fail(f"a job has ended without its files: {report.task} in {folder.name}")
 
     def _simulate(self, patch: pytest.MonkeyPatch) -> None:
-        self._simulate_time(patch)
+        self._make_repeatable(patch)
         patch.setattr(secrets, "_sysrand", random.Random(self._rng.random()))
         patch.setattr(download_folder, "_is_other_disk", lambda _above, folder: folder.name == USB)
         for name, module in list(sys.modules.items()):

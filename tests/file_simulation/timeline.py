@@ -1,6 +1,7 @@
 """The record of one round on a virtual loop: its events, the nodes' logs, and the first promise that was broken."""
 
 import asyncio
+import itertools
 import time
 import traceback
 from collections.abc import Iterator, Mapping
@@ -10,7 +11,16 @@ from typing import Any
 import pytest
 import structlog
 
-from .loop import EPOCH_S, PROCESS, VirtualLoop
+from ariacluster_node.events.subscriptions import Subscription
+from ariacluster_node.storage.finished_downloads import SYNC_POOL
+from ariacluster_node.worker import group_origin
+from ariacluster_node.worker.status_reporting import LeaderStream
+from tests.support.fakes.peer_client import FakeReportStream
+
+from .loop import EPOCH_S, PROCESS, VirtualLoop, numbered_hash
+
+_KEPT_IN_SETS = (asyncio.Timeout, Subscription, LeaderStream, FakeReportStream)
+"""Nodes go through sets of these objects, as they do with tasks and futures."""
 
 
 class Broken(AssertionError):
@@ -35,11 +45,17 @@ class Timeline:
         if not self._broken.done():
             self._broken.set_result(promise)
 
-    def _simulate_time(self, patch: pytest.MonkeyPatch) -> None:
+    def _make_repeatable(self, patch: pytest.MonkeyPatch) -> None:
+        """Replace the clocks, and whatever else depends on this process or on its earlier rounds."""
         loop = self._loop
         patch.setattr(time, "time", lambda: EPOCH_S + loop.now)
         patch.setattr(time, "time_ns", lambda: EPOCH_S * 10**9 + int(loop.now * 1e9))
-        patch.setattr(time, "monotonic", loop.time)
+        for clock in ("monotonic", "perf_counter", "thread_time"):
+            patch.setattr(time, clock, loop.time)
+        for kind in _KEPT_IN_SETS:
+            patch.setattr(kind, "__hash__", numbered_hash)
+        patch.setattr(group_origin, "_FILE_NUMBERS", itertools.count())
+        patch.setattr(SYNC_POOL, "map", map)  # Its threads would be real ones.
 
     @contextmanager
     def _logs(self) -> Iterator[None]:

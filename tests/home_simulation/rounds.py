@@ -330,7 +330,7 @@ class Round(Timeline):
             self.checks.every_second()
 
     def _simulate(self, patch: pytest.MonkeyPatch) -> None:
-        self._simulate_time(patch)
+        self._make_repeatable(patch)
         entropy = random.Random(self._rng.random()).randbytes
         self.origin.simulate(patch, random.Random(self.seed))
         patch.setattr(os, "urandom", entropy)

@@ -5,12 +5,16 @@ import contextlib
 import shutil
 import tempfile
 import weakref
+import zlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from functools import cache
+from functools import cache, partialmethod
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import msgspec
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509 import CertificateBuilder
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
@@ -21,7 +25,7 @@ from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.peers.address_check import PeerAddresses
-from ariacluster_node.peers.mutual_tls import PeerTls, create_identity
+from ariacluster_node.peers.mutual_tls import Identity, PeerTls, create_identity
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import COMMAND_VERSION, Command, Register, Submit
@@ -47,10 +51,18 @@ WELCOME = Membership(cluster_id="c" * 16, cluster_name="default", key="00" * 32,
 SPEC = TaskSpec(urls=("http://origin/file.bin",))
 ROOM = 10**12
 
-identity_of = cache(create_identity)
-"""Returns the same identity for a node id in all tests."""
-
 _deletions: list[Callable[[], object]] = []
+
+
+@cache
+def identity_of(node_id: str) -> Identity:
+    """Return the same identity for a node id in every process. Even the length of a signature changes a simulation."""
+    key = ec.derive_private_key(1 + zlib.crc32(node_id.encode()), ec.SECP256R1())
+    with (
+        mock.patch.object(ec, "generate_private_key", return_value=key),
+        mock.patch.object(CertificateBuilder, "sign", partialmethod(CertificateBuilder.sign, ecdsa_deterministic=True)),
+    ):
+        return create_identity(node_id)
 
 
 class RecordingDataFolder(DataFolder):
