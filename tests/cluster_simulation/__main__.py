@@ -3,28 +3,28 @@
 import argparse
 import sys
 import time
+import traceback
 from collections import Counter
+
+from tests.support.seeds import add_seed_arguments, chosen_seeds
 
 from .cells import markdown, play, table
 from .faults import FAULTS
-from .rounds import Round
+from .rounds import DOWNLOADS, FAULTS_EVERY_S, Round
 from .states import STATES
 from .world import STORMY, Broken
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.cluster_simulation", description=__doc__)
-    parser.add_argument("--seed", type=int, default=1, help="seed of the first round, or of the cell")
-    parser.add_argument("--rounds", type=int, default=1)
-    parser.add_argument("--downloads", type=int, default=40, help="downloads per round")
-    parser.add_argument(
-        "--faults-every", type=float, default=2.0, metavar="SECONDS", help="average interval between faults"
-    )
+    parser = argparse.ArgumentParser(prog="scripts/sim cluster", description=__doc__)
+    add_seed_arguments(parser)
+    parser.add_argument("--downloads", type=int, default=DOWNLOADS, help="downloads per round")
+    parser.add_argument("--faults-every", type=float, default=FAULTS_EVERY_S, help="average seconds between faults")
     parser.add_argument("--task", help="show only this task's events")
     parser.add_argument("--table", action="store_true", help="print the table for README.md")
     parser.add_argument("--cell", nargs=2, metavar=("STATE", "FAULT"), help="run one cell")
     parser.add_argument("--stormy", action="store_true", help="add random faults to the cell")
-    parser.add_argument("-v", "--verbose", action="store_true", help="also show the events of successful rounds")
+    parser.add_argument("-v", "--verbose", action="store_true", help="show all events of each round")
     args = parser.parse_args()
     if args.table:
         _show(markdown(table()))
@@ -49,20 +49,21 @@ def _cell(args: argparse.Namespace) -> int:
 
 
 def _rounds(args: argparse.Namespace) -> int:
-    began, broken, ends = time.monotonic(), 0, Counter[str]()
-    for seed in range(args.seed, args.seed + args.rounds):
+    began, played, broken, ends = time.monotonic(), 0, 0, Counter[str]()
+    for seed in chosen_seeds(args):
+        played += 1
         round = Round(seed, args.downloads, faults_every=args.faults_every)
         try:
             round.play()
-        except AssertionError as error:
+        except Exception:
             broken += 1
-            _show(error if isinstance(error, Broken) else f"seed {seed}: {error}\n{round.fleet.event_log(args.task)}")
-        else:
-            if args.verbose:
-                _show(round.fleet.event_log(args.task, last=sys.maxsize))
+            _show(traceback.format_exc())
+        if args.verbose:
+            _show(round.fleet.event_log(args.task, last=sys.maxsize))
         ends.update(row.state.value for row in round.fleet.truth.tasks.values())
         ends.update(faults=round.struck)
-    _show(f"{args.rounds} rounds, {broken} broken, {time.monotonic() - began:.0f} s: {dict(ends)}")
+    seconds = time.monotonic() - began
+    _show(f"cluster: {played} rounds from seed {args.seed}, {broken} broken, {seconds:.0f} s: {dict(ends)}")
     return 1 if broken else 0
 
 

@@ -19,6 +19,7 @@ from ariacluster_node.state.commands import (
     Undrain,
     Unregister,
 )
+from tests.support.seeds import repeated_by
 
 from .checks import Asked, judge
 from .faults import fill
@@ -27,7 +28,9 @@ from .world import MIN_FREE, STORMY, TICK_MS, FaultRates, Fleet
 
 NODES = "abcde"
 
-FAULTS_EVERY_S = 2.0
+DOWNLOADS = 40
+
+FAULTS_EVERY_S = 1.0
 """The average interval while downloads are unfinished."""
 
 SETTLES_S = 3_600.0
@@ -71,6 +74,11 @@ class Round:
         self.struck = 0
 
     def play(self) -> Fleet:
+        options = "--seed", self.fleet.seed, "--downloads", self._downloads, "--faults-every", self._every
+        with repeated_by("cluster", *options):
+            return self._play()
+
+    def _play(self) -> Fleet:
         fleet = self.fleet
         ids = [f"{number:016x}" for number in range(1, self._downloads + 1)]
         waiting = list(reversed(ids))

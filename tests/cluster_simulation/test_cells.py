@@ -4,6 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.seeds import repeated_by
+
 from .cells import cells_of, markdown, play
 from .faults import FAULTS, Fault
 from .states import STATES, State
@@ -12,7 +14,7 @@ from .world import STORMY
 README = Path(__file__).with_name("README.md")
 
 STORMS = (11, 12)
-"""Seeds. `python -m tests.cluster_simulation --cell STATE FAULT --stormy --seed N` runs others."""
+"""Seeds. `scripts/sim cluster --cell STATE FAULT --stormy --seed N` runs others."""
 
 KEEPS_ITS_BYTES = {
     ("downloading", "its node drained"),
@@ -38,7 +40,8 @@ KEEPS_ITS_BYTES = {
 @pytest.mark.parametrize("state", STATES, ids=lambda state: state.name)
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
 def test_cell(state: State, fault: Fault) -> None:
-    ended = play(state, fault)
+    with repeated_by("cluster", "--cell", state.name, fault.name):
+        ended = play(state, fault)
     assert ended == cells_of(README.read_text(encoding="utf-8"))[state.name, fault.name]
     assert ended == "done" or (state.name, fault.name) not in KEEPS_ITS_BYTES
 
@@ -48,11 +51,12 @@ def test_cell(state: State, fault: Fault) -> None:
 @pytest.mark.parametrize("state", STATES, ids=lambda state: state.name)
 def test_every_cell_of_a_state_passes_with_random_faults(state: State, seed: int) -> None:
     for fault in FAULTS:
-        play(state, fault, seed, fault_rates=STORMY)
+        with repeated_by("cluster", "--cell", state.name, fault.name, "--stormy", "--seed", seed):
+            play(state, fault, seed, fault_rates=STORMY)
 
 
 def test_readme_has_the_whole_table() -> None:
-    """`python -m tests.cluster_simulation --table` prints it, and `test_cell` checks each cell."""
+    """`scripts/sim cluster --table` prints it, and `test_cell` checks each cell."""
     text = README.read_text(encoding="utf-8")
     cells = cells_of(text)
     assert cells.keys() == {(state.name, fault.name) for state in STATES for fault in FAULTS} >= KEEPS_ITS_BYTES

@@ -9,18 +9,14 @@ import pytest
 
 from ariacluster.domain.task import TaskState
 from ariacluster_node.state.retry import CANNOT_RESUME
+from tests.support.seeds import FIXED_SEEDS
 
-from .rounds import Round
-
-BLOCKS = 6
-ROUNDS = 6
-"""Rounds per block, about five seconds in total."""
+from .rounds import DOWNLOADS, Round
 
 
-@pytest.mark.parametrize("block", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, BLOCKS))])
-def test_random_rounds_keep_the_invariants(block: int) -> None:
-    for seed in range(1 + block * ROUNDS, 1 + (block + 1) * ROUNDS):
-        Round(seed, 40, faults_every=1.0).play()
+@pytest.mark.parametrize("seed", FIXED_SEEDS)
+def test_round_keeps_the_invariants(seed: int) -> None:
+    Round(seed, DOWNLOADS).play()
 
 
 def test_without_faults_everything_is_fetched_once() -> None:

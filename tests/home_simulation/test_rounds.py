@@ -1,40 +1,29 @@
 """Random rounds keep all promises, and break one as soon as a safeguard is taken out."""
 
-import re
-
 import pytest
 
-from tests.file_simulation.timeline import Broken
-from tests.support.seeds import seeds
+from tests.simulations.command_line import expect_broken_promise, play
+from tests.support.seeds import FIXED_SEEDS
 
 from .mutations import MUTATIONS
-from .rounds import Round
 
-MUTATED_SEEDS = range(1, 31)
+MUTATED_ROUNDS = 30
 """About every second seed notices the least obvious mutation, and the test ends with the first one."""
 
 
-@pytest.mark.parametrize("seed", seeds(20))
+@pytest.mark.parametrize("seed", FIXED_SEEDS)
 def test_round_keeps_all_promises(seed: int) -> None:
-    Round(seed).play()
+    play("homes", seed)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("script", [mutation.script for mutation in MUTATIONS.values() if "outlast" in mutation.script])
 def test_lasting_change_of_paths_keeps_all_promises(script: str) -> None:
     """Few random rounds keep a path missing for long."""
-    Round(1, script=script.split()).play()
+    play("homes", 1, script=script)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTATIONS)
-def test_missing_safeguard_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    mutation = MUTATIONS[name]
-    mutation.apply(monkeypatch)
-    for seed in MUTATED_SEEDS:
-        try:
-            Round(seed, script=mutation.script.split()).play()
-        except Broken as error:
-            if re.search(mutation.promise, str(error)):
-                return
-    pytest.fail(f"No round has broken the promise {mutation.promise!r}.")
+def test_missing_safeguard_is_noticed(name: str) -> None:
+    expect_broken_promise("homes", name, MUTATED_ROUNDS)

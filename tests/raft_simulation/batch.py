@@ -1,4 +1,4 @@
-"""`scripts/sim`: run schedules on all cores. Exits with 1 on a violation."""
+"""`scripts/sim raft`: run schedules on all cores. Exits with 1 on a violation."""
 
 import argparse
 import multiprocessing
@@ -7,6 +7,8 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
+
+from tests.support.seeds import add_seed_arguments, chosen_seeds, repeated_by
 
 from . import schedule
 from .mutations import MUTATIONS
@@ -19,12 +21,6 @@ SHOWN = 20
 
 def main() -> int:
     options = _options()
-    if os.environ.get("PYTHONHASHSEED") != "0":  # the iteration order of sets depends on it
-        os.execve(
-            sys.executable,
-            [sys.executable, "-m", "tests.raft_simulation", *sys.argv[1:]],
-            {**os.environ, "PYTHONHASHSEED": "0"},
-        )
     if options.verbose:
         _prepare(options.mutate)
         result = schedule.run(
@@ -38,10 +34,9 @@ def main() -> int:
 
 
 def _options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="scripts/sim", description="Schedules of faults on a virtual cluster.")
-    parser.add_argument("schedules", nargs="?", type=int, default=500, help="number of schedules (default 500)")
+    parser = argparse.ArgumentParser(prog="scripts/sim raft", description="Schedules of faults on a virtual cluster.")
+    add_seed_arguments(parser, rounds=500)
     parser.add_argument("--profile", choices=sorted(PROFILES), help="only this kind of schedule (default: all in turn)")
-    parser.add_argument("--seed", type=int, default=1, help="first seed (default 1)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="processes (default: one per core)")
     parser.add_argument("--mutate", choices=sorted(MUTATIONS), help="remove this safeguard")
     parser.add_argument("--first", action="store_true", help="stop at the first violation")
@@ -68,13 +63,14 @@ def _profile_of(seed: int) -> str:
 
 
 def _run(job: tuple[int, str]) -> Result:
-    return schedule.run(*job)
+    seed, profile = job
+    with repeated_by("raft", "--profile", profile, "--seed", seed):
+        return schedule.run(seed, profile)
 
 
 def _results(options: argparse.Namespace) -> Iterator[Result]:
-    seeds = range(options.seed, options.seed + options.schedules)
-    jobs = [(seed, options.profile or _profile_of(seed)) for seed in seeds]
-    if options.jobs == 1:
+    jobs = ((seed, options.profile or _profile_of(seed)) for seed in chosen_seeds(options))
+    if options.jobs == 1 or options.seconds:  # A pool would take all seeds at once.
         _prepare(options.mutate)
         yield from map(_run, jobs)
         return
@@ -98,14 +94,15 @@ def _run_many(options: argparse.Namespace) -> int:
             if len(bad) <= SHOWN:
                 mutated = f" --mutate {options.mutate}" if options.mutate else ""
                 _print(f"seed {result.seed}: {result.violation}")
-                _print(f"  replay: scripts/sim --profile {result.profile} --seed {result.seed}{mutated} -v")
+                _print(f"  replay: scripts/sim raft --profile {result.profile} --seed {result.seed}{mutated} -v")
             if options.first:
                 break
-        if time.monotonic() - known > 10:
+        if time.monotonic() - known > 10 and not options.seconds:
             known = time.monotonic()
             _print(_progress(done, began, len(bad)))
     _print(_progress(done, began, len(bad)))
-    _print(", ".join(f"{count:,} {what}" for what, count in sorted(counts.items())))
+    if not options.seconds:
+        _print(", ".join(f"{count:,} {what}" for what, count in sorted(counts.items())))
     if bad:
         _print(f"violated by seeds {' '.join(str(result.seed) for result in bad)}")
     return 1 if bad else 0
@@ -113,4 +110,4 @@ def _run_many(options: argparse.Namespace) -> int:
 
 def _progress(done: int, began: float, bad: int) -> str:
     minutes = (time.monotonic() - began) / 60
-    return f"{done} schedules, {done / minutes:.0f} a minute, {bad} violated"
+    return f"raft: {done} schedules, {done / minutes:.0f} a minute, {bad} violated"

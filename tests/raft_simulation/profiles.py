@@ -72,4 +72,4 @@ PROFILES: dict[str, Profile] = {
     "steady": Profile(learners=1, steady=True),
     "one": Profile(voters=1, learners=1),
 }
-"""`scripts/sim` goes through them in turn."""
+"""`scripts/sim raft` goes through them in turn."""

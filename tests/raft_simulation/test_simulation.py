@@ -1,16 +1,12 @@
-"""A few hundred schedules of each profile. `scripts/sim 20000` runs many more."""
+"""A few schedules. `scripts/sim search` runs many more, of all profiles."""
 
-import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).parents[2]
-
-ENVIRON = {**os.environ, "PYTHONHASHSEED": "0"}  # saves a re-exec
 
 TIMEOUT_S = 270
 """On an idle core, each test takes less than a quarter of this."""
@@ -20,34 +16,12 @@ pytestmark = pytest.mark.timeout(TIMEOUT_S + 20)
 
 def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run in a subprocess, because the hash seed and the virtual clock are process-wide."""
-    command = [sys.executable, "-m", "tests.raft_simulation", *arguments]
-    return subprocess.run(
-        command, cwd=ROOT, env=ENVIRON, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
-    )
+    command = ["scripts/sim", "raft", *arguments]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 
 def test_a_few_schedules_are_not_violated() -> None:
-    ran = simulate("9", "--jobs", "1")
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("profile", "schedules"),
-    [
-        ("three", 60),
-        ("members", 50),
-        ("five", 30),
-        ("compact", 40),
-        ("jumbled", 40),
-        ("shuffled", 20),
-        ("disks", 40),
-        ("steady", 20),
-        ("one", 20),
-    ],
-)
-def test_no_schedule_is_violated(profile: str, schedules: int) -> None:
-    ran = simulate(str(schedules), "--profile", profile)
+    ran = simulate("3", "--jobs", "1")
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 

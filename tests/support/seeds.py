@@ -1,11 +1,34 @@
-"""Divide the seeds of a simulation among the test runs."""
+"""Choose the seeds of a simulation, and tell how to repeat one."""
 
-import pytest
+import argparse
+import itertools
+import shlex
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-SEEDS_IN_CI = 5
+FIXED_SEEDS = (1, 2)
+"""These show in CI that a simulation works. `scripts/sim search` looks for faults with new ones."""
 
 
-def seeds(count: int, in_ci: int = SEEDS_IN_CI) -> list[object]:
-    """Return the seeds from 1 to `count` as parameters. All but the first `in_ci` are marked `slow`."""
-    slow = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(in_ci + 1, count + 1)]
-    return [*range(1, in_ci + 1), *slow]
+def add_seed_arguments(parser: argparse.ArgumentParser, rounds: int = 1) -> None:
+    parser.add_argument("rounds", type=int, nargs="?", default=rounds, help=f"number of rounds (default {rounds})")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the first round (default 1)")
+    parser.add_argument("--seconds", type=float, help="begin new rounds for this long, however many they are")
+
+
+def chosen_seeds(args: argparse.Namespace) -> Iterator[int]:
+    if args.seconds is None:
+        return iter(range(args.seed, args.seed + args.rounds))
+    deadline = time.monotonic() + args.seconds
+    return itertools.takewhile(lambda _: time.monotonic() < deadline, itertools.count(args.seed))
+
+
+@contextmanager
+def repeated_by(*arguments: object) -> Iterator[None]:
+    """Add the command that repeats a round to any error in it, also to a timeout or to Ctrl-C."""
+    try:
+        yield
+    except BaseException as error:
+        error.add_note(f"  replay: scripts/sim {shlex.join(map(str, arguments))} -v")
+        raise

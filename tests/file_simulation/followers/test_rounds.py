@@ -8,8 +8,8 @@ from ariacluster.domain.task import TaskState
 from tests.file_simulation.cluster import Machine, answered
 from tests.file_simulation.origin import INDEX, SIZES
 from tests.file_simulation.test_rounds import MUTATED_ROUNDS
-from tests.file_simulation.timeline import Broken
-from tests.support.seeds import seeds
+from tests.simulations.command_line import expect_broken_promise, play
+from tests.support.seeds import FIXED_SEEDS
 
 from .mutations import MUTATIONS
 from .rounds import FollowerRound
@@ -68,16 +68,12 @@ def test_origin_sends_little_again_after_the_downloader_is_lost(kind: str, fault
     LostDownloader(kind, fault).play()
 
 
-@pytest.mark.parametrize("seed", seeds(20, in_ci=2))
+@pytest.mark.parametrize("seed", FIXED_SEEDS)
 def test_round_keeps_all_promises(seed: int) -> None:
-    FollowerRound(seed).play()
+    play("followers", seed)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTATIONS)
-def test_missing_safeguard_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    mutation = MUTATIONS[name]
-    mutation.apply(monkeypatch)
-    with pytest.raises(Broken, match=mutation.promise):  # noqa: PT012
-        for seed in range(mutation.seed, mutation.seed + MUTATED_ROUNDS):
-            FollowerRound(seed, script=mutation.script.split()).play()
+def test_missing_safeguard_is_noticed(name: str) -> None:
+    expect_broken_promise("followers", name, MUTATED_ROUNDS)

@@ -54,6 +54,7 @@ class Year(Round):
 
     def _simulate(self, patch: pytest.MonkeyPatch) -> None:
         super()._simulate(patch)
+        patch.delenv("COLUMNS", raising=False)  # The command line would wrap its messages.
         patch.setattr(Transport, "_connect", command_line.connect)
         patch.setattr(random, "uniform", random.Random(self.seed).uniform)  # the jitter of the client
         patch.setattr(file_locations, "MIN_FOLLOWED_BYTES", SHARD_BYTES)

@@ -2,25 +2,19 @@
 
 import pytest
 
-from tests.file_simulation.timeline import Broken
-from tests.support.seeds import SEEDS_IN_CI, seeds
+from tests.simulations.command_line import expect_broken_promise, play
+from tests.support.seeds import FIXED_SEEDS
 
 from .mutations import MUTATIONS
-from .rounds import STEPS_PER_YEAR, Year
-
-STEPS_IN_CI = 20
 
 
-@pytest.mark.parametrize("seed", seeds(20))
+@pytest.mark.parametrize("seed", FIXED_SEEDS)
 def test_year_keeps_all_promises(seed: int) -> None:
-    Year(seed, STEPS_IN_CI if seed <= SEEDS_IN_CI else STEPS_PER_YEAR).play()
+    play("years", seed, steps=20)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTATIONS)
-def test_missing_safeguard_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    mutation = MUTATIONS[name]
-    Year(mutation.seed, script=mutation.script.split()).play()
-    mutation.apply(monkeypatch)
-    with pytest.raises(Broken, match=mutation.promise):
-        Year(mutation.seed, script=mutation.script.split()).play()
+def test_missing_safeguard_is_noticed(name: str) -> None:
+    play("years", MUTATIONS[name].seed, script=MUTATIONS[name].script)
+    expect_broken_promise("years", name, rounds=1)

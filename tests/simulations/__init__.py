@@ -1,0 +1,1 @@
+"""Plays rounds of the simulations, for `scripts/sim` and for the tests. See README.md."""
