@@ -10,6 +10,18 @@ from .mutations import MUTATIONS
 MUTATED_ROUNDS = 30
 """About every second seed notices the least obvious mutation, and the test ends with the first one."""
 
+STORIES = {
+    "leader loses both followers": (1026, "lsd firewall crash close_raft travel crash add_group"),
+    "follower returns during a request": (1, "sss crash:b crash:c add_group:a start:b wait"),
+}
+"""The seeds and scripts of rounds that have found a fault."""
+
+
+@pytest.mark.parametrize("name", STORIES)
+def test_story_keeps_all_promises(name: str) -> None:
+    seed, script = STORIES[name]
+    play("homes", seed, script=script)
+
 
 @pytest.mark.parametrize("seed", FIXED_SEEDS)
 def test_round_keeps_all_promises(seed: int) -> None:

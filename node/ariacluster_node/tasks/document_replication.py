@@ -16,9 +16,10 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import MAX_DOCUMENT, Document, TaskSpec, digest_of
 from ariacluster.messages import message
+from ariacluster.timing import loop_time
 from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.replica import QUORUM_TIMEOUT, Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.clock import Clock
@@ -28,7 +29,7 @@ from ariacluster_node.tasks.document_parsing import decode_upload, describe_docu
 log = structlog.get_logger()
 
 REPLICATION_TIMEOUT_S = 8.0
-"""Seconds until a submission fails because no majority has stored its document."""
+"""Seconds for which a document is offered to the voters, and for which each offer waits for their answers."""
 
 CHECK_INTERVAL_S = 30.0
 """Seconds between checks of the whole state for missing and unused documents."""
@@ -149,7 +150,18 @@ class Documents:
         self._unneeded_since[digest] = self._clock.monotonic()
 
     async def _replicate(self, digest: str, data: bytes) -> None:
-        """Send a document to the other voters, and return once a majority has it. Raises `NoQuorum`.
+        """Return once a majority of the voters has the document, or this node is standalone. Raises `NoQuorum`."""
+        deadline = loop_time() + REPLICATION_TIMEOUT_S
+        while problem := await self._send_to_majority(digest, data):
+            # The voters may just have gone. Until its lease has expired, their leader still confirms that all is well.
+            await asyncio.sleep(QUORUM_TIMEOUT)
+            # Afterwards this node is standalone, or there is a majority again, perhaps of other voters.
+            await self._replica.sync_for_write(fall_back=True)
+            if not self._replica.standalone and loop_time() >= deadline:
+                raise NoQuorum(problem)
+
+    async def _send_to_majority(self, digest: str, data: bytes) -> str:
+        """Send a document to the other voters. Return a message that says why no majority has it, or an empty string.
 
         A standalone node needs no majority.
         """
@@ -157,7 +169,7 @@ class Documents:
         receivers = [member for member in self._replica.state.members.values() if member.id in status.voters]
         missing = len(status.voters) // 2 + 1 - (me in status.voters)
         if missing <= 0 or self._replica.standalone:
-            return
+            return ""
         refusals: list[str] = []
         async with asyncio.TaskGroup() as group:
             pending = {
@@ -173,11 +185,9 @@ class Documents:
                         missing -= 1
             for send in pending:
                 send.cancel()
-        if missing > 0:
-            # The leader may be gone as well. Then this node becomes standalone, and needs no majority.
-            await self._replica.sync_for_write(fall_back=True)
-            if not self._replica.standalone:
-                raise NoQuorum(refusals[0] if refusals else "document.no_majority")
+        if missing <= 0:
+            return ""
+        return refusals[0] if refusals else "document.no_majority"
 
     async def _send_to(self, member: Member, digest: str, data: bytes) -> str:
         """Send a document to a node.

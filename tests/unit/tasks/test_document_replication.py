@@ -180,7 +180,8 @@ async def test_too_large_document_is_refused_before_unpacking(node: SiteNode) ->
     assert caught.value.field == "metalink"
 
 
-async def test_document_needs_majority(site: FakeSite, node: SiteNode) -> None:
+async def test_document_needs_majority(site: FakeSite, node: SiteNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(document_replication, "REPLICATION_TIMEOUT_S", 1.0)
     site.peers.unreachable = {"a:8000", "c:8000"}
     with pytest.raises(NoQuorum, match=r"Nothing was submitted, because [ac] could not store"):
         await node.submit(upload(), None)
