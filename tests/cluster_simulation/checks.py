@@ -29,7 +29,7 @@ def _every_task_ended(fleet: Fleet, wanted: Asked) -> None:
             raise fleet.broken("the task should have been removed", task_id)
         if row.state is TaskState.COMPLETED:
             continue
-        if row.state is TaskState.FAILED and row.reason:
+        if row.state is TaskState.FAILED and row.reason and task_id in fleet.refused:
             continue
         if fleet.finds_no_room(row):
             continue

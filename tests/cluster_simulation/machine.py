@@ -300,6 +300,7 @@ class Machine(NodeModel):
                 )
                 running.status, running.total = "active", self.fleet.sizes[gid]
                 if error:
+                    self.fleet.refused.add(gid)
                     running.status, running.code, running.message = "error", error.code, error.message
                     running.kind, running.retry_after = error.kind, error.retry_after
                     continue

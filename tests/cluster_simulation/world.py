@@ -72,6 +72,8 @@ class Fleet:
         """Bytes that came from the origin, by task."""
         self.unsaved: dict[str, int] = {}
         """The part of those bytes that aria2c had not saved when it crashed."""
+        self.refused: set[str] = set()
+        """The tasks that have got an error from their origin."""
         self.completed: dict[str, int] = {}
         self.timeline: list[tuple[int, str]] = []
         self.machines = {

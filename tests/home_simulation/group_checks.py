@@ -33,7 +33,7 @@ class GroupChecks:
 
     def every_second(self) -> None:
         for machine in {wish.target for wish in self.wishes if wish.target and not self._may(wish.group, "remove")}:
-            files = self._files(machine)
+            files = self.files(machine)
             if lost := self._seen[machine] - files.keys():
                 self._home.fail(f"a keeper has lost files: {sorted(lost)} on {machine.name}")
             if wrong := [path for path, content in files.items() if not self._origin.commit_of(path, content)]:
@@ -47,7 +47,7 @@ class GroupChecks:
         lacking = [one for one in keepers if self._lacks(group, self._home.machines[one.members[0].name])]
         if len(lacking) == len(keepers):
             yield f"{group.id} is completed before its files have arrived"
-        elif any(keeper.takes_files for keeper in lacking):
+        elif any(one.takes_files or self._home.checks.paths.is_steady(one.members[0].id) for one in lacking):
             yield f"{group.id} is completed, but a keeper that is awake lacks files"
 
     def when_healed(self) -> Iterator[str]:
@@ -68,7 +68,7 @@ class GroupChecks:
         folders = folders_of(self._home.checks.truth.members)
         keepers = {self._home.machines[folders[one].members[0].name] for one in keeping_folders(group, folders)}
         for machine in self._home.machines.values():
-            files = self._files(machine)
+            files = self.files(machine)
             if machine in keepers or machine is target:
                 if lacking := self._lacks(group, machine):
                     yield f"a keeper lacks files: {lacking} of {group.id} on {machine.name}"
@@ -79,7 +79,7 @@ class GroupChecks:
                 yield f"a temporary copy is left: {group.id} on {machine.name}"
 
     def _lacks(self, group: Task, machine: Machine) -> list[str]:
-        files, entries = self._files(machine), self._origin.entries(group)
+        files, entries = self.files(machine), self._origin.entries(group)
         if not self._is_alone(group):
             return sorted(entries.keys() - files.keys())
         return [path for path, entry in entries.items() if not self._origin.is_right(path, entry, files.get(path))]
@@ -89,12 +89,15 @@ class GroupChecks:
 
     def _meets_other_version(self, group: Task) -> bool:
         """Return whether a file of another group is in the way. A group replaces only its own files."""
-        return not self._is_alone(group) and "storage.name_taken_by_other" in group.reason
+        entries, disks = self._origin.entries(group), map(self.files, self._home.machines.values())
+        found = [(path, files[path]) for files in disks for path in entries.keys() & files.keys()]
+        has_other = not all(self._origin.is_right(path, entries[path], content) for path, content in found)
+        return has_other and not self._is_alone(group) and "storage.name_taken_by_other" in group.reason
 
     def _may(self, group_id: str, action: str) -> bool:
         return any(asked == action for asked, _ in self._home.checks.requests[group_id])
 
-    def _files(self, machine: Machine) -> dict[str, bytes]:
+    def files(self, machine: Machine) -> dict[str, bytes]:
         files = {}
         for path in (f"{MODEL}/{name}" for name in SIZES):
             with suppress(FileNotFoundError), open(f"{machine.folder}/downloads/{path}", "rb") as file:

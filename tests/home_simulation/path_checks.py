@@ -19,9 +19,14 @@ class PathChecks:
         self._home = home
         self._missing_since: dict[frozenset[str], float] = {}
         self._lasted_until: dict[frozenset[str], float] = {}
+        self._disturbed_at: dict[str, float] = {}
 
     def every_second(self) -> None:
         now = self._home.loop.now
+        up = [machine for machine in self._home.machines.values() if machine.is_up]
+        for machine in self._home.machines.values():
+            if machine not in up or not all(map(machine.works_with, up)):
+                self._disturbed_at[machine.id] = now
         for one, other in combinations(self._home.machines.values(), 2):
             pair = frozenset({one.id, other.id})
             if one.lacks_path_to(other):
@@ -29,6 +34,10 @@ class PathChecks:
                     self._lasted_until[pair] = now
             else:
                 self._missing_since.pop(pair, None)
+
+    def is_steady(self, node: str) -> bool:
+        """Return whether all running nodes must know by now that they reach this one."""
+        return self._home.loop.now - self._disturbed_at.get(node, 0) > NOTICE_S
 
     def may_cost_a_vote(self, voters: set[str]) -> bool:
         """Return whether two of these voters have lacked a path for long."""
@@ -39,9 +48,11 @@ class PathChecks:
         """Yield the broken promises, after nothing has changed for longer than `LASTING_S`."""
         up = [machine for machine in self._home.machines.values() if machine.is_up]
         leader = next((machine for machine in up if machine.running.wiring.replica.is_active_leader), None)
-        if leader is None:
-            return
         voters = [machine for machine in up if machine.id in self._home.checks.voters]
+        if leader is None:
+            if any(2 * sum(map(voter.works_with, voters)) > len(self._home.checks.voters) for voter in voters):
+                yield "a majority of the voters has no leader"
+            return
         near = [machine for machine in up if leader.works_with(machine)]
         for machine in up:
             if machine not in near and not machine.running.wiring.replica.standalone:

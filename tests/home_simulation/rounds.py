@@ -76,6 +76,7 @@ class Round(Timeline):
         self._victims: dict[str, Machine] = {}
         """The machines that crash at the next commit of a kind."""
         self._changed_alone: dict[str, Machine] = {}
+        self._group_adders: list[Machine] = []
 
     def play(self) -> None:
         """Raise `Broken` with the first promise that was broken."""
@@ -235,6 +236,8 @@ class Round(Timeline):
         """Sync this group. Without an id, add the source for the node's own folder."""
         services, versions = node.wiring.services, dict(self.origin.versions)
         woke_at = node.machine.woke_at
+        if not group_id:
+            self._group_adders.append(node.machine)
         self.note(f"STEP asked for commit {self.origin.commit} of the group {group_id}")
         try:
             await services.replica.sync_for_write(fall_back=True)
@@ -248,8 +251,10 @@ class Round(Timeline):
             # Without a leader, a keeper can't yet change a group that another node has run.
             state = services.replica.state
             is_keeper = any(state.tasks[one].copy_in(node.wiring.adapters.stored_files.folder) for one in state.groups)
+            is_keeper &= self._group_adders.count(node.machine) > 1 or bool(self.checks.groups.files(node.machine))
+            is_overtaken = len(self._group_adders) > 1 and isinstance(error, Conflict | TaskNotFound)
             is_steady = node.machine.is_up and woke_at == node.machine.woke_at
-            if not (group_id or is_keeper or isinstance(error, Conflict | TaskNotFound)) and is_steady:
+            if not (group_id or is_keeper or is_overtaken) and is_steady:
                 self.fail(f"a group was refused: {error!r}")
         else:
             self.note(f"STEP confirms the group {result.task.id}")
