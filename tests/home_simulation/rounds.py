@@ -14,6 +14,7 @@ import pysyncobj.syncobj
 import pytest
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, TaskNotFound, UnknownOutcome
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate
@@ -45,6 +46,9 @@ STEPS = {
 """The methods of `Round` that a seed chooses from, with their weights."""
 
 MAX_SETTLING_S = 120
+
+STALL_TIMEOUT_S = round(ClusterSettings().stall_timeout)
+"""A download that has stood still for this long gives its slot to another, and then waits just as long."""
 
 UNANNOUNCED_S = 8
 """Time for the others to notice that a machine sleeps, and to change the voters."""
@@ -312,15 +316,16 @@ class Round(Timeline):
                 await getattr(self, name)(machine)
                 await asyncio.sleep(self._rng.choice(self._pauses_s))
         await self._settle()
+        may_have_stalled = self.long_downloads and self.loop.now >= STALL_TIMEOUT_S
         self.long_downloads.clear()
-        await self._settle()
+        await self._settle(MAX_SETTLING_S + (STALL_TIMEOUT_S if may_have_stalled else 0))
 
-    async def _settle(self) -> None:
+    async def _settle(self, limit_s: int = MAX_SETTLING_S) -> None:
         self.note("STEP everything heals")
         self._victims.clear()
         await self.heal()
         calm_s = 0
-        for _ in range(MAX_SETTLING_S):
+        for _ in range(limit_s):
             for machine in self.machines.values():
                 machine.start()
             await asyncio.sleep(1)

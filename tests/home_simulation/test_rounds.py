@@ -13,6 +13,7 @@ MUTATED_ROUNDS = 30
 STORIES = {
     "leader loses both followers": (1026, "lsd firewall crash close_raft travel crash add_group"),
     "follower returns during a request": (1, "sss crash:b crash:c add_group:a start:b wait"),
+    "stalled downloads wait at the end": (1, "s add add add add add add add add outlast outlast"),
 }
 """The seeds and scripts of rounds that have found a fault."""
 
