@@ -165,8 +165,9 @@ class Checks:
         if len(self.voters) != wanted:
             yield f"there are {len(self.voters)} voters instead of {wanted}"
         kinds = {machine.kind for machine in machines if machine.id in self.voters}
-        if wanted == 1 and "server" not in kinds and any(machine.kind == "server" for machine in machines):
-            yield "the only vote is not on the server"
+        best = min((machine.kind for machine in machines), key=("server", "desktop", "laptop").index)
+        if wanted == 1 and best not in kinds:
+            yield f"the only vote is not on the {best}"
 
     def _may(self, task: str, action: str) -> bool:
         return any(asked == action for asked, _ in self.requests[task])

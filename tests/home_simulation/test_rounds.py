@@ -14,6 +14,7 @@ STORIES = {
     "leader loses both followers": (1026, "lsd firewall crash close_raft travel crash add_group"),
     "follower returns during a request": (1, "sss crash:b crash:c add_group:a start:b wait"),
     "stalled downloads wait at the end": (1, "s add add add add add add add add outlast outlast"),
+    "the only vote has yet to move": (20, "dl stop_and_crash:a start start crash:a leave_in_turn:b"),
 }
 """The seeds and scripts of rounds that have found a fault."""
 
