@@ -46,7 +46,8 @@ async def test_idle_loop_reacts_at_once(monkeypatch: pytest.MonkeyPatch) -> None
         pauses.append(seconds)
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    asyncio.get_running_loop().call_later(0.02, wake)
+    loop = asyncio.get_running_loop()
+    loop.call_soon(loop.call_later, 0.02, wake)  # The delay begins only once the wait has.
     await wake.wait(60, at_least=0.01)
     assert not pauses
 

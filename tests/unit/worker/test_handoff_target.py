@@ -82,11 +82,17 @@ async def half_way(
         peers.unreachable.add(source.api_address)
         return data
 
+    def has_got_a_part() -> bool:
+        progress = target.worker.progress().get(A)
+        # With a short `STALL_TIMEOUT_S`, the target may give up between two polls.
+        has_given_up = source.api_address in peers.unreachable and target.status_of(A)() == "downloading"
+        return bool(progress and progress.completed) or has_given_up
+
     async with working(source, target):
         await begun(site, source, data=b"0123456789" * 10)
         peers.damage = cut_off
         await site.commit(hand(A, target))
-        await until(lambda: A in target.worker.progress() and target.worker.progress()[A].completed > 0)
+        await until(has_got_a_part)
         peers.damage = lambda data: data
         yield
 
