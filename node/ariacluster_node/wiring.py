@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from aiohttp import web
 
@@ -51,7 +51,7 @@ from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import LostNodeMonitor, NodeStatuses
 from ariacluster_node.cluster.node_removal import NodeRemoval
-from ariacluster_node.cluster.peer_client import FilesKind, PeerClient
+from ariacluster_node.cluster.peer_client import CancellableRequests, FilesKind, PeerClient
 from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster_settings import SettingsService
@@ -215,6 +215,7 @@ class Wiring:
     ) -> None:
         self.settings = settings
         self.adapters = adapters
+        self._peer_client = cast(PeerClient, CancellableRequests(adapters.peer_client))
         self.me = me
         self.check_schedule = CheckSchedule(asyncio.get_running_loop().time)
         self.reserve = ReserveKeeper(settings.data_folder)
@@ -338,7 +339,7 @@ class Wiring:
             check_schedule=self.check_schedule,
             checks=BackgroundChecks(origin_probe, storage, local_servers, wake, self.logins.spec_of),
             transfers=IncomingTransfers(
-                replica, storage, adapters.peer_client, self.bandwidth, search, errors, on_end=wake
+                replica, storage, self._peer_client, self.bandwidth, search, errors, on_end=wake
             ),
             errors=errors,
             wake=wake,
@@ -360,7 +361,7 @@ class Wiring:
         """Create the services that find, join and lead a cluster."""
         settings, adapters, replica, clock = self.settings, self.adapters, self.replica, self.adapters.clock
         self.discovered = DiscoveredNodes(
-            adapters.discovery, adapters.peer_client, clock, lambda: self.local_node.announcement(), adapters.links
+            adapters.discovery, self._peer_client, clock, lambda: self.local_node.announcement(), adapters.links
         )
         self.local_node: LocalNode = LocalNode(
             self.me,
@@ -393,7 +394,7 @@ class Wiring:
             replica,
             self.node_status,
             self.discovered,
-            adapters.peer_client,
+            self._peer_client,
             adapters.links,
             adapters.call_backs,
             lambda: self.home_networks.private,
@@ -401,7 +402,7 @@ class Wiring:
         self.bootstrap = Bootstrap(
             self.local_node,
             self.discovered,
-            adapters.peer_client,
+            self._peer_client,
             clock,
             settings,
             before_first_cluster=self.home_networks.record_first,
@@ -418,7 +419,7 @@ class Wiring:
             replica,
             self.discovered,
             self.bootstrap,
-            adapters.peer_client,
+            self._peer_client,
             adapters.data_folder,
             clock,
             self.credentials,
@@ -453,10 +454,10 @@ class Wiring:
             replica, self.credentials, self.home_networks.is_private
         )
         self.document_folder = DocumentFolder(settings.data_folder / "documents")
-        self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)
+        self.documents = Documents(replica, self.document_folder, self._peer_client, clock)
         self.usage = UsageMeter(replica, clock)
         # The balancer is created with aria2, before the replica exists, so it gets the relays only now.
-        adapters.balancer.relays = RelayClient(replica, self.node_status, adapters.peer_client, clock)
+        adapters.balancer.relays = RelayClient(replica, self.node_status, self._peer_client, clock)
         self.relay_server = RelayServer(
             replica, self.node_status, adapters.network, self.credentials, self.usage, clock, self.me
         )
@@ -472,7 +473,7 @@ class Wiring:
         self.folder_reconciler = FolderReconciler(
             replica,
             adapters.stored_files,
-            adapters.peer_client,
+            self._peer_client,
             self.bandwidth,
             clock,
             self.check_schedule,
@@ -500,7 +501,7 @@ class Wiring:
             replica,
             adapters.stored_files,
             blobs,
-            adapters.peer_client,
+            self._peer_client,
             self.node_status,
             lambda checksums: [*self.worker.arriving(checksums), *self.group_downloads.arriving(checksums)],
         )
@@ -525,7 +526,7 @@ class Wiring:
             self.worker,
             self.group_downloads,
             adapters.create_machine(settings.download_folder),
-            adapters.peer_client,
+            self._peer_client,
             clock,
             self.folder_reconciler,
             self.bandwidth,
@@ -542,7 +543,7 @@ class Wiring:
     def _create_api_services(self) -> None:
         """Create the services that answer requests."""
         adapters, replica, clock = self.adapters, self.replica, self.adapters.clock
-        local_node, node_status, peer_client = self.local_node, self.node_status, adapters.peer_client
+        local_node, node_status, peer_client = self.local_node, self.node_status, self._peer_client
         history = HistoryService(replica)
         self.node_actions = node_actions = NodeActions(replica, node_status, clock)
         localhost_permits = None if self.settings.allow_local else self.localhost_permits
@@ -654,7 +655,7 @@ class Wiring:
                 self.cluster_merge,
                 self.invitations,
                 node_status,
-                self.adapters.peer_client,
+                self._peer_client,
             ),
             member_links=self.member_links,
             home_networks=self.home_networks,

@@ -39,6 +39,12 @@ class Story(CaseRound):
         for step in steps.split(";"):
             await self._take_step(self._user, step)
 
+    async def _sync(self, *exclude: str) -> None:
+        node = self._cluster.machines["a"].node
+        assert node
+        request = SyncRequest(replace=True, force=True, exclude=list(exclude))
+        await answered(node, node.groups.sync(self._task.id, request))
+
     @property
     def _task(self) -> Task:
         [task] = self._cluster.truth.tasks.values()
@@ -89,6 +95,7 @@ class EditedOnTheOnlyKeeper(Story):
         await self._do("add --deliver-to a; copy b; sleep b; rm --from b")
         self._origin.change(["q2"])
         await self._sync()
+        await self._wait_until_quiet(1)
         self._disks.take(a, path := f"{MODEL}/q2")
         (a.root / path).write_bytes(b"edited")
         await self._do("wake b")
@@ -101,12 +108,28 @@ class EditedOnTheOnlyKeeper(Story):
         assert (list(b.files), (a.root / path).read_bytes()) == ([path], b"edited")
         assert len(self._task.copies) == 1
 
-    async def _sync(self) -> None:
-        node = self._cluster.machines["a"].node
-        assert node
-        await answered(node, node.groups.sync(self._task.id, SyncRequest(replace=True, force=True)))
-        await self._wait_until_quiet(1)
-
 
 def test_old_copy_waits_quietly_for_the_original_of_an_edited_file_which_a_sync_fetches() -> None:
     EditedOnTheOnlyKeeper(FOLDER).play()
+
+
+class StoppedDuringFailingRequest(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do("add --deliver-to a; copy b")
+        self._origin.change(["config", "empty", "doc/0", "doc/1", "doc/2"])
+        await self._sync()
+        # The new attempt asks `b` for its files. That request fails just when the next sync cancels it.
+        machine = self._cluster.machines["b"]
+        assert machine.node
+        machine.node.process.hangs_until = self._loop.time() + 10
+        await asyncio.sleep(1)
+        machine.set_cut(True)
+        self._origin.change(["q4"])
+        await self._sync()
+        await asyncio.sleep(10)
+        machine.set_cut(False)
+        await self._expect("completed on a b", quiet_s=1)
+
+
+def test_attempt_ends_although_its_cancelled_request_to_another_node_fails() -> None:
+    StoppedDuringFailingRequest(FOLDER).play()

@@ -2,13 +2,14 @@
 
 import asyncio
 import hashlib
+import inspect
 import io
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from enum import StrEnum
 from itertools import chain, islice
-from typing import Literal, NamedTuple, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 from urllib.parse import quote, unquote
 
 import aiohttp
@@ -64,6 +65,7 @@ from ariacluster_node.storage.interface import (
     RowsRequest,
 )
 from ariacluster_node.storage.transfer import time_factor
+from ariacluster_node.system.concurrency import keeping_cancellation
 from ariacluster_node.system.tcp import WakeThreshold, host_of
 
 T = TypeVar("T")
@@ -300,6 +302,25 @@ class PeerClient(Protocol):
 
     async def fetch_document(self, member: Member, digest: str) -> bytes:
         """Fetch an uploaded document. `NotFound` if the node does not have it."""
+
+
+class CancellableRequests:
+    """Wraps a `PeerClient`, so that a cancelled request never ends with an error instead of `CancelledError`.
+
+    Most callers turn to the next node after an error, so they would not stop.
+    """
+
+    def __init__(self, client: PeerClient) -> None:
+        self._client = client
+
+    def __getattr__(self, name: str) -> Any:
+        method = getattr(self._client, name)
+
+        async def request(*arguments: object, **options: object) -> object:
+            with keeping_cancellation():
+                return await method(*arguments, **options)
+
+        return request if inspect.iscoroutinefunction(method) else method
 
 
 class _Response(aiohttp.ClientResponse):

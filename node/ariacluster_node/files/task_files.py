@@ -454,7 +454,8 @@ class TaskFiles:
                 await self._reconciler.refresh(task)
             else:  # Another node of this shared folder reports the copy, and its next routine check may be an hour away.
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self.refresh(task), REFRESH_TIMEOUT_S)
+                    async with asyncio.timeout(REFRESH_TIMEOUT_S):
+                        await self.refresh(task)
             raise
         copy = task.copy_in(self._stored_files.folder)
         if copy and copy.state not in (CopyState.STORED, CopyState.PARTIAL):

@@ -3,8 +3,8 @@
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
@@ -144,6 +144,24 @@ async def finish(work: Awaitable[T]) -> T:
         raise
     finally:
         del future  # The future's error refers to this frame, and that cycle would keep the arguments in memory.
+
+
+@contextmanager
+def keeping_cancellation() -> Iterator[None]:
+    """Raise `CancelledError` instead of the block's error if the task was cancelled during the block.
+
+    An error in a clean-up replaces the cancellation that has caused the clean-up. A caller that handles this error would go
+    on, and whoever has cancelled it might wait for ever.
+    """
+    task = asyncio.current_task()
+    assert task is not None
+    before = task.cancelling()
+    try:
+        yield
+    except Exception as error:
+        if task.cancelling() > before:
+            raise asyncio.CancelledError from error
+        raise
 
 
 async def _wait(tasks: list[asyncio.Task[Any]], return_when: str) -> None:

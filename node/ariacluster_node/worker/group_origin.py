@@ -40,7 +40,7 @@ from ariacluster_node.state.cluster_state import drop_oldest
 from ariacluster_node.state.origin_servers import origin_of
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import DownloadStorage
-from ariacluster_node.system.concurrency import Throttle, finish
+from ariacluster_node.system.concurrency import Throttle, finish, keeping_cancellation
 from ariacluster_node.system.speed_meter import SpeedMeter
 from ariacluster_node.tasks.listings import file_spec
 from ariacluster_node.worker.attempt_results import download_failed, page_message
@@ -255,7 +255,8 @@ class GroupOrigin:
         scopes = _Scopes(origin, f"{origin}/{posixpath.dirname(entry.path)}")
         while True:
             try:
-                file = await self._fetch(number, entry, scopes, has_room, tries)
+                with keeping_cancellation():
+                    file = await self._fetch(number, entry, scopes, has_room, tries)
             except GatewayError as error:
                 # The hub mirror stores no empty files, but a model that has one must complete without the internet.
                 if (entry.size, entry.checksum) == (0, EMPTY_BLOB):
