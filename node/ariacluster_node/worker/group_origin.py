@@ -551,7 +551,10 @@ class _Interrupted(GatewayError):
 def with_advice(group: Task, entry: Entry, code: int, reason: str) -> str:
     """Return the error of a file, with what the user can do about it."""
     can_sync = group.spec.urls and not group.is_for_hub_mirror
-    if can_sync and code in (retry.WRONG_SIZE, retry.WRONG_CHECKSUM, retry.NOT_FOUND):
+    if can_sync and code == retry.NOT_FOUND:
+        # A sync keeps a deleted file in the group if a user has edited it, or a node that is off may have it.
+        return message("failure.sync_or_exclude", error=reason, id=group.id)
+    if can_sync and code in (retry.WRONG_SIZE, retry.WRONG_CHECKSUM):
         return message("failure.sync", error=reason, id=group.id)
     if (entry.size or 0) > MAX_HUB_HTTP_BYTES and http_status_in(reason) == 400:
         return message("failure.hub_size", error=reason)
