@@ -66,7 +66,12 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
             is_intact = copy.state is CopyState.STORED and cluster.disks.had_all(folder, task.id, 0)
             if not (is_intact or copy.is_temporary):  # a crash may have interrupted its deletion
                 yield f"the untouched copy in {folder.name} is not intact"
-        if folder and copy.state is CopyState.STORED and copy.error and not (copy.job or _is_doubted(copy)):
+        if (
+            folder
+            and copy.state is CopyState.STORED
+            and copy.error
+            and not (copy.job or _is_doubted(task, copy, folder))
+        ):
             yield f"an old error is left in {folder.name}"
     stored = [copy for copy in task.copies if copy.state is CopyState.STORED and copy.folder in folders]
     intact = [copy for copy in stored if folders[copy.folder].has_all(task.id, wish)]
@@ -82,16 +87,20 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
         yield "a job does not end"
     wanted = len(folders) if task.spec.copies == "all" else int(task.spec.copies or 1)
     if sum(copy.is_keeper for copy in intact) >= wanted and not any(copy.job for copy in task.copies):
-        left = (copy for copy in intact if copy.is_temporary and not _is_doubted(copy))
+        left = (copy for copy in intact if copy.is_temporary and not _is_doubted(task, copy, folders[copy.folder]))
         yield from (f"the temporary copy in {folders[copy.folder].name} is left" for copy in left)
-    possible = len(folders.keys() - {copy.folder for copy in task.copies if copy.left_out})
-    if len(intact) < min(possible, wanted):
+    emptied = {
+        key for key, one in folders.items() if one in wish.removed_from or cluster.disks.is_touched(one, task.id)
+    }
+    left_out = emptied & {copy.folder for copy in task.copies if copy.left_out}
+    if len(intact) < min(len(folders) - len(left_out), wanted):
         yield "copies are lacking"
 
 
-def _is_doubted(copy: Copy) -> bool:
+def _is_doubted(task: Task, copy: Copy, folder: Folder) -> bool:
     """Return whether a temporary copy stays and says why: its attributes have changed before it had digests."""
-    return copy.is_temporary and bool(copy.damage) and copy.error.startswith("copy.doubted")
+    may_stay = any(file.task == task.id and file.may_stay for file in folder.files.values())
+    return may_stay and copy.is_temporary and bool(copy.damage) and copy.error.startswith("copy.doubted")
 
 
 def _is_target(task: Task, machine: Machine) -> bool:

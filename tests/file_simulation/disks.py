@@ -45,6 +45,7 @@ class Wish:
     copies: list[Copies | None]
     is_deleted: bool = False
     moved_to: set[str] = field(default_factory=set)
+    removed_from: set["Folder"] = field(default_factory=set)
     requests: Counter[str] = field(default_factory=Counter)
     doubtful: dict[bytes, bytes] = field(default_factory=dict)
     downloads: Counter[bytes] = field(default_factory=Counter)

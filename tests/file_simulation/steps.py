@@ -171,9 +171,10 @@ class Steps:
         what = f"removes the copy of {task.id} on {holder.name}"
         self._ask(what, lambda node: node.task_actions.remove_copy(task.id, holder))
 
-    def _note_removal(self, task: Task, _name: str) -> None:
+    def _note_removal(self, task: Task, name: str) -> None:
         """A removal may lower the task's `copies`, and its files may then complete it in any other folder."""
         wish = self._disks.wishes[task.id]
+        wish.removed_from.add(self._cluster.machines[name].folder)
         wish.copies += [1] if any(wish.copies) else []
         wish.moved_to.update(self._cluster.machines if task.state is not TaskState.COMPLETED else ())
 

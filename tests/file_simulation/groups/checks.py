@@ -37,6 +37,9 @@ class GroupChecks:
         paths = set(self._origin.entries(group))
         self._dropped |= {(group.id, path) for path in self._listed.get(group.id, set()) - paths}
         self._listed[group.id] = paths
+        self._disks.unlisted[group.id] = {path for owner, path in self._dropped if owner == group.id} - paths
+        keepers = {self._markers[copy.folder] for copy in group.copies if copy.is_keeper}
+        self._disks.former_keepers[group.id] |= {folder for folder in keepers if not self._lacks(group, folder)}
         # A folder that has dropped its copy no longer knows the files that had left the group.
         holders = {self._markers[copy.folder] for copy in group.copies if copy.state is not CopyState.WANTED}
         for folder in set(self._disks.folders) - holders:
@@ -96,7 +99,9 @@ class GroupChecks:
             if any(copy.job for copy in copies):
                 yield f"a job does not end: {group}"
             wanted = len(self._running()) if group.spec.copies == "all" else int(group.spec.copies or 1)
-            if len(keepers) < min(wanted, len(self._running()) - sum(copy.left_out for copy in copies)):
+            emptied = self._disks.released[group.id] | {folder for folder, _ in touched}
+            left_out = emptied & {self._markers[copy.folder] for copy in copies if copy.left_out}
+            if len(keepers) < min(wanted, len(self._running() - left_out)):
                 yield f"copies are lacking: {group}"
             for folder in self._running() - keepers if len(keepers) >= wanted else ():
                 own = self._own_files(folder, group.id)
@@ -165,15 +170,17 @@ class GroupChecks:
             if group.is_model and (foreign := self._of_other_commits(group, folder)):
                 yield f"{group.id} {when} a model has files of two commits: {foreign} in {folder.name}"
         for path in self._origin.entries(group):
-            silent = (one for one in keepers if not self._reports_older(group, one, path))
+            silent = (one for one in keepers if not self._has_kept_older(group, one, path))
             untouched = (one for one in silent if (one, path) not in self._disks.touched_at)
             if len({self._offered(group, folder, path) for folder in untouched if not self._is_shared(folder)}) > 1:
                 yield f"{group.id} {when} its keepers have two versions of {path}"
 
-    def _reports_older(self, group: Task, folder: Folder, path: str) -> bool:
-        """Return whether the table says that the folder has kept an older version of the file."""
+    def _has_kept_older(self, group: Task, folder: Folder, path: str) -> bool:
+        """Return whether another version of the file waits in the folder's `ORIGINALS`, and the table tells the user so."""
+        waiting = _content(folder, f"{ORIGINALS}/{group.id}/{path}")
         reports = (copy.kept for copy in group.copies if self._markers[copy.folder] is folder)
-        return any(kept and kept.has_older and path in kept.paths for kept in reports)
+        is_reported = any(kept and kept.has_older and path in kept.paths for kept in reports)
+        return waiting not in (None, _content(folder, path)) and is_reported
 
     def _of_other_commits(self, model: Task, folder: Folder) -> list[str]:
         """Return the files in a model's folder that are its concern, and that the source doesn't have at the model's commit."""

@@ -31,6 +31,10 @@ class GroupDisks(Disks):
         self._leaving: set[tuple[Folder, str, bytes]] = set()
         """The files that have got a name beside the model's folder, and are about to lose their old one."""
         self.removed: set[str] = set()
+        self.unlisted: dict[str, set[str]] = defaultdict(set)
+        """By group, the files that have left it and have not come back."""
+        self.former_keepers: dict[str, set[Folder]] = defaultdict(set)
+        """By group, the folders that have ever had all its files as keepers."""
         self.touched_at: dict[tuple[Folder, str], float] = {}
         """When the user has last written or deleted the file at a path."""
 
@@ -98,6 +102,8 @@ class GroupDisks(Disks):
             return  # A displaced file goes with its group, and when it has got its name.
         elif folder in self.keepers(file.task):
             self._fail(f"a keeper has lost a file: {folder.name}/{name} of {file.task}")
+        elif usual_path(name) in self.unlisted[file.task] and folder not in self.former_keepers[file.task]:
+            return  # The file was only on its way to a keeper, and no keeper wants it any more.
         elif not any(self._vouches_for(other, usual_path(name)) for other in self.folders if other is not folder):
             self._fail(f"the last copy was deleted: {folder.name}/{name} of {file.task}")
 

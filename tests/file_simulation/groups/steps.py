@@ -5,18 +5,16 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from random import Random
 
-from ariacluster.domain.causes import http_status_in
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
-from ariacluster_node.state.file_locations import folders_of
 from tests.file_simulation.cluster import Cluster, Node, answered
 from tests.file_simulation.disks import BLOCK_BYTES, Folder
 from tests.file_simulation.origin import INDEX, MODEL, SIZES, link_of
 from tests.file_simulation.steps import FAULTS, WAITS, Steps
 
-from .disks import GroupDisks
+from .disks import GroupDisks, usual_path
 
 REQUESTS = {"add": 2, "sync": 3, "update": 3, "exclude": 0.5, "edit": 1, "copy": 2, "move": 3, "verify": 1}
 REQUESTS |= {"pause": 1, "resume": 2, "retry": 2, "cancel": 1, "remove": 1, "read": 1, "interrupted_update": 3}
@@ -226,21 +224,27 @@ class GroupSteps(Steps):
                 await answered(node, node.task_actions.run_action("resume", group.id))
 
     async def give_up_lost_files(self) -> bool:
-        """Exclude the files that the source has deleted and a lost node may have, as the group's error advises.
-
-        A group waits for such a file, because the node may only be asleep. Return whether there were any.
-        """
-        truth, has_excluded = self._cluster.truth, False
-        lost = {folder_id for folder_id, folder in folders_of(truth.members).items() if folder.is_lost}
-        for group in list(truth.tasks.values()):
+        """Exclude the files that nobody can send, as the error of their group advises. Return whether there were any."""
+        has_excluded = False
+        for group in list(self._cluster.truth.tasks.values()):
             paths = (path.removeprefix(f"{INDEX}/") for path in self._origin.entries(group))
-            gone = [path for path in paths if path not in self._origin.versions]
-            has_failed = group.state is TaskState.FAILED and http_status_in(group.reason) == 404
-            if has_failed and gone and not group.is_model and any(map(group.copy_in, lost)):
-                self._note(f"the user gives up {gone} of {group.id}")
-                await answered(node := self._node(), node.groups.sync(group.id, SyncRequest(exclude=gone, force=True)))
+            gone = [path for path in paths if path not in self._origin.versions and not group.is_model]
+            lost = [path for path in gone if self._is_out_of_reach(group, f"{INDEX}/{path}")]
+            if lost and group.state is TaskState.FAILED:
+                self._note(f"the user gives up {lost} of {group.id}")
+                await answered(node := self._node(), node.groups.sync(group.id, SyncRequest(exclude=lost, force=True)))
                 has_excluded = True
         return has_excluded
+
+    def _is_out_of_reach(self, group: Task, path: str) -> bool:
+        """Return whether a lost node, which may only be asleep, may have the file, or only the user's edit of it is left."""
+        running = {machine.folder for machine in self._machines()}
+        if any(group.id in self._disks.visitors[folder] for folder in set(self._disks.folders) - running):
+            return True
+        files = [file for folder in running for name, file in folder.files.items() if usual_path(name) == path]
+        entry = self._origin.entries(group)[path]
+        has_original = any(file.task == group.id and self._origin.is_right(path, entry, file.content) for file in files)
+        return any(not file.task for file in files) and not has_original
 
     async def delete_all(self) -> None:
         for group_id in list(self._cluster.truth.tasks):
