@@ -6,14 +6,16 @@ from pathlib import Path
 from unittest.mock import patch
 
 from ariacluster.domain.task import CopyState, Task, TaskState
-from ariacluster.protocol.groups import SyncRequest
+from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster_node.storage.download_folder import DownloadFolder
 
 from .cases.rounds import CaseRound, User
 from .cases.table import FILE, FOLDER, NODES, Case
 from .cluster import Machine, answered
 from .disks import Folder
-from .origin import MODEL
+from .groups.checks import GroupChecks
+from .groups.disks import GroupDisks
+from .origin import INDEX, MODEL, link_of
 
 
 class Story(CaseRound):
@@ -133,3 +135,42 @@ class StoppedDuringFailingRequest(Story):
 
 def test_attempt_ends_although_its_cancelled_request_to_another_node_fails() -> None:
     StoppedDuringFailingRequest(FOLDER).play()
+
+
+class DroppedInTransit(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        assert isinstance(self._disks, GroupDisks)
+        checks = GroupChecks(self._cluster, self._disks)
+        await self._do("stall b; add --deliver-to b")
+        checks.on_changed(self._task)
+        self._origin.change(["q2"], gone=["q4"])
+        await self._sync()
+        checks.on_changed(self._task)
+        await self._do("release b")
+        await self._expect("completed on b", quiet_s=1)
+
+
+def test_copy_in_transit_deletes_a_file_that_a_new_commit_has_dropped() -> None:
+    DroppedInTransit(FOLDER).play()
+
+
+class EditedAndGoneFromServer(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        node = self._cluster.machines["a"].node
+        assert node
+        await answered(node, node.groups.add(GroupCreate(url=link_of(INDEX)), by_owner=True))
+        await self._wait_until_quiet(1)
+        self._disks.take(a, path := f"{INDEX}/config")
+        (a.root / path).write_bytes(b"edited")
+        self._origin.change([], gone=["config"])
+        await self._do("copy b; edit --node b")
+        await self._sync()
+        await self._expect("failed", quiet_s=1)
+        assert "failure.sync_or_exclude" in self._task.reason
+        await self._sync("config")
+        await self._expect("completed", quiet_s=1)
+        assert (a.root / path).read_bytes() == b"edited"
+
+
+def test_error_of_a_file_that_only_exists_as_an_edit_advises_to_exclude_it() -> None:
+    EditedAndGoneFromServer(FOLDER).play()
