@@ -7,7 +7,9 @@ from unittest.mock import patch
 
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
+from ariacluster_node.files.group_transfer import head_of
 from ariacluster_node.storage.download_folder import DownloadFolder
+from ariacluster_node.storage.group_parts import as_removed
 
 from .cases.rounds import CaseRound, User
 from .cases.table import FILE, FOLDER, NODES, Case
@@ -174,3 +176,22 @@ class EditedAndGoneFromServer(Story):
 
 def test_error_of_a_file_that_only_exists_as_an_edit_advises_to_exclude_it() -> None:
     EditedAndGoneFromServer(FOLDER).play()
+
+
+class ReturnedAndFailed(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do("add --deliver-to a")
+        node = self._cluster.machines["a"].node
+        assert node
+        # The file leaves the group, and the first download of its next version fails.
+        files = node.storage.files
+        await files.change_rows(head_of(self._task, files.folder), [1], as_removed)
+        self._origin.change(["config"])
+        for bad, outcome in (({"config"}, "failed"), (set(), "completed on a")):
+            self._origin.set_bad(bad)
+            await self._sync()
+            await self._expect(outcome, quiet_s=1)
+
+
+def test_file_that_returns_to_its_group_replaces_its_old_version_even_after_an_error() -> None:
+    ReturnedAndFailed(FOLDER).play()
