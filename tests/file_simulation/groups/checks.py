@@ -45,6 +45,9 @@ class GroupChecks:
         for folder in set(self._disks.folders) - holders:
             for path, file in folder.files.items():
                 file.may_stay |= (file.task, usual_path(path)) in self._dropped
+        # After a move, the files that the model had taken over are only the user's again.
+        left = self._disks.released[group.id] - holders
+        self._adopted -= {(group.id, folder, path) for folder in left for path in folder.files}
 
     def when_completed(self, group: Task) -> Iterator[str]:
         """Check the keepers at the moment of the commit. The user may have taken files away since they arrived."""
