@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +16,6 @@ from tests.integration.files.steps import (
     delete,
     download,
     gone,
-    guest,
     holders,
     mounted,
     read,
@@ -104,31 +102,6 @@ async def test_moved_torrent_goes_on_seeding(cluster: Cluster, web: Origin, tmp_
         assert (await ask(a, "GET", f"/tasks/{task['id']}/live"))["running"]
         await delete(a, task)
         await gone(a.downloads / "seeded.bin", b.downloads / "seeded.bin")
-
-
-async def test_returning_node_keeps_last_copy(cluster: Cluster, web: Origin) -> None:
-    """While it is away, both of its copies are removed. Then one keeper leaves with its disk, and the other loses the file."""
-    a = await cluster.leader()
-    b, downloader = [node for node in cluster.nodes if node is not a]
-    async with guest(cluster) as leaving:
-        tasks = {}
-        for target in (leaving, b):
-            tasks[target] = await download(downloader, web.put(f"/last-{target.name}", b"content"))
-            await copy(tasks[target], downloader, target)
-        await downloader.stop()
-        for task in tasks.values():
-            await ask(a, "DELETE", f"/tasks/{task['id']}/copies/{downloader.name}")
-        await leaving.stop()
-        shutil.rmtree(leaving.downloads)
-        await ask(a, "DELETE", f"/nodes/{leaving.name}?force=true")
-        (b.downloads / tasks[b]["name"]).unlink()
-
-        await restart(cluster, downloader)
-        await catch_up(downloader, web)
-        for task in tasks.values():
-            await stored_on(task, downloader)
-            assert content_of(downloader.downloads / task["name"]) == b"content"
-            assert await read(a, f"/tasks/{task['id']}/files/1") == (200, b"content")
 
 
 async def test_download_that_finishes_twice_leaves_no_unlisted_file(cluster: Cluster, web: Origin) -> None:

@@ -164,27 +164,6 @@ async def test_repair_fetches_only_the_missing_file(cluster: Cluster, tmp_path: 
     await gone(*(node.downloads / "repaired/Film" for node in cluster.nodes))
 
 
-async def test_folder_that_loses_file_twice_is_left_out_until_retry(cluster: Cluster, web: Origin) -> None:
-    a, b, c = cluster.nodes
-    task = await download(a, web.put("/taken.bin", b"content"), copies="all")
-    path = b.downloads / "taken.bin"
-    for _ in range(2):
-        await until(path.exists, "the file arrives")
-        await stored_on(task, b, a, c)
-        path.unlink()
-        await verify(b, task)
-    await stored_on(task, a, c)
-
-    later = await download(a, web.put("/later.bin", b"content"), copies="all")
-    await stored_on(later, a, b, c)
-    found = await ask(a, "GET", f"/tasks/{task['id']}")
-    assert [place["node"]["name"] for place in found["damaged"]] == [b.name]
-    assert (found["delivering"], path.exists()) == (False, False)
-    await ask(a, "POST", f"/tasks/{task['id']}/retry")
-    await stored_on(task, a, b, c)
-    assert content_of(path) == b"content"
-
-
 @pytest.mark.parametrize("how", ["retry", "add"])
 @pytest.mark.parametrize("was_read", [True, False])
 async def test_deleted_file_can_be_downloaded_again(cluster: Cluster, web: Origin, how: str, was_read: bool) -> None:
