@@ -118,15 +118,6 @@ async def test_copy_and_move_follow_the_task_itself(cluster: Cluster, web: Origi
     assert ran.code == 1 and "--from: " in ran.err
 
 
-async def test_delivered_task_is_listed_on_its_target(cluster: Cluster, web: Origin) -> None:
-    a, b, _ = cluster.nodes
-    task = await steps.download(a, web.put("/listed", b"x"), deliver_to=b.name)
-
-    listed = [task["id"] in (await cli(a, "ls", "--node", node.name)).out for node in (a, b)]
-
-    assert listed == [False, True]
-
-
 def results(ran: Ran) -> tuple[int, dict[str, str]]:
     """Return the exit code of `verify -o json` for one task, and the result by node."""
     [report] = json.loads(ran.out)

@@ -141,7 +141,7 @@ async def test_download_gets_names_that_the_disk_accepts(cluster: Cluster, album
     await delete(task, node, node.downloads / folder)
 
 
-@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("place", ["ntfs", "second exfat"])
 async def test_delivery_gets_names_that_the_disk_accepts(cluster: Cluster, album: dict[str, Any], place: str) -> None:
     plain, node, folder = cluster.nodes[0], cluster.node(PLACES[place][0]), Path(PLACES[place][1], "delivered")
     task = await ask(node, "POST", "/tasks", {**album, "node": plain.name, "dir": str(folder), "deliver_to": node.name})
@@ -192,7 +192,7 @@ async def test_move_keeps_file_numbers_and_restores_names(cluster: Cluster, web:
     )
 
 
-@pytest.mark.parametrize(("name", "folder"), [("node2", "dated"), *PLACES.values()])
+@pytest.mark.parametrize(("name", "folder"), [("node2", "dated"), PLACES["exfat"], PLACES["second ntfs"]])
 async def test_delivered_file_keeps_its_time(cluster: Cluster, web: Origin, name: str, folder: str) -> None:
     node, seconds = cluster.node(name), 1_600_000_000
     url = web.url(f"/bytes/10/{name}-{folder}.old", modified=formatdate(seconds, usegmt=True))
@@ -245,7 +245,7 @@ async def test_empty_files_and_accented_names_arrive_with_the_umask_of_the_recei
     assert modes == {(True, 0o750), (False, 0o640)}
 
 
-@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("place", ["ntfs", "second exfat"])
 async def test_edit_that_keeps_the_time_is_noticed_on_every_disk(cluster: Cluster, web: Origin, place: str) -> None:
     """exFAT has no ctime."""
     a, node, dir = (

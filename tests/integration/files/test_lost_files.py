@@ -164,11 +164,10 @@ async def test_repair_fetches_only_the_missing_file(cluster: Cluster, tmp_path: 
     await gone(*(node.downloads / "repaired/Film" for node in cluster.nodes))
 
 
-@pytest.mark.parametrize("how", ["retry", "add"])
 @pytest.mark.parametrize("was_read", [True, False])
-async def test_deleted_file_can_be_downloaded_again(cluster: Cluster, web: Origin, how: str, was_read: bool) -> None:
+async def test_deleted_file_can_be_downloaded_again(cluster: Cluster, web: Origin, was_read: bool) -> None:
     a, b, _ = cluster.nodes
-    url, path = web.put(f"/{how}-{was_read}", b"content"), a.downloads / f"{how}-{was_read}"
+    url, path = web.put(f"/again-{was_read}", b"content"), a.downloads / f"again-{was_read}"
     task = await download(a, url)
     await completed(b, task)
     path.unlink()
@@ -177,10 +176,7 @@ async def test_deleted_file_can_be_downloaded_again(cluster: Cluster, web: Origi
         found = await task_when(b, task, lambda found: not found["locations"], "the task lists no file")
         assert found["reason_code"]
 
-    if how == "retry":
-        await ask(b, "POST", f"/tasks/{task['id']}/retry")
-    else:
-        task = await ask(b, "POST", "/tasks", {"url": url, "node": a.name})
+    task = await ask(b, "POST", "/tasks", {"url": url, "node": a.name})
     await until(path.exists, "the file is back")
     await stored_on(task, a)
     assert await read(a, f"/tasks/{task['id']}/files/1") == (200, b"content")

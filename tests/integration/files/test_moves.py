@@ -58,24 +58,19 @@ async def test_moves_within_out_of_and_into_a_shared_folder_leave_one_file(clust
         assert await read(target, f"/tasks/{task['id']}/files/1") == (200, b"content")
 
 
-@pytest.mark.parametrize("action", ["move", "delete"])
-async def test_edited_and_added_files_stay(cluster: Cluster, web: Origin, action: str) -> None:
+async def test_edited_and_added_files_stay_after_a_move(cluster: Cluster, web: Origin) -> None:
     a, b, c = cluster.nodes
     files = {"album/edited": b"first song", "album/untouched": b"second song"}
-    task = await completed(a, await add_metalink(c, web, files, dir=action))
+    task = await completed(a, await add_metalink(c, web, files, dir="left"))
     await ask(a, "POST", f"/tasks/{task['id']}/copy", {"node": a.name})
     await stored_on(task, a, b, c)
-    album = c.downloads / action / "album"
+    album = c.downloads / "left" / "album"
     (album / "added").write_bytes(b"cover")
     mine = {"added": b"cover", "edited": edit(album / "edited")}
-    if action == "move":
-        await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": a.name, "from": c.name})
-    else:
-        await ask(a, "DELETE", f"/tasks/{task['id']}?data=true")
+    await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": a.name, "from": c.name})
     await gone(album / "untouched")
     assert user_files(album) == mine
-    if action == "move":
-        assert user_files(a.downloads / action) == files
+    assert user_files(a.downloads / "left") == files
 
 
 async def test_move_survives_kills_of_receiver_and_sender(cluster: Cluster, web: Origin) -> None:

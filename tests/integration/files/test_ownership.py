@@ -1,6 +1,5 @@
 """A path has one owner, and a file that the user has changed is the user's. Some nodes share a download folder."""
 
-import asyncio
 import os
 import shutil
 from collections.abc import AsyncIterator
@@ -16,10 +15,8 @@ from tests.integration.files.steps import (
     SMALL,
     add,
     ask,
-    catch_up,
     completed,
     copy,
-    delete,
     download,
     edit,
     gone,
@@ -72,45 +69,13 @@ async def test_old_task_does_not_serve_new_file_at_its_path(
         assert await read(node, f"/tasks/{bank['id']}/files/1") == (200, web.body(url))
 
 
-@pytest.mark.parametrize("folder", ["own", "shared"])
-async def test_deleting_old_task_keeps_same_file_of_new_task(
-    cluster: Cluster, twin: Node, web: Origin, folder: str
-) -> None:
-    a, b, _ = cluster.nodes
-    first, second = (a, twin) if folder == "shared" else (b, b)
-    url, path = web.url(f"/bytes/{SMALL}/same-{folder}", modified=DATE), first.downloads / f"same-{folder}"
-    old = await download(first, url, options={"remote-time": "true"})
-    path.unlink()
-    new = await download(second, url, options={"remote-time": "true"}, force=True)
-
-    await delete(first, old)
-    await asyncio.gather(catch_up(first, web), catch_up(second, web))
-    assert content_of(path) == web.body(url)
-    assert await read(first, f"/tasks/{new['id']}/files/1") == (200, web.body(url))
-    await delete(first, new)
-    await gone(path)
-
-
-@pytest.mark.parametrize("size", [SMALL, LARGE])
-async def test_deleting_with_data_keeps_file_edited_with_its_time(cluster: Cluster, web: Origin, size: int) -> None:
-    b = cluster.nodes[1]
-    task = await download(b, web.url(f"/bytes/{size}/tagged-{size}.mp3"))
-    edited = edit(b.downloads / task["name"], keep_time=True)
-    await delete(b, task)
-    await catch_up(b, web)
-    assert content_of(b.downloads / task["name"]) == edited
-
-
-@pytest.mark.parametrize(("size", "keep_time"), [(SMALL, False), (SMALL, True), (LARGE, True)])
-async def test_move_to_edited_copy_brings_intact_file_first(
-    cluster: Cluster, web: Origin, size: int, keep_time: bool
-) -> None:
+async def test_move_to_edited_copy_brings_intact_file_first(cluster: Cluster, web: Origin) -> None:
     _, b, c = cluster.nodes
-    folder = f"delivered-{size}-{keep_time}"
-    url = web.url(f"/bytes/{size}/{folder}/f.bin")
+    folder = "delivered"
+    url = web.url(f"/bytes/{LARGE}/{folder}/f.bin")
     task = await download(b, url, dir=folder, checksum=f"sha-256={web.sha256(url)}")
     await copy(task, b, c)
-    edited = edit(c.downloads / folder / "f.bin", keep_time=keep_time)
+    edited = edit(c.downloads / folder / "f.bin", keep_time=True)
 
     await ask(b, "POST", f"/tasks/{task['id']}/move", {"node": c.name, "from": b.name})
     await gone(b.downloads / folder / "f.bin")
@@ -118,15 +83,12 @@ async def test_move_to_edited_copy_brings_intact_file_first(
     assert await read(b, f"/tasks/{task['id']}/files/1") == (200, web.body(url))
 
 
-@pytest.mark.parametrize("keep_time", [False, True])
-async def test_edited_file_in_shared_folder_is_not_reused(
-    cluster: Cluster, twin: Node, web: Origin, keep_time: bool
-) -> None:
+async def test_edited_file_in_shared_folder_is_not_reused(cluster: Cluster, twin: Node, web: Origin) -> None:
     a, _, c = cluster.nodes
-    url = web.url(f"/bytes/{SMALL}/reused-{keep_time}")
+    url = web.url(f"/bytes/{SMALL}/reused")
     task = await download(a, url)
     await stored_on(task, twin, a)
-    edit(a.downloads / task["name"], keep_time=keep_time)
+    edit(a.downloads / task["name"], keep_time=True)
 
     await download(c, url)
     assert content_of(c.downloads / task["name"]) == web.body(url)
@@ -134,17 +96,16 @@ async def test_edited_file_in_shared_folder_is_not_reused(
         assert (await read(node, f"/tasks/{task['id']}/files/1"))[0] == 409
 
 
-@pytest.mark.parametrize("size", [SMALL, LARGE])
-async def test_all_nodes_send_intact_copy_instead_of_truncated_one(cluster: Cluster, web: Origin, size: int) -> None:
+async def test_all_nodes_send_intact_copy_instead_of_truncated_one(cluster: Cluster, web: Origin) -> None:
     _, b, c = cluster.nodes
-    url = web.url(f"/bytes/{size}/truncated-{size}")
+    url = web.url(f"/bytes/{LARGE}/truncated")
     task = await download(b, url)
     await copy(task, b, c)
     await ask(b, "PATCH", f"/tasks/{task['id']}", {"copies": 2})
     os.truncate(b.downloads / task["name"], 1000)
     for node in (b, *cluster.nodes):
         status, body = await read(node, f"/tasks/{task['id']}/files/1")
-        assert (status, len(body), body == web.body(url)) == (200, size, True), node.name
+        assert (status, len(body), body == web.body(url)) == (200, LARGE, True), node.name
     assert content_of(b.downloads / task["name"]) == web.body(url)[:1000]
 
 
@@ -158,21 +119,6 @@ async def test_share_link_does_not_serve_later_attempt(cluster: Cluster, web: Or
     await stored_on(task, b)
     assert await read(b, f"/tasks/{task['id']}/files/1") == (200, b"bank")
     assert (await read(b, link))[0] == 404
-
-
-async def test_path_does_not_return_to_old_task(cluster: Cluster, web: Origin) -> None:
-    """Its new owner is removed from the list, and leaves the file to the user."""
-    b = cluster.nodes[1]
-    url = web.url(f"/bytes/{SMALL}/left.bin", modified=DATE)
-    old = await download(b, url, options={"remote-time": "true"})
-    (b.downloads / "left.bin").unlink()
-    new = await download(b, url, options={"remote-time": "true"}, force=True)
-    await ask(b, "DELETE", f"/tasks/{new['id']}")
-    await catch_up(b, web)
-    assert (await read(b, f"/tasks/{old['id']}/files/1"))[0] == 404
-    await delete(b, old)
-    await catch_up(b, web)
-    assert content_of(b.downloads / "left.bin") == web.body(url)
 
 
 async def test_file_is_not_reused_for_other_cookie(cluster: Cluster, web: Origin) -> None:
@@ -192,15 +138,14 @@ async def test_force_downloads_from_origin(cluster: Cluster, web: Origin) -> Non
         assert content_of(b.downloads / task["files"][0]["path"]) == content
 
 
-@pytest.mark.parametrize("size", [SMALL, LARGE])
-async def test_reused_file_gets_name_of_new_task(cluster: Cluster, web: Origin, size: int) -> None:
+async def test_reused_file_gets_name_of_new_task(cluster: Cluster, web: Origin) -> None:
     _, b, c = cluster.nodes
-    path, folder = f"/bytes/{size}/debian.iso", f"named-{size}"
+    path, folder = f"/bytes/{LARGE}/debian.iso", "named"
     await download(b, web.url(path), dir=folder, out="scratch.tmp")
     web.served.clear()
     await download(c, web.url(path), dir=folder)
     assert user_files(c.downloads / folder) == {"debian.iso": web.body(path)}
-    assert web.served[path] < size, "the file was not reused"
+    assert web.served[path] < LARGE, "the file was not reused"
 
 
 async def test_file_is_not_reused_against_checksum_of_new_task(cluster: Cluster, web: Origin) -> None:

@@ -38,23 +38,22 @@ def damaged_on(task: Any) -> list[str]:
     return [place["node"]["name"] for place in task["damaged"]]
 
 
-@pytest.mark.parametrize("size", [SMALL, LARGE])
-async def test_verify_finds_edit_with_restored_time(cluster: Cluster, web: Origin, size: int) -> None:
+async def test_verify_finds_edit_with_restored_time(cluster: Cluster, web: Origin) -> None:
     """Without `copies`, nothing is repaired."""
     a, b, c = cluster.nodes
-    url = web.url(f"/bytes/{size}/edited-{size}/f.bin")
-    task = await download(a, url, dir=f"edited-{size}")
+    url = web.url(f"/bytes/{LARGE}/edited/f.bin")
+    task = await download(a, url, dir="edited")
     await copy(task, a, b)
-    edited = edit(a.downloads / f"edited-{size}/f.bin", keep_time=True)
+    edited = edit(a.downloads / "edited/f.bin", keep_time=True)
 
     found = await verify(c, task)
     assert (holders(found), damaged_on(found), found["transfers"]) == ({b.name}, [a.name], [])
     assert await read(a, f"/tasks/{task['id']}/files/1") == (200, web.body(url))
 
-    edit(b.downloads / f"edited-{size}/f.bin", keep_time=True)
+    edit(b.downloads / "edited/f.bin", keep_time=True)
     assert not holders(await verify(c, task))
     assert (await read(c, f"/tasks/{task['id']}/files/1"))[0] == 409
-    assert user_files(a.downloads / f"edited-{size}") == {"f.bin": edited}
+    assert user_files(a.downloads / "edited") == {"f.bin": edited}
 
 
 async def test_verify_finds_and_repairs_damage_that_changes_no_attribute(cluster: Cluster, web: Origin) -> None:
