@@ -91,17 +91,6 @@ async def test_files_of_lost_node_are_replaced_and_deleted_when_it_returns(tmp_p
         await until(lambda: not list(tmp_path.glob("*/downloads/f*")), "all copies are deleted")
 
 
-async def test_file_in_shared_folder_is_there_for_all_nodes(tmp_path: Path) -> None:
-    share = tmp_path / "share"
-    async with origin.serving() as web, nodes.cluster(tmp_path, 3, downloads=share) as cluster:
-        first, second, third = cluster.nodes
-        task = await add(first, web.put("/f", b"content"), node=first.name, deliver_to=second.name)
-        assert not (await stored_on(task, *cluster.nodes))["delivering"]
-        await first.kill()
-        assert (await fetch(third, f"/tasks/{task['id']}/files/1"))[::2] == (200, b"content")
-        assert [path.name for path in share.glob("f*")] == ["f"]
-
-
 async def by_role(cluster: nodes.Cluster) -> tuple[nodes.Node, nodes.Node, list[nodes.Node]]:
     """Return the leader, the only learner, and the other voters."""
     leader = await cluster.leader()

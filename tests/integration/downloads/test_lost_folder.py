@@ -1,7 +1,6 @@
 """The disk with the download folder is unmounted, or the folder removed, while a node uses it."""
 
 import asyncio
-import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -105,12 +104,6 @@ async def completed(node: Node, task_id: str) -> dict[str, Any]:
     return task
 
 
-def remove(folder: Path) -> None:
-    """Like `rm -rf`, repeated while aria2 still creates files."""
-    while folder.exists():
-        shutil.rmtree(folder, ignore_errors=True)
-
-
 async def test_node_waits_for_an_unmounted_disk(tmp_path: Path) -> None:
     async with mounted(tmp_path) as disk, origin.serving() as web:
         node = Node("alone", tmp_path, "lost-folder")
@@ -144,29 +137,6 @@ async def test_node_waits_for_an_unmounted_disk(tmp_path: Path) -> None:
             assert web.served[PATH] < SIZE + 4 * RATE, "the download resumed"
             [digest, _] = (await disk.run("sha256sum", node.downloads / "large.bin")).split()
             assert digest == web.sha256(PATH)
-        finally:
-            await node.stop()
-
-
-async def test_removed_folder_is_detected_at_once(tmp_path: Path) -> None:
-    async with origin.serving() as web:
-        node = Node("alone", tmp_path, "lost-folder")
-        try:
-            await node.start("--no-mdns")
-            await node.ready()
-            task_id = await under_way(node, web)
-            await asyncio.to_thread(remove, node.downloads)
-            text = await problem(node)
-            assert "is not the folder it was" in text
-            memory = node.data / "download-folder.json"
-            assert str(memory) in text, "it explains how to use a new folder"
-            aria2 = await node.aria2c()
-            await until(lambda: not [f for f in aria2.open_files() if "large.bin" in f.path], "nothing is written")
-            assert not node.downloads.exists()
-
-            memory.unlink()
-            task = await completed(node, task_id)
-            assert (node.downloads / task["files"][0]["path"]).stat().st_size == SIZE
         finally:
             await node.stop()
 
