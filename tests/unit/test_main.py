@@ -147,3 +147,11 @@ def test_invalid_arguments_exit_with_code_2(
     assert start(monkeypatch, arguments) == main.ExitCode.INVALID_CONFIG == 2
     assert not started
     assert re.search("error|Error", capsys.readouterr().err)
+
+
+def test_unknown_variable_exits_with_code_2(
+    started: list[Settings], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("ARIACLUSTER_SLOT", "3")
+    assert (start(monkeypatch, []), started) == (2, [])
+    assert re.search("ARIACLUSTER_SLOT.*'slots'", capsys.readouterr().err)

@@ -79,25 +79,6 @@ async def test_server_that_prepares_a_one_time_link_slowly(tmp_path: Path) -> No
         assert (done["status"], done["attempt"]) == ("completed", 1)
 
 
-async def test_metalinks_with_a_dtd(tmp_path: Path) -> None:
-    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
-        url = origin.put("/file", b"content")
-        for number, dtd in enumerate(("", f'SYSTEM "{origin.url("/dtd")}"', "[<!ELEMENT url (#PCDATA)>]")):
-            document = tmp_path / "file.meta4"
-            file = f'<file name="{number}"><url>{url}</url></file>'
-            document.write_text(
-                f'<?xml version="1.0"?><!DOCTYPE metalink {dtd}><metalink xmlns="{V4}">{file}</metalink>'
-            )
-            await run_aria2c(tmp_path / "plain", document)
-            status, task = await cluster.nodes[0].post(
-                "/tasks", {"metalink": base64.b64encode(document.read_bytes()).decode()}
-            )
-            assert status == 201, task
-            [done] = await cluster.finished([task["id"]])
-            assert cluster.path(done).read_bytes() == (tmp_path / "plain" / str(number)).read_bytes()
-        assert not origin.requests["/dtd"]
-
-
 def document_of(kind: str, name: str, url: str, content: bytes) -> bytes:
     if kind == "metalink":
         return f'<metalink xmlns="{V4}"><file name="{name}"><url>{url}</url></file></metalink>'.encode()

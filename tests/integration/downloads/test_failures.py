@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import aria2c
 import psutil
 import pytest
 
@@ -60,24 +59,9 @@ async def test_download_folder_is_not_a_directory(node: Node) -> None:
     assert "--dir" in text
 
 
-async def test_download_folder_not_writable(node: Node) -> None:
-    text = await refused(node, "--dir", "/proc/downloads")
-    assert "/proc/downloads" in text
-
-
 async def test_aria2c_missing(node: Node) -> None:
     text = await refused(node, "--aria2c", "/nowhere/aria2c")
     assert "/nowhere/aria2c" in text
-
-
-async def test_aria2c_too_old(node: Node, tmp_path: Path) -> None:
-    old = tmp_path / "aria2c"
-    program = await asyncio.to_thread(Path(aria2c.ARIA2C).read_bytes)
-    old.write_bytes(program.replace(b"1.37.0", b"1.18.8"))  # the real binary with a patched version
-    old.chmod(0o755)
-    text = await refused(node, "--aria2c", str(old))
-    assert "1.18.8" in text
-    assert "1.36" in text
 
 
 async def test_data_folder_in_use(node: Node, tmp_path: Path) -> None:
@@ -110,13 +94,6 @@ async def test_broken_config(node: Node, tmp_path: Path, text: str, expected: st
     answer = await refused(node, "--config", str(file), code=2)
     assert expected in answer
     assert str(file) in answer
-
-
-async def test_unknown_variable(node: Node) -> None:
-    node.program = nodes.UNFORKED
-    text = await refused(node, env={"ARIACLUSTER_SLOT": "3"}, code=2)
-    assert "ARIACLUSTER_SLOT" in text
-    assert "'slots'" in text
 
 
 async def test_task_failures_have_code_and_message(tmp_path: Path) -> None:

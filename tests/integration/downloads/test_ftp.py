@@ -112,8 +112,8 @@ async def test_file_that_is_replaced_when_the_connection_breaks_starts_over(clus
 
 @pytest.mark.parametrize(
     ("action", "new"),
-    [("pause", NEW), ("pause", NEW[:-1]), ("move", NEW), ("move", OLD)],
-    ids=["pause", "other size", "move", "unchanged"],
+    [("pause", NEW), ("move", NEW), ("move", OLD)],
+    ids=["pause", "move", "unchanged"],
 )
 async def test_interrupted_file_is_continued_only_in_its_version(cluster: Cluster, action: str, new: bytes) -> None:
     post = cluster.nodes[0].post

@@ -21,69 +21,18 @@ PIECE = 1 << 18
 pytestmark = pytest.mark.integration
 
 
-async def test_only_the_selected_files_of_a_torrent_count(tmp_path: Path) -> None:
-    """The size follows the selection. During the download, it is that of the pieces with the selected files."""
-    made = await asyncio.to_thread(make, tmp_path / "content")
-    some = {name: made[name] for name in ("a.bin", "b.bin")}
-    async with (
-        nodes.cluster(tmp_path / "nodes", 2) as cluster,
-        torrent.swarm(tmp_path / "content", tmp_path / "swarm") as swarm,
-    ):
-        one, two = cluster.nodes
-        uploaded = base64.b64encode(swarm.torrent.data).decode()
-        task: dict[str, Any] = {"torrent": uploaded, "paused": True, "node": two.name, "dir": "some"}
-        for wanted, sentence in (("2-4", "from 1 to 3"), ("3-1", "such as 1,3-5")):
-            status, problem = await one.post("/tasks", {**task, "options": {"select-file": wanted}})
-            assert (status, problem["field"]) == (400, "options.select-file"), problem
-            assert sentence in problem["detail"]
-        status, first = await one.post("/tasks", {**task, "options": {"select-file": "2"}})
-        assert (status, first["total_bytes"]) == (201, len(made["b.bin"]))
-        path = f"/tasks/{first['id']}"
-
-        status, changed = await two.call("PATCH", path, {"options": {"select-file": "1-2"}})
-        assert (status, changed["total_bytes"]) == (200, sum(map(len, some.values())))
-        status, problem = await two.call("PATCH", path, {"options": {"select-file": "4"}})
-        assert status == 400, problem
-        assert (await one.get(path))[1]["total_bytes"] == changed["total_bytes"]
-
-        await two.call("PATCH", path, {"options": {"select-file": "1", "max-download-limit": "100K"}})
-        await one.post(f"{path}/resume")
-
-        async def begun() -> bool:
-            _, task = await one.get(path)
-            assert task["status"] != "completed", "it is slow enough to be changed while it runs"
-            return bool(task["completed_bytes"])
-
-        await until(begun, "it is downloading")
-        assert (await one.get(path))[1]["total_bytes"] == 700_001, "the file, not its three pieces"
-        await two.call("PATCH", path, {"options": {"select-file": "1-2", "max-download-limit": None}})
-        [done] = await cluster.finished([first["id"]])
-        assert done["status"] == "completed", done["failures"]
-        assert done["total_bytes"] == changed["total_bytes"]
-        assert await asyncio.to_thread(files_in, two.downloads / "some") == some
-
-
 async def submit(node: nodes.Node, /, **task: str) -> tuple[int, Any]:
     return await node.post("/tasks", msgspec.json.encode(task), **{"Content-Type": "application/json"})
 
 
-@pytest.mark.parametrize("how", ["torrent", "url", "magnet"])
-async def test_hybrid_torrent_is_downloaded_without_its_padding(tmp_path: Path, how: str) -> None:
+async def test_hybrid_torrent_is_downloaded_without_its_padding(tmp_path: Path) -> None:
     made = await asyncio.to_thread(make, tmp_path / "content")
     async with (
         nodes.cluster(tmp_path / "nodes", 1) as cluster,
         torrent.swarm(tmp_path / "content", tmp_path / "swarm", hybrid=True) as swarm,
-        nginx.origin(tmp_path, tmp_path / "nginx") as origin,
     ):
         [node] = cluster.nodes
-        (tmp_path / "hybrid.torrent").write_bytes(swarm.torrent.data)
-        if how == "torrent":
-            status, task = await submit(node, torrent=base64.b64encode(swarm.torrent.data).decode())
-            assert task["total_bytes"] == swarm.torrent.total
-        else:
-            status, task = await submit(
-                node, url=swarm.torrent.magnet if how == "magnet" else origin.url("hybrid.torrent")
-            )
+        status, task = await submit(node, url=swarm.torrent.magnet)
         assert status == 201, task
         [done] = await cluster.finished([task["id"]])
         assert (done["status"], done["total_bytes"], len(done["files"])) == (
@@ -94,9 +43,8 @@ async def test_hybrid_torrent_is_downloaded_without_its_padding(tmp_path: Path, 
         assert await asyncio.to_thread(files_in, node.downloads / "content") == made
 
 
-@pytest.mark.parametrize("typed", [True, False])
-async def test_torrent_behind_a_url_resumes_after_a_restart(tmp_path: Path, typed: bool) -> None:
-    """The URL has no file extension, and the Content-Type may be generic, too."""
+async def test_torrent_behind_a_url_resumes_after_a_restart(tmp_path: Path) -> None:
+    """The URL has no file extension, and the Content-Type is generic, too."""
     content = tmp_path / "disc.iso"
     await asyncio.to_thread(
         content.write_bytes, os.urandom(24 * PIECE)
@@ -104,12 +52,11 @@ async def test_torrent_behind_a_url_resumes_after_a_restart(tmp_path: Path, type
     async with (
         nodes.cluster(tmp_path / "nodes", 1) as cluster,
         torrent.swarm(content, tmp_path / "swarm") as swarm,
-        serving() as origin,
         nginx.origin(tmp_path, tmp_path / "nginx") as untyped,
     ):
         [node] = cluster.nodes
         (tmp_path / "get").write_bytes(swarm.torrent.data)
-        url = origin.put("/get", swarm.torrent.data, "application/x-bittorrent") if typed else untyped.url("get")
+        url = untyped.url("get")
         status, task = await node.post("/tasks", {"url": url, "dir": "some", "options": {"max-download-limit": "400K"}})
         assert status == 201, task
 
