@@ -1,9 +1,7 @@
 """Files of tasks, read from real nodes that do not have them."""
 
-import asyncio
 import io
 import json
-import os
 import zipfile
 from collections.abc import Mapping
 from pathlib import Path
@@ -15,8 +13,7 @@ from yarl import URL
 
 from tests.support import nodes
 from tests.support.cli import ariacluster
-from tests.support.servers import nginx, origin
-from tests.support.waiting import until
+from tests.support.servers import origin
 
 pytestmark = pytest.mark.integration
 
@@ -101,61 +98,6 @@ async def test_share_file(tmp_path: Path) -> None:
         assert ran.code == 0, ran.err
         for node in cluster.nodes:
             assert (await fetch(node, path))[0] == 404
-
-
-async def test_read_file_while_it_downloads(tmp_path: Path) -> None:
-    served = tmp_path / "served"
-    served.mkdir()
-    content = os.urandom(6 * 1024 * 1024 + 5)
-    (served / "film.mkv").write_bytes(content)
-    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 2) as cluster:
-        url = web.url("film.mkv", "slow", rate=1_500_000)
-        _, task = await cluster.nodes[0].post("/tasks", {"url": url, "options": {"split": "1"}})
-
-        async def started() -> dict[str, Any]:
-            _, listed = await cluster.nodes[0].get(f"/tasks/{task['id']}/files")
-            return listed if listed.get("files") else {}
-
-        listed = await until(started, "the file is listed")
-        assert listed["files"][0]["available"] < len(content) == listed["files"][0]["length"]
-        bodies = await asyncio.gather(*(fetch(node, f"/tasks/{task['id']}/files/1") for node in cluster.nodes))
-        assert [(status, body == content) for status, _, body in bodies] == [(200, True)] * 2
-        target = tmp_path / "saved" / "film.mkv"
-        ran = await ariacluster("get", task["id"], "-O", str(target), url=f"http://{cluster.nodes[0].address}")
-        assert (ran.code, target.read_bytes() == content) == (0, True), ran.err
-
-
-async def test_files_of_offline_node_are_deleted(tmp_path: Path) -> None:
-    async with origin.serving() as web, nodes.cluster(tmp_path / "nodes", 3) as cluster:
-        holder, *others = cluster.nodes
-        tasks = []
-        for name in ("a.iso", "b.iso"):
-            url = web.put(f"/{name}", CONTENT)
-            _, task = await others[0].post("/tasks", {"url": url, "node": holder.name, "dir": "isos"})
-            tasks.append(task["id"])
-        await cluster.finished(tasks)
-        folder = Path((await others[0].get(f"/tasks/{tasks[0]}/files"))[1]["folder"])
-        assert sorted(path.name for path in (folder / "isos").iterdir()) == ["a.iso", "b.iso"]
-        await holder.kill()
-
-        async def is_offline() -> bool:
-            known = [(await node.get(f"/nodes/{holder.name}"))[1]["status"] for node in others]
-            return known == ["offline"] * 2
-
-        await until(is_offline, "the node is offline")
-        assert not (await others[0].get(f"/tasks/{tasks[0]}/files"))[1]["online"]
-        status, body = await others[0].get(f"/tasks/{tasks[0]}/files/1")
-        assert (status, body["code"]) == (503, "unavailable")
-        assert f"{holder.name}, which is offline" in body["detail"]
-        status, body = await others[1].call("DELETE", f"/tasks/{tasks[0]}?data=true")
-        assert (status, body["message"]) == (
-            200,
-            f"Removed a.iso from the list. {holder.name} deletes its files (1.05 MB) as soon as it is back.",
-        )
-        assert (folder / "isos" / "a.iso").exists()
-        await holder.start()
-        await until(lambda: not (folder / "isos" / "a.iso").exists(), "the file is deleted")
-        assert (folder / "isos" / "b.iso").read_bytes() == CONTENT
 
 
 async def test_attacks_reach_no_other_files(tmp_path: Path) -> None:

@@ -102,6 +102,8 @@ async def test_player_gets_index_start_and_middle_first(
         for start, stop in ((INDEX, SIZE), (0, 6 * MB), (33 * MB, 38 * MB)):
             assert await film.read(start, stop) == content[start:stop]
         assert await film.downloaded() < SIZE / 3
+        [listed] = (await film.node.get(f"/tasks/{film.task}/files"))[1]["files"]
+        assert listed["available"] < listed["length"] == SIZE
         assert web.served[path] < 0.8 * SIZE, "socket buffers hold a few megabytes for each connection"
 
 

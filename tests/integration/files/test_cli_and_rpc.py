@@ -155,7 +155,7 @@ async def test_verify_ends_when_repair_is_blocked(cluster: Cluster, web: Origin)
     assert (ran.code, ran.out.splitlines()[-1]) == (1, f"  Waiting for {b.name}: {b.name} is draining.")
 
 
-async def test_verify_names_copy_that_cannot_be_checked(cluster: Cluster, web: Origin) -> None:
+async def test_copy_on_a_stopped_node_is_unchecked_and_deleted_later(cluster: Cluster, web: Origin) -> None:
     a, b, c = cluster.nodes
     both = await steps.download(a, web.put("/both", b"both"))
     await steps.ask(a, "POST", f"/tasks/{both['id']}/copy", {"node": c.name})
@@ -169,6 +169,11 @@ async def test_verify_names_copy_that_cannot_be_checked(cluster: Cluster, web: O
             {a.name: "intact", c.name: "unchecked"},
         )
         assert results(await cli(b, "verify", alone["id"], "-o", "json")) == (1, {c.name: "unchecked"})
+        assert (await steps.read(b, f"/tasks/{alone['id']}/files/1"))[0] == 503
+        removal = await steps.ask(b, "DELETE", f"/tasks/{alone['id']}?data=true")
+        assert f"{c.name} deletes its files (5 B) as soon as it is back." in removal["message"]
+    await steps.gone(c.downloads / "alone")
+    assert c.downloads.joinpath("both").read_bytes() == b"both"
 
 
 async def test_watch_fails_if_a_copy_cannot_be_made(cluster: Cluster, web: Origin) -> None:
