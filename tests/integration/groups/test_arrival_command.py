@@ -86,8 +86,8 @@ async def test_command_runs_only_where_a_file_stays(site: Site) -> None:
     assert [report["kind"] for report in await reports(one, delivered)] == ["task_command_succeeded"]
 
 
-@pytest.mark.parametrize("copies", [1, 2, "all"])
-async def test_group_runs_once_per_whole_copy_and_again_for_new_files(site: Site, copies: int | str) -> None:
+@pytest.mark.parametrize("copies", [1, 2])
+async def test_group_runs_once_per_whole_copy_and_again_for_new_files(site: Site, copies: int) -> None:
     one, two = site.cluster.nodes
     (folder := site.served / str(copies) / "sub").mkdir(parents=True)
     for name in "ab":

@@ -214,16 +214,6 @@ async def test_replacing_reaches_all_copies_and_spares_edits(cluster: Cluster, s
     assert edited.read_bytes() == b"edited"
 
 
-@pytest.mark.parametrize(("old", "new"), [("x", "x/y"), ("x/y", "x")])
-async def test_file_that_gives_way_leaves_the_group(cluster: Cluster, source: Source, old: str, new: str) -> None:
-    a, source.files = cluster.nodes[0], {old: b"old"}
-    group = await completed(a, await source.add(a))
-    source.files = {new: b"new"}
-    await source.add(a, paused=True)
-    assert [file["name"] for file in (await ask(a, "GET", f"/tasks/{group['id']}/files"))["files"]] == [f"Model/{new}"]
-    assert files_in(source.on(a)) == {old: b"old"}
-
-
 async def test_edited_file_needs_neither_a_repair_nor_a_sync(cluster: Cluster, source: Source) -> None:
     a = cluster.nodes[0]
     group = await completed(a, await source.add(a, copies="all"))

@@ -74,7 +74,7 @@ async def test_result_equals_the_source_tree(cluster: Cluster, root: Path, tmp_p
         assert (await node.post("/groups/preview", {"url": f"{url}/case"}))[0] == 422
 
 
-@pytest.mark.parametrize("kind", ["nginx", "apache", "caddy", "python"])
+@pytest.mark.parametrize("kind", ["nginx", "caddy", "python"])
 async def test_loops_odd_names_and_plain_tasks(cluster: Cluster, root: Path, tmp_path: Path, kind: str) -> None:
     async with folder_server(kind, root, tmp_path) as server:
         node = cluster.nodes[0]

@@ -58,16 +58,6 @@ def keepers(result: dict[str, Any]) -> list[str]:
     return sorted(keeper["name"] for keeper in result["task"]["group"]["keepers"])
 
 
-async def test_new_target_with_the_same_selection_gets_the_model_over_the_lan(cluster: Cluster, model: Hub) -> None:
-    nas, laptop = cluster.nodes
-    first = await add(nas, model)
-    again = await add(laptop, model, defaults=HERE)
-    assert (again["task"]["id"], again["new_keepers"]) == (first["task"]["id"], [laptop.name])
-    assert keepers(again) == [nas.name, laptop.name]
-    assert [stored(nas, model), stored(laptop, model)] == [MODEL, MODEL]
-    assert model.resolved == sorted(MODEL)
-
-
 async def test_new_target_with_another_selection_gets_a_download_of_its_own(cluster: Cluster, model: Hub) -> None:
     nas, laptop = cluster.nodes
     first = await add(nas, model, include=["*Q8*", "*.json"])

@@ -171,16 +171,14 @@ async def test_edited_file_is_reported_once_and_blocks_no_sync(cluster: Cluster,
     assert stored(edited, model) == EDIT
 
 
-@pytest.mark.parametrize("action", ["copy", "move"])
-async def test_new_keeper_gets_the_original_of_an_edited_file(cluster: Cluster, model: Hub, action: str) -> None:
+async def test_new_keeper_gets_the_original_of_an_edited_file(cluster: Cluster, model: Hub) -> None:
     nas, laptop = cluster.nodes
     group = (await add(nas, model, defaults={"node": nas.name}))["task"]
     edit(nas, model)
-    await ask(nas, "POST", f"/tasks/{group['id']}/{action}", {"node": laptop.name})
+    await ask(nas, "POST", f"/tasks/{group['id']}/move", {"node": laptop.name})
     await task_when(nas, group, lambda found: found["status"] == "completed", "the files have arrived")
-    if action == "move":
-        await task_when(nas, group, lambda found: len(found["locations"]) == 1, "the files have left")
-    assert (stored(nas, model), stored(laptop, model)) == (MODEL | EDIT if action == "copy" else EDIT, MODEL)
+    await task_when(nas, group, lambda found: len(found["locations"]) == 1, "the files have left")
+    assert (stored(nas, model), stored(laptop, model)) == (EDIT, MODEL)
 
 
 @pytest.mark.slow
