@@ -381,14 +381,14 @@ async def test_invalid_message_closes_only_its_connection(node: Watched) -> None
     await node.is_healthy(1000)
 
 
-@pytest.mark.parametrize("kind", [1, 2, 3, 4, 0x80])
-async def test_pysyncobj_commands_from_a_member_are_refused(node: Watched, kind: int) -> None:
+async def test_pysyncobj_commands_from_a_member_are_refused(node: Watched) -> None:
     """PySyncObj pickles its commands for code versions and membership."""
     rogue = await Rogue.joins(node)
-    rogue.send(messages.encode([messages.ForwardProposal(1, bytes([kind]) + node.bomb)]))
-    while not (known := [m for m in await rogue.hears() if isinstance(m, messages.ForwardProposalReply)]):
-        continue
-    assert (known[0].request, known[0].index) == (1, 0) and known[0].error
+    for kind in (1, 2, 3, 4, 0x80):
+        rogue.send(messages.encode([messages.ForwardProposal(kind, bytes([kind]) + node.bomb)]))
+        while not (known := [m for m in await rogue.hears() if isinstance(m, messages.ForwardProposalReply)]):
+            continue
+        assert (known[0].request, known[0].index) == (kind, 0) and known[0].error
     rogue.ends[1].transport.abort()
     await node.is_healthy()
 
@@ -492,27 +492,22 @@ async def refuses(node: Watched, path: Path) -> None:
     assert not node.marker.exists()
 
 
-async def test_pickle_instead_of_a_segment_is_refused(tmp_path: Path) -> None:
+async def test_pickle_instead_of_or_inside_a_segment_is_refused(tmp_path: Path) -> None:
     node, segments = await stopped_with_two_segments(tmp_path)
     for path in segments:
         good = path.read_bytes()
         path.write_bytes(node.bomb)
         await refuses(node, path)
         path.write_bytes(good)
-    async with node.running():
-        await node.is_healthy()
-
-
-async def test_pickle_inside_a_segment_is_refused(tmp_path: Path) -> None:
-    node, segments = await stopped_with_two_segments(tmp_path)
     path = segments[0]
     good = path.read_bytes()
     middle = len(good) // 2
-    path.write_bytes(good[:middle] + node.bomb + good[middle + len(node.bomb) :])
-    await refuses(node, path)
+    for rest in (good[middle + len(node.bomb) :], good[middle:]):
+        path.write_bytes(good[:middle] + node.bomb + rest)
+        await refuses(node, path)
     path.write_bytes(good)
-    path.write_bytes(good[:middle] + node.bomb + good[middle:])
-    await refuses(node, path)
+    async with node.running():
+        await node.is_healthy()
 
 
 async def test_pickle_inside_a_snapshot_is_refused(tmp_path: Path) -> None:
