@@ -2,6 +2,7 @@
 
 import asyncio
 from base64 import b64encode
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import Any
 
 import psutil
 import pytest
+import pytest_asyncio
 
 from ariacluster.messages import to_text
 from ariacluster_node.aria2.crash_isolation import ISOLATE_AFTER
@@ -19,10 +21,17 @@ from tests.support.servers.certificates import own_certificate
 from tests.support.servers.origin import Origin, serving
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 METALINK = """<?xml version="1.0" encoding="UTF-8"?><metalink xmlns="urn:ietf:params:xml:ns:metalink">
 <file name="disk.iso"><size>{size}</size><url>{url}</url></file></metalink>"""
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[nodes.Cluster]:
+    """One node for the tests that change no setting and leave no task waiting."""
+    async with nodes.cluster(tmp_path_factory.mktemp("unreliable"), 1) as made:
+        yield made
 
 
 async def submit(node: Node, url: str, **more: Any) -> str:
@@ -35,8 +44,8 @@ async def wait_for_reason(node: Node, task: str, text: str) -> None:
     await task_when(node, {"id": task}, lambda found: text in str(found["reason"]), f"the reason has {text!r}")
 
 
-async def test_truncated_transfers_fail_after_max_attempts(tmp_path: Path) -> None:
-    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
+async def test_truncated_transfers_fail_after_max_attempts(cluster: nodes.Cluster) -> None:
+    async with serving() as origin:
         [node] = cluster.nodes
         short = origin.url("/bytes/200000/short.zip", cut=100_000, ranges=0)
         stale = origin.put(
@@ -153,8 +162,8 @@ async def test_expired_link_keeps_the_bytes_behind_a_proxy(tmp_path: Path) -> No
         await assert_resumes_after_relink(cluster, origin, task)
 
 
-async def test_link_that_expires_while_it_runs_keeps_the_bytes(tmp_path: Path) -> None:
-    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
+async def test_link_that_expires_while_it_runs_keeps_the_bytes(cluster: nodes.Cluster) -> None:
+    async with serving() as origin:
         [node] = cluster.nodes
         task = await submit(node, origin.url(FILM, rate=200_000))
         await partly_downloaded(node, task)
@@ -167,8 +176,8 @@ async def test_link_that_expires_while_it_runs_keeps_the_bytes(tmp_path: Path) -
 @pytest.mark.parametrize(
     "text", [{"etag": "each", "modified": "Wed, 01 Jan 2025 00:00:00 GMT"}, {"etag": "", "modified": "now"}]
 )
-async def test_same_file_is_resumed_despite_changing_validators(tmp_path: Path, text: dict[str, str]) -> None:
-    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
+async def test_same_file_is_resumed_despite_changing_validators(cluster: nodes.Cluster, text: dict[str, str]) -> None:
+    async with serving() as origin:
         [node] = cluster.nodes
         task = await submit(node, origin.url(FILM, rate=200_000, **text))
         await partly_downloaded(node, task)
@@ -181,9 +190,9 @@ async def test_same_file_is_resumed_despite_changing_validators(tmp_path: Path, 
         assert origin.served[FILM] < 6_500_000, "it was resumed"
 
 
-async def test_resuming_checks_the_file_although_head_is_refused(tmp_path: Path) -> None:
+async def test_resuming_checks_the_file_although_head_is_refused(cluster: nodes.Cluster) -> None:
     """The server also needs the cookie of a redirect. An empty response keeps the bytes; a new file is not mixed with them."""
-    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
+    async with serving() as origin:
         [node] = cluster.nodes
         new = origin.body(FILM)[::-1]
         task = await submit(node, origin.url(FILM, rate=600_000, head=400, knock=1), options={"split": "1"})
@@ -270,8 +279,8 @@ async def test_own_certificate_is_refused_once_and_accepted_if_the_node_knows_it
             assert done["status"] == "completed", done
 
 
-async def test_https_link_to_a_server_without_tls_fails_once(tmp_path: Path) -> None:
-    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
+async def test_https_link_to_a_server_without_tls_fails_once(cluster: nodes.Cluster) -> None:
+    async with serving() as origin:
         url = origin.url("/bytes/1000/disk.bin").replace("http:", "https:")
         [failed] = await cluster.finished([await submit(cluster.nodes[0], url)])
         assert (failed["status"], failed["attempt"]) == ("failed", 1), failed
@@ -292,8 +301,8 @@ async def test_only_mirror_with_the_right_file_is_found(tmp_path: Path) -> None:
         assert await asyncio.to_thread(cluster.path(done).read_bytes) == origin.body(right)
 
 
-async def test_download_keeps_its_bytes_when_it_is_renamed_and_aria2_is_killed(tmp_path: Path) -> None:
-    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
+async def test_download_keeps_its_bytes_when_it_is_renamed_and_aria2_is_killed(cluster: nodes.Cluster) -> None:
+    async with serving() as origin:
         [node] = cluster.nodes
         task = await submit(node, origin.url(FILM, rate=600_000), options={"split": "1"}, out="old.mkv", max_attempts=1)
         await partly_downloaded(node, task)
