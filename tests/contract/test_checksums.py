@@ -57,7 +57,9 @@ class Bench(NamedTuple):
         assert (download.status, download.error_code, len(download.files)) == expected
 
 
-@pytest.fixture(params=[PACKAGED, *(pytest.param(other, marks=pytest.mark.slow) for other in (INSTALLED, NEXT))])
+@pytest.fixture(
+    params=[PACKAGED, *(pytest.param(*other.values, marks=pytest.mark.slow) for other in (*INSTALLED, NEXT))]
+)
 async def bench(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Bench]:
     (folder := tmp_path / "staging").mkdir()
     network = OriginNetwork(Resolver().addresses, allow_local=True)

@@ -10,10 +10,11 @@ from ariacluster_node.aria2.binary import locate
 
 SYSTEM_PATH = "/usr/bin:/usr/local/bin"
 
-needs_installed = pytest.mark.skipif(not shutil.which("aria2c", path=SYSTEM_PATH), reason="the system has no aria2c")
-"""Without one, a node takes the packaged program, so the test would run twice with that."""
+INSTALLED = (
+    [pytest.param("installed", marks=pytest.mark.integration)] if shutil.which("aria2c", path=SYSTEM_PATH) else []
+)
+"""Empty if the system has no aria2c. A node then takes the packaged one, so each test would run twice with that."""
 
-INSTALLED = pytest.param("installed", marks=[pytest.mark.integration, needs_installed])
 PACKAGED = pytest.param("packaged", marks=pytest.mark.integration)
 
 NEXT = pytest.param("next", marks=[pytest.mark.integration, pytest.mark.slow])

@@ -28,7 +28,7 @@ from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
-from tests.support.aria2_programs import SYSTEM_PATH, needs_installed
+from tests.support.aria2_programs import INSTALLED, PACKAGED, SYSTEM_PATH
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin, serving
 from tests.support.single_calls import add, add_torrent, remove
@@ -61,10 +61,10 @@ async def running(
         await network.close()
 
 
-@pytest.fixture(params=[pytest.param(SYSTEM_PATH, marks=needs_installed), ""], ids=["installed", "packaged"])
+@pytest.fixture(params=[*INSTALLED, PACKAGED])
 def path(request: pytest.FixtureRequest) -> str:
     """The PATH that selects an aria2c binary."""
-    return str(request.param)
+    return SYSTEM_PATH if request.param == "installed" else ""
 
 
 @pytest.fixture
