@@ -85,6 +85,7 @@ async def test_snapshot_and_a_joining_node_are_measured() -> None:
     assert all(row["rows"] == 200 and row["rss_peak_mb"] > 0 for row in rows)
 
 
+@pytest.mark.medium
 async def test_failed_measurement_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     unknown = msgspec.structs.replace(TINY, nodes=(), stock_nodes=(), voters=2, kills=1)
     monkeypatch.setattr("tests.bench.raft.cluster.SETTLE_S", 1.0)  # one of two nodes is not a quorum

@@ -38,6 +38,7 @@ def test_every_parser_takes_linear_time() -> None:
 @pytest.mark.parametrize(
     "link", ["(http://a/b)", "'http://a/b'", "[url]http://a/b[/url]", "http://a/(]", "(magnet:?xt=a)", "magnet:?x[/"]
 )
+@pytest.mark.medium
 def test_links_in_a_row_are_found_in_linear_time(link: str) -> None:
     assert find_slow_input(find_links, [Repetition("", link, "")], SHORT) is None
 

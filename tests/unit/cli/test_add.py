@@ -43,6 +43,7 @@ def test_torrent_file_gets_its_own_request() -> None:
     assert [len(part) for part in batches([wanted(1), document, wanted(2), wanted(3)])] == [1, 1, 2]
 
 
+@pytest.mark.medium
 async def test_many_tasks_keep_their_order(site: ServedSite, api: ServedApi, run: Run, tmp_path: Path) -> None:
     listed = tmp_path / "list.txt"
     listed.write_text("\n".join([*(f"http://o/{number}" for number in range(1500)), "gopher://x", "http://o/last"]))

@@ -507,6 +507,7 @@ async def test_empty_task_list_shows_how_to_add_one(run: Run) -> None:
     assert (await run("ls", "-o", "json")) == Ran(0, "[]\n", "")
 
 
+@pytest.mark.medium
 async def test_ls_shows_at_most_limit_tasks(site: ServedSite, run: Run) -> None:
     await site.put(*["pending"] * 1205)
     ran = await run("ls")

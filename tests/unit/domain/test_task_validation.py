@@ -350,6 +350,7 @@ ROOT = Path(tempfile.gettempdir()).resolve() / "downloads"
     not_before=st.integers(),
     now=st.sampled_from([0, NOW]),
 )
+@pytest.mark.medium
 def test_nothing_but_invalid_input_is_raised(**fields: Any) -> None:
     try:
         spec = task_validation.validate_task(**fields)

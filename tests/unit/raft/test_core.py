@@ -934,6 +934,7 @@ def test_reply_from_the_future_does_not_extend_the_lease(b: Stage) -> None:
 
 
 @pytest.mark.parametrize("leads", [True, False])
+@pytest.mark.medium
 def test_node_survives_any_message_and_can_restart(leads: bool) -> None:
     """Every message type with every boundary value is either accepted or closes the connection."""
     rng = random.Random(3)

@@ -111,6 +111,7 @@ def test_batch_finishes_about_as_fast_as_the_best_split(count: int, least: float
     assert min(ratios) > 0.9
 
 
+@pytest.mark.medium
 def test_moving_queued_tasks_shortens_the_batch() -> None:
     rates = [2 * RATE, RATE, RATE, RATE // 2]
     lists = [files(40, seed) for seed in range(4)]

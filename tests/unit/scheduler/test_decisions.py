@@ -502,6 +502,7 @@ def test_every_strategy_fills_all_slots_before_queueing(strategy: Strategy) -> N
     assert [made.load_of(node) for node in "abc"] == [2, 2, 2]
 
 
+@pytest.mark.medium
 def test_many_due_tasks_are_all_admitted_gradually() -> None:
     wide = msgspec.structs.replace(ANN, slots=3_000)
     made = state_with(*[TaskSpec(urls=PLAIN.urls, not_before=10)] * 2_500)

@@ -558,6 +558,7 @@ async def test_bucket_in_the_host_is_read_page_by_page() -> None:
     assert list(await listed(script, detect=True)) == ["a b+", "c", "e/f"]
 
 
+@pytest.mark.medium
 async def test_endless_listings_end(monkeypatch: pytest.MonkeyPatch) -> None:
     numbers = count()
     monkeypatch.setattr(walk, "SPARE_PAGES", 20)

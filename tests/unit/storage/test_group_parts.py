@@ -104,6 +104,7 @@ async def test_forgotten_rows_do_not_return_with_a_new_copy(
 
 
 @pytest.mark.parametrize("old", [{}, FIRST], ids=["new", "replaced"])
+@pytest.mark.medium
 async def test_crash_leaves_each_file_intact_or_to_be_fetched_again(nodes: Nodes, tmp_path: Path, old: Files) -> None:
     for cut in power_cuts(tmp_path):
         await publish(folders := nodes.start(cut.root), old)
@@ -121,6 +122,7 @@ async def test_crash_leaves_each_file_intact_or_to_be_fetched_again(nodes: Nodes
 @pytest.mark.parametrize(
     "proof", [None, Proof({digest_of_small(data) for _, data in (*FIRST.values(), *SECOND.values())}, inf)]
 )
+@pytest.mark.medium
 async def test_deletion_after_a_crash_leaves_no_old_version(nodes: Nodes, tmp_path: Path, proof: Proof | None) -> None:
     for cut in power_cuts(tmp_path):
         await publish(folders := nodes.start(cut.root), FIRST)

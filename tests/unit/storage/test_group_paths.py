@@ -77,6 +77,7 @@ def stored(names: Mapping[str, str], version: bytes = b"") -> dict[str, bytes]:
 
 
 @pytest.mark.usefixtures("mac")
+@pytest.mark.medium
 async def test_twins_keep_their_numbers_across_batches_and_restarts(nodes: Nodes, root: Path) -> None:
     for number, file in numbered(TWINS).items():
         folders = nodes.start(root)

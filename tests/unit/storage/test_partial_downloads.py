@@ -175,6 +175,7 @@ async def test_file_that_is_replaced_or_shortened_is_not_sent(folders: LocalDown
 # --- receiving ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 async def test_crash_at_any_moment_leaves_complete_data_or_nothing(nodes: Nodes, tmp_path: Path) -> None:
     held = {"x": b"d" * 200_000, "t/y": b"e", "x.aria2": control_file(900_000), "t/y.aria2": control_file(1, have=(0,))}
     for cut in power_cuts(tmp_path):

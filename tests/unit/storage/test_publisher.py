@@ -176,6 +176,7 @@ async def test_download_recovers_from_a_crash_at_any_moment(
             assert await faults(again, receipt.result.manifest) == {}
 
 
+@pytest.mark.medium
 async def test_copy_recovers_from_a_crash_at_any_moment(nodes: Nodes, tmp_path: Path) -> None:
     for cut in power_cuts(tmp_path):
         write(cut.root, THEIRS)
@@ -192,6 +193,7 @@ async def test_copy_recovers_from_a_crash_at_any_moment(nodes: Nodes, tmp_path: 
         assert await faults(again, COPY) == {}
 
 
+@pytest.mark.medium
 async def test_repair_never_overwrites_a_changed_file_whenever_it_crashes(nodes: Nodes, tmp_path: Path) -> None:
     for cut in power_cuts(tmp_path):
         await receive(folders := nodes.start(cut.root), FILES)
@@ -210,6 +212,7 @@ async def test_repair_never_overwrites_a_changed_file_whenever_it_crashes(nodes:
 
 
 @pytest.mark.parametrize("discard_existing", [False, True])
+@pytest.mark.medium
 async def test_receipt_never_applies_to_a_recreated_folder(
     nodes: Nodes, tmp_path: Path, discard_existing: bool
 ) -> None:

@@ -48,6 +48,7 @@ async def test_receipts_are_per_node(nodes: Nodes, sharing: list[LocalDownloadSt
 
 
 @pytest.mark.parametrize("links", [True, False])
+@pytest.mark.medium
 async def test_nodes_that_publish_at_the_same_moment_overwrite_nothing(
     sharing: list[LocalDownloadStorage], root: Path, monkeypatch: pytest.MonkeyPatch, links: bool
 ) -> None:

@@ -89,6 +89,7 @@ async def test_refusals_have_reasons(node: SiteNode) -> None:
     assert refused.id == IDS[0] and refused.problem and refused.problem.code == "invalid_transition"
 
 
+@pytest.mark.medium
 async def test_many_refusals_are_counted_and_some_listed(site: FakeSite, node: SiteNode) -> None:
     many = [Submit(f"{n:016x}", TaskSpec(urls=(f"http://o/{n}",))) for n in range(100, 100 + 2 * CHUNK_SIZE)]
     await site.commit(*many)

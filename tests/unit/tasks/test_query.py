@@ -184,6 +184,7 @@ async def test_number_of_snapshots_is_limited(listing: TaskQuery) -> None:
 
 @pytest.mark.parametrize("sort", [*SORTS, *(f"-{sort}" for sort in SORTS)])
 @pytest.mark.parametrize("q", ["", "item"])
+@pytest.mark.medium
 async def test_pages_show_every_task_once(sort: str, q: str) -> None:
     site = FakeSite()
     await site.up("m")

@@ -197,6 +197,7 @@ async def test_downloaded_file_leaves_if_it_is_in_the_way(node: SiteNode, rows: 
     assert await paths(node) == ["gone", new]
 
 
+@pytest.mark.medium
 async def test_sync_stores_only_the_pages_that_change(node: SiteNode, monkeypatch: pytest.MonkeyPatch) -> None:
     names = [f"{number:05}" for number in range(PAGE_ENTRIES + 1)]
     await add(node, names=names)

@@ -113,6 +113,7 @@ async def test_batch_accepts_and_refuses_tasks_separately(site: FakeSite, node: 
     assert list(node.replica.state.order.values()) == [known, first.id, forced.id]
 
 
+@pytest.mark.medium
 async def test_large_batch_keeps_order_and_short_history(site: FakeSite, node: SiteNode) -> None:
     before = len(node.replica.state.history.entries)
     known = await node.submissions.submit_all(creates(3_000), None)

@@ -213,6 +213,7 @@ def sentences(path: Path) -> set[str]:
 @pytest.mark.parametrize(
     "path", [path for path in PYTHON if path.name != "main.py"], ids=lambda path: str(path.relative_to(PACKAGE))
 )
+@pytest.mark.medium
 def test_no_text_is_hard_coded_in_a_module(path: Path) -> None:
     """`main.py` writes only to the node's log, which is English."""
     found = sentences(path)

@@ -442,6 +442,7 @@ SCRIPT = [
 
 
 @pytest.mark.parametrize("power", [False, True])
+@pytest.mark.medium
 def test_killed_at_every_operation(power: bool, small: None) -> None:
     done = False
     for at in itertools.count(1):
@@ -482,6 +483,7 @@ def test_killed_at_every_operation(power: bool, small: None) -> None:
         max_size=6,
     ),
 )
+@pytest.mark.medium
 def test_intact_snapshot_survives_any_history(
     seed: int, lives: list[tuple[list[tuple[str, int, int]], int, str]]
 ) -> None:

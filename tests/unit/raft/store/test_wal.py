@@ -716,6 +716,7 @@ def copy(disk: PowerDisk) -> PowerDisk:
 
 
 @pytest.mark.parametrize("again", [False, True])
+@pytest.mark.medium
 def test_every_flipped_bit_is_found_or_harmless(disk: PowerDisk, again: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The log was closed, or its timer fired after the last sync. With `again`, it was also reopened."""
     monkeypatch.setattr(wal_module, "SEGMENT_BYTES", 200)

@@ -297,6 +297,7 @@ def test_both_dial_at_once_in_lockstep() -> None:
 
 
 @pytest.mark.parametrize("seed", range(150))
+@pytest.mark.medium
 def test_connection_is_established_after_any_faults(seed: int) -> None:
     rng = random.Random(seed)
     lan = Lan()
