@@ -18,8 +18,13 @@ class Progress:
         self._total = self._done = 0
         self._began = self._printed_at = time.monotonic()
 
+    def pytest_collection(self) -> None:
+        self._print("Importing the tests")
+
     def pytest_xdist_node_collection_finished(self, ids: Sequence[str]) -> None:
-        self._total = len(ids)
+        if not self._total:
+            self._total = len(ids)
+            self._print(f"Running {self._total:,} tests")
 
     @pytest.hookimpl(wrapper=True)
     def pytest_report_teststatus(self) -> Generator[None, Any, tuple[str, str, str]]:
