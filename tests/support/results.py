@@ -46,7 +46,7 @@ class Recorder:
         self._config = config
         self._logs = Path(config.option.failed_in, "logs", ENVIRONMENT)
         self._failed = Ids(config.option.failed_in)
-        self._passed = Ids(config.option.passed_in) if config.option.passed_in else None
+        self._done = Ids(config.option.done_in) if config.option.done_in else None
         self._failed_now: set[str] = set()
         self._started_at: dict[str, float] = {}
 
@@ -55,10 +55,10 @@ class Recorder:
         self._started_at.setdefault(test, report.start)
         if report.failed:
             self._keep(report)
-        elif report.when == "teardown" and test not in self._failed_now:
+        elif report.when == "call" and report.passed:
             self._failed.remove({test})
-            if self._passed:
-                self._passed.add(test)
+        if self._done and (report.failed or report.when == "teardown"):
+            self._done.add(test)
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.failed:
@@ -99,7 +99,7 @@ class Recorder:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--failed-in", help="keep the ids and logs of failed tests in this folder")
     parser.addoption("--only-failed", action="store_true", help="run only the tests that --failed-in names")
-    parser.addoption("--passed-in", help="keep the ids of passed tests in this folder, and skip these")
+    parser.addoption("--done-in", help="keep the ids of finished tests in this folder, and skip these")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -108,7 +108,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    passed = Ids(config.option.passed_in).all if config.option.passed_in else set()
+    done = Ids(config.option.done_in).all if config.option.done_in else set()
     for item in items:
-        if item.nodeid in passed:
+        if item.nodeid in done:
             item.add_marker(pytest.mark.skip(reason="done before the interruption"))

@@ -50,8 +50,8 @@ def test_teardown_that_hangs_after_a_failure_is_ended_and_shown(tmp_path: Path) 
 def test_failed_test_is_kept_with_its_logs_until_it_passes(tmp_path: Path) -> None:
     (tmp_path / "test_broken.py").write_text(BROKEN)
     plugin = ("-ptests.support.results", "--failed-in=failed")
-    assert "1 failed, 1 passed in" in run_pytest(tmp_path, *plugin, "--passed-in=passed").stdout
-    assert "1 failed, 1 skipped in" in run_pytest(tmp_path, *plugin, "--passed-in=passed").stdout
+    assert "1 failed, 1 passed in" in run_pytest(tmp_path, *plugin, "--done-in=done").stdout
+    assert "= 2 skipped in" in run_pytest(tmp_path, *plugin, "--done-in=done").stdout
     assert [log.read_text() for log in tmp_path.glob("failed/logs/*/*test_bad/*.log")] == ["last words"]
     (tmp_path / "repaired").touch()
     assert "= 1 passed in" in run_pytest(tmp_path, *plugin, "--only-failed").stdout
