@@ -18,6 +18,7 @@ class Progress:
         self._total = self._done = 0
         self._began = self._printed_at = time.monotonic()
 
+    @pytest.hookimpl(tryfirst=True)  # The hook of xdist keeps all later ones from running.
     def pytest_collection(self) -> None:
         self._print("Importing the tests")
 

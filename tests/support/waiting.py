@@ -25,7 +25,7 @@ _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.001, 0.25
 
 @dataclass
 class RunningTest:
-    """What the guards need to know about the test that runs. `timeouts.py` sets it."""
+    """The limits of the current test. `timeouts.py` sets them before each test."""
 
     guard_s: float = LONGEST_GUARD_S
     is_serial: bool = False

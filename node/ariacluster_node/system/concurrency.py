@@ -151,7 +151,7 @@ def keeping_cancellation() -> Iterator[None]:
     """Raise `CancelledError` instead of the block's error if the task was cancelled during the block.
 
     An error in a clean-up replaces the cancellation that has caused the clean-up. A caller that handles this error would go
-    on, and whoever has cancelled it might wait for ever.
+    on, and the task that has cancelled it might wait for its end for ever.
     """
     task = asyncio.current_task()
     assert task is not None
