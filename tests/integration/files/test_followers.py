@@ -163,12 +163,15 @@ async def test_sleeper_comes_back_and_follows_until_its_successor_dies(tmp_path:
             process.send_signal(signal.SIGSTOP)
         try:
             successor = await home.downloader(follower, besides=sleeper)
+            # Without a pin, the download would go back to the sleeper if that has more bytes than its successor.
+            await ask(successor, "PATCH", f"/tasks/{home.task['id']}", {"node": successor.name})
         finally:
             for process in frozen:
                 process.send_signal(signal.SIGCONT)
         await home.cluster.whole()
         home.serve(SLOW)
         await until(lambda: home.followed_bytes(sleeper) >= 0.6 * SIZE, "the sleeper follows")
+        await ask(successor, "PATCH", f"/tasks/{home.task['id']}", {"node": None})
         await successor.kill()
         assert await home.finish(sleeper) < 0.55
 
