@@ -5,8 +5,8 @@
 
 import os
 import time
-from collections.abc import Callable, Collection
-from contextlib import closing, suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
@@ -40,6 +40,10 @@ class _Emptied(NamedTuple):
     """The deleted file's `Naming.group_depth`, which limits how far up empty folders are removed. None if it had no group."""
 
 
+def _folder_of(path: str, manifest: Manifest) -> _Emptied:
+    return _Emptied(PurePosixPath(valid_path(path)).parent, manifest.dir, manifest.naming.group_depth)
+
+
 class FileDeleter:
     """Deletes the files of manifests below the download folder `root`.
 
@@ -59,9 +63,27 @@ class FileDeleter:
 
         See `StoredFiles.delete` for the rules.
         """
+        with self._pruning() as emptied:
+            return self._delete(manifest_id, numbers, proof, emptied)
+
+    def delete_set_aside(self, manifest_id: str) -> None:
+        """Delete the unchanged files of a group that have lost their numbers (`Manifests.set_aside`)."""
+        paths = self._manifests.paths_set_aside(manifest_id)
+        group = self._manifests.get(manifest_id) if paths else None
+        if group is None:
+            return
+        with self._pruning() as emptied:
+            for path in paths:
+                with self._manifests.current():
+                    self._delete_left_over(group, path)
+                emptied.add(_folder_of(path, group))
+
+    @contextmanager
+    def _pruning(self) -> Iterator[set[_Emptied]]:
+        """Yield a set for the folders in which files are deleted, and remove the empty ones after the block."""
         emptied: set[_Emptied] = set()
         try:
-            return self._delete(manifest_id, numbers, proof, emptied)
+            yield emptied
         finally:
             for folder in sorted(emptied, key=lambda found: len(found.folder.parts), reverse=True):
                 self._prune(*folder)
@@ -112,8 +134,7 @@ class FileDeleter:
                     if entry.replaces and (proof is None or entry.digests in proof.contents):
                         with suppress(FileNotFoundError, NotFound, NotReady):
                             self._unlink_unchanged(entry.path, entry.replaces)
-            for path in map(valid_path, (entry.path, entry.usual_path)):
-                emptied.add(_Emptied(PurePosixPath(path).parent, manifest.dir, manifest.naming.group_depth))
+            emptied.update(_folder_of(path, manifest) for path in (entry.path, entry.usual_path))
         return kept
 
     def _delete_file(self, manifest: Manifest, number: int, proof: Proof | None) -> bool:
@@ -139,7 +160,7 @@ class FileDeleter:
         if not owners or is_used_by_others(group, owners):
             return
         writer = owners[0]
-        if (writer.head.id == group.id or writer.is_left_to(group)) and self._publisher.is_as_written(writer.file):
+        if (writer.belongs_to(group) or writer.is_left_to(group)) and self._publisher.is_as_written(writer.file):
             with suppress(FileNotFoundError, NotFound, NotReady):
                 self._unlink_unchanged(path, writer.file.fingerprint)
 

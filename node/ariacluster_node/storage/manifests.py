@@ -398,6 +398,12 @@ class Manifests:
             manifest_id = f"{group.id}-{self.next_stamp()}{_RETIRED}"
             self.save([replace(group, id=manifest_id, task="", files=tuple(files))])
 
+    def paths_set_aside(self, group_id: str) -> list[str]:
+        """Return the paths of the rows that `set_aside` has taken from a group."""
+        # "." is the character after "-", so the range holds exactly the ids that `set_aside` makes for this group.
+        rows = self._query("SELECT data FROM files WHERE id >= ? AND id < ? AND claim", f"{group_id}-", f"{group_id}.")
+        return [_decode_file(data).path for (data,) in rows]
+
     def save(self, manifests: Sequence[Manifest]) -> None:
         """Write the manifests durably, with one fsync. The next query adds them to the index, like those of other nodes."""
         if not manifests:

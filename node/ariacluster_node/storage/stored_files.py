@@ -99,6 +99,8 @@ class StoredFiles(CheckedFiles):
         pages = [page] if page else await self.pages(manifest_id)
         for numbers in pages:
             kept += await in_thread("storage.cannot_delete", self._deleter.delete, manifest_id, numbers, proof)
+        if proof is None and page is None:
+            await in_thread("storage.cannot_delete", self._deleter.delete_set_aside, manifest_id)
         return kept
 
     async def space_of_lone_files(self, manifest_id: str, files: Mapping[int, ManifestFile]) -> dict[int, int]:

@@ -153,6 +153,17 @@ async def test_file_that_gets_another_number_stays_with_its_group(
     assert await folders.files.delete(A) == [] and below(folders.root) == {}
 
 
+@pytest.mark.parametrize("edits", [{}, {"set/sub/b": b"edited"}])
+async def test_file_that_has_lost_its_number_is_deleted_with_its_group_unless_it_was_edited(
+    folders: LocalDownloadStorage, edits: dict[str, bytes]
+) -> None:
+    await publish(folders, FIRST)
+    await publish(folders, {2: ("c", b"3")}, changed_at=1)
+    write(folders.root, edits)
+    await folders.files.delete(A)
+    assert (below(folders.root), (folders.root / "set").exists()) == (edits, bool(edits))
+
+
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_file_waits_aside_until_its_name_is_free(folders: LocalDownloadStorage, is_restored: bool) -> None:
     write(folders.root, {"set/a": b"mine"})
