@@ -4,7 +4,7 @@
 # Of an earlier copy, only the files that git ignores stay, such as .venv.
 copy_checkout() {
   local folder=$1
-  if [ -d "$folder/.git" ]; then
+  if [ -e "$folder/.git" ]; then
     (cd "$folder" && git ls-files -z --cached --others --exclude-standard | xargs -0 rm -f && rm -rf .git)
   fi
   mkdir -p "$folder"
@@ -37,12 +37,12 @@ obtain_python() {
 }
 
 # Copy the checkout to build/pythonVERSION/checkout, with a .venv of that Python. It stays, so that only the first use
-# installs anything. The exit status is 1 if this machine can't get that Python.
+# installs anything. The exit status is 77 if this machine can't get that Python, and 1 if the installation fails.
 copy_checkout_for_python() {
   local version=$1 folder=$PWD/build/python$1 python
   copy_checkout "$folder/checkout"
   if [ "$(version_of "$folder/checkout/.venv/bin/python")" != "$version" ]; then
-    python=$(obtain_python "$version" "$folder/python") || return
+    python=$(obtain_python "$version" "$folder/python") || return 77
     rm -rf "$folder/checkout/.venv"
     PYTHON=$python "$folder/checkout/scripts/setup"
   fi
@@ -70,5 +70,6 @@ as_new_user() (
 report_failed_tests() {
   compgen -G "$TEST_FAILED/*.txt" >/dev/null || return 0
   printf '\nFailed tests: %s. Their logs are in %s.\n' "$(cat "$TEST_FAILED"/*.txt | sort -u | wc -l)" "$TEST_FAILED/logs"
+  sort -u "$TEST_FAILED"/*.txt | sed -n '1,10s/^/  /p'
   echo "To repeat them, run: scripts/test --failed"
 }

@@ -47,6 +47,8 @@ class Recorder:
         self._logs = Path(config.option.failed_in, "logs", ENVIRONMENT)
         self._failed = Ids(config.option.failed_in)
         self._done = Ids(config.option.done_in) if config.option.done_in else None
+        self._broad_ids: set[str] = set()
+        """The failed ids for which `--only-failed` runs a whole file or folder."""
         self._failed_now: set[str] = set()
         self._started_at: dict[str, float] = {}
 
@@ -54,7 +56,9 @@ class Recorder:
         test = report.nodeid
         self._started_at.setdefault(test, report.start)
         if report.failed:
-            self._keep(report)
+            self._keep_logs(report, self._keep_report(report))
+            if report.when == "teardown":
+                self._failed.add(_path_of(test))  # A shared fixture may fail because of any test in the file.
         elif report.when == "call" and report.passed:
             self._failed.remove({test})
         if self._done and (report.failed or report.when == "teardown"):
@@ -62,29 +66,42 @@ class Recorder:
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.failed:
-            self._failed.add(report.nodeid)
+            self._keep_report(report)
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        if self._config.option.only_failed:
-            # The id of a file that could not be imported stands for all its tests.
-            items[:] = [item for item in items if self._failed.all & {item.nodeid, item.nodeid.partition("::")[0]}]
+        """Select the failed tests. The id of a file, a folder or a renamed test stands for all tests at its path."""
+        if not self._config.option.only_failed:
+            return
+        selected = set(self._failed.all)
+        for broad_id in self._failed.all - {item.nodeid for item in items}:
+            path = self._config.rootpath / _path_of(broad_id)
+            if tests := {item.nodeid for item in items if item.path.is_relative_to(path)}:
+                self._broad_ids.add(broad_id)
+                selected |= tests
+        items[:] = [item for item in items if item.nodeid in selected]
 
     def pytest_sessionfinish(self, exitstatus: int) -> None:
-        """After `--only-failed`, forget the ids that name no test any more."""
-        if self._config.option.only_failed and exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
-            self._failed.remove(set(self._failed.all))
+        if exitstatus == pytest.ExitCode.OK:
+            self._failed.remove(self._broad_ids)
 
-    def _keep(self, report: pytest.TestReport) -> None:
+    def _keep_report(self, report: pytest.TestReport | pytest.CollectReport) -> Path:
+        """Record a failure, and return the folder of its report."""
         folder = self._logs / re.sub(r"[^\w.]+", "-", report.nodeid)[-200:]
         if report.nodeid not in self._failed_now:
             self._failed_now.add(report.nodeid)
             self._failed.add(report.nodeid)
+            if self._done:
+                # A run that may be continued needs its own list, because other runs change the common one.
+                Ids(f"{self._config.option.done_in}/failed").add(report.nodeid)
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir(parents=True)
         with (folder / "report.txt").open("a", errors="replace") as file:
             print(
                 report.longreprtext, *(f"--- {title}\n{text}" for title, text in report.sections), sep="\n", file=file
             )
+        return folder
+
+    def _keep_logs(self, report: pytest.TestReport, folder: Path) -> None:
         # The logs of shared nodes lie outside of the test's own folder, so all that have changed since its start are kept.
         temporary = self._config._tmp_path_factory.getbasetemp()  # type: ignore[attr-defined]
         if worker := getattr(report, "worker_id", ""):
@@ -94,6 +111,10 @@ class Recorder:
                 with suppress(OSError):
                     if log.stat().st_mtime >= self._started_at[report.nodeid] - 1:
                         shutil.copyfile(log, folder / "-".join(log.relative_to(temporary).parts))
+
+
+def _path_of(test_id: str) -> str:
+    return test_id.partition("::")[0]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

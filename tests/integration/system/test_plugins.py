@@ -53,6 +53,17 @@ def test_failed_test_is_kept_with_its_logs_until_it_passes(tmp_path: Path) -> No
     assert "1 failed, 1 passed in" in run_pytest(tmp_path, *plugin, "--done-in=done").stdout
     assert "= 2 skipped in" in run_pytest(tmp_path, *plugin, "--done-in=done").stdout
     assert [log.read_text() for log in tmp_path.glob("failed/logs/*/*test_bad/*.log")] == ["last words"]
+    assert [ids.read_text() for ids in tmp_path.glob("done/failed/*")] == ["test_broken.py::test_bad\n"]
     (tmp_path / "repaired").touch()
     assert "= 1 passed in" in run_pytest(tmp_path, *plugin, "--only-failed").stdout
     assert not list(tmp_path.glob("failed/*.txt"))
+
+
+def test_failed_test_is_not_forgotten_when_it_is_skipped_or_renamed(tmp_path: Path) -> None:
+    def run(code: str, *options: str) -> str:
+        (tmp_path / "test_broken.py").write_text(code)
+        return run_pytest(tmp_path, "-ptests.support.results", "--failed-in=failed", *options).stdout
+
+    run(BROKEN)
+    assert "= 1 skipped in" in run(f"{BROKEN}\nimport pytest\npytestmark = pytest.mark.skip", "--only-failed")
+    assert "1 failed, 1 passed in" in run(BROKEN.replace("test_bad", "test_renamed"), "--only-failed")
