@@ -15,6 +15,9 @@ from .test_voters import voting
 
 pytestmark = [pytest.mark.integration, available.needed]
 
+HEALED_S = 30.0
+"""Seconds in which two clusters become one."""
+
 SIZE = 6_000_000
 RATE = 600_000
 """File size in bytes, and bytes per second: downloads last through the merge."""
@@ -53,7 +56,7 @@ async def test_merging_two_single_nodes_does_not_disturb_downloads() -> None:
         await lab.all_report(lambda cluster: len(cluster["others"]) == 1, "each sees the other")
         assert len(await lab.clusters()) == 2
         await one.post("/cluster/merge", {})
-        await lab.one_cluster()
+        await lab.one_cluster(timeout=HEALED_S)
         known = await all_completed(lab, one, [*finished, *running])
         assert set(known) == {*finished, *running, paused["id"]}
         assert known[paused["id"]]["status"] == "pending"
@@ -79,7 +82,7 @@ async def test_single_node_without_tasks_joins_the_one_with_tasks() -> None:
         task = await busy.post("/tasks", {**WAITS, "url": "http://192.0.2.1/f"})
         stays = (await busy.status())["cluster"]["id"]
         await lab.multicast("on")
-        assert await lab.one_cluster() == stays
+        assert await lab.one_cluster(timeout=HEALED_S) == stays
         assert task["id"] in await tasks(empty)
 
 
@@ -105,7 +108,7 @@ async def test_multi_node_clusters_stay_separate_until_merged() -> None:
 
         answer = await a.post("/cluster/merge", {})
         assert answer["id"] == (await d.status())["cluster"]["id"]
-        await lab.one_cluster(members=4)
+        await lab.one_cluster(members=4, timeout=HEALED_S)
         origin.throttle(f"/bytes/{SIZE}/running", None)
         known = await all_completed(lab, b, [*left, *right, running])
         assert set(known) == {*left, *right, running}
@@ -165,7 +168,7 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
         await lab.heal()
         await asyncio.gather(*(host.start() for host in lab.hosts[1:]))
         await lab.alive()
-        assert await lab.one_cluster() == answer["id"]
+        assert await lab.one_cluster(timeout=HEALED_S) == answer["id"]
         await all_have_tasks(lab.hosts, {finished, running, alone, later, unseen})
         assert (await survivor.status())["problem_codes"] == ["attention.count"], "only the task that no node can take"
 
@@ -195,5 +198,5 @@ async def test_cluster_recovered_during_a_partition_reunites() -> None:
         here = await take(hasty, "here")
         await lab.multicast("off")  # the announcement of the new cluster is lost and not repeated
         await lab.heal()
-        assert await lab.one_cluster() == after
+        assert await lab.one_cluster(timeout=HEALED_S) == after
         await all_have_tasks(lab.hosts, {both, there, here})

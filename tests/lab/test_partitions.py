@@ -42,6 +42,9 @@ DETECTS_S = 10.0
 ANSWERS_S = 3.0
 """Response time in seconds of a host that has noticed the partition."""
 
+HEALED_S = 20.0
+"""Seconds in which the cluster is whole again after a partition."""
+
 SIZE = 3_000_000
 RATE = 400_000
 """File size in bytes, and bytes per second: downloads last into the partition."""
@@ -202,7 +205,7 @@ async def the_same_everywhere(
         done = all(status == "completed" for status, _, _ in gists[0].values())
         return tables[0] if done and all(gist == gists[0] for gist in gists) else {}
 
-    table: dict[str, Any] = await until(agreed, "all have the same table, and all is completed")
+    table: dict[str, Any] = await until(agreed, "all have the same table, and all is completed", timeout=HEALED_S)
     assert table.keys() == set(ids.values())
     files = {name: f"/bytes/{table[i]['total_bytes']}/{name}" for name, i in ids.items()}
 
@@ -267,7 +270,7 @@ async def test_majority_continues_and_minority_reports_no_quorum(grown: Lab) -> 
         ids |= {name: task["id"] for name, (_, task) in answers.items()}
 
         await lab.heal()
-        await lab.one_cluster()
+        await lab.one_cluster(timeout=HEALED_S)
         table = await the_same_everywhere(lab, origin, ids, cut_off=[host.name for host in minority])
         attempts = {name: table[i]["attempt"] for name, i in ids.items()}
         assert [attempts[f"runs-{host.name}"] for host in minority] == [2, 2], "they were taken over"
@@ -302,7 +305,7 @@ async def test_running_downloads_continue_without_any_quorum(grown: Lab) -> None
             assert {task["status"] for task in foreign} == {"downloading"}, "no node could report more"
 
         await lab.heal()
-        await lab.one_cluster()
+        await lab.one_cluster(timeout=HEALED_S)
         table = await the_same_everywhere(lab, origin, ids)
         assert {task["attempt"] for task in table.values()} == {1}
         for host in at_work:
@@ -339,7 +342,7 @@ async def test_one_way_cut_between_leader_and_follower_keeps_the_leader(grown: L
         ids[f"alone-{deaf}"] = task["id"]
 
         await lab.heal()
-        await lab.one_cluster()
+        await lab.one_cluster(timeout=HEALED_S)
         await the_same_everywhere(lab, origin, ids)
         assert _all_of(was.led) == {was.leader.name}
 
@@ -364,7 +367,7 @@ async def test_leader_that_cannot_send_is_replaced(grown: Lab) -> None:
         ids["at-once"] = task["id"]
 
         await lab.heal()
-        await lab.one_cluster()
+        await lab.one_cluster(timeout=HEALED_S)
         await the_same_everywhere(lab, origin, ids, cut_off=[was.leader.name])
         assert _all_of(was.led) - {was.leader.name}, "the leader has changed"
 
@@ -386,7 +389,7 @@ async def test_flapping_follower_does_not_disrupt_the_cluster(grown: Lab) -> Non
             noticed += await read_staleness(flapping, "/tasks") == (200, "true")
             await lab.heal()
             await asyncio.sleep(FLAP_S)
-        await lab.one_cluster()
+        await lab.one_cluster(timeout=HEALED_S)
         await the_same_everywhere(lab, origin, ids)
         assert noticed, "it was cut off for long enough to miss the leader"
         assert len(was.led) <= 2, "leaders by term"

@@ -39,7 +39,7 @@ def through_a_snapshot(state: ClusterState) -> ClusterState:
 
 
 @given(histories, st.sets(st.integers(0, 40), max_size=3))
-@settings(max_examples=300)
+@settings(max_examples=400)
 def test_every_history_keeps_the_invariants_and_replicates(history: list[Step], cuts: set[int]) -> None:
     """The properties share one history, because drawing and running it takes most of the time."""
     witness = run(history)
