@@ -154,7 +154,7 @@ class Documents:
         deadline = loop_time() + REPLICATION_TIMEOUT_S
         while problem := await self._send_to_majority(digest, data):
             # The voters may just have gone. Until its lease has expired, their leader still confirms that all is well.
-            await asyncio.sleep(QUORUM_TIMEOUT)
+            await asyncio.sleep(min(QUORUM_TIMEOUT, deadline - loop_time()))
             # Afterwards this node is standalone, or there is a majority again, perhaps of other voters.
             await self._replica.sync_for_write(fall_back=True)
             if not self._replica.standalone and loop_time() >= deadline:
