@@ -542,7 +542,8 @@ class StoredFiles(CheckedFiles):
                 old, known = self._manifests.files_of(head.id, numbers), self._manifests.get(head.id)
                 # A file that has left the group and comes back is only replaced if its old row still exists.
                 rows = self._manifests.files_of(head.id, numbers, with_removed=True).values()
-                self._manifests.set_aside(known or head, [row for row in rows if row.path and not row.name])
+                left = [row for row in rows if row.path and not row.name and os.path.lexists(self._root / row.path)]
+                self._manifests.set_aside(known or head, left)
                 self._manifests.save_part(
                     known or head, {number: change(number, old.get(number)) for number in numbers}
                 )
