@@ -47,6 +47,12 @@ def escape(path: str) -> str:
     return _SPECIAL.sub(r"[\g<0>]", path)
 
 
+def short_pattern_for(path: str) -> str:
+    """Return a pattern for this file that fits into an error. It names only the end of a very long path."""
+    end = path[-MAX_ACCEPTING_CHARS:]
+    return escape(path) if end == path else f"*{escape(end)}"
+
+
 def matcher(patterns: Iterable[str], *, or_below: bool = False) -> Callable[[str], bool]:
     """Return a function that tells whether one of the patterns matches a path.
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import shutil
 from pathlib import Path
 from unittest.mock import patch
 
@@ -10,6 +11,7 @@ from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster_node.files.group_transfer import head_of
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.group_parts import as_removed
+from tests.support.waiting import until
 
 from .cases.rounds import CaseRound, User
 from .cases.table import FILE, FOLDER, NODES, Case
@@ -168,7 +170,7 @@ class EditedAndGoneFromServer(Story):
         await self._do("copy b; edit --node b")
         await self._sync()
         await self._expect("failed", quiet_s=1)
-        assert "failure.sync_or_exclude" in self._task.reason
+        assert "--exclude 'config'" in self._task.reason
         await self._sync("config")
         await self._expect("completed", quiet_s=1)
         assert (a.root / path).read_bytes() == b"edited"
@@ -195,3 +197,24 @@ class ReturnedAndFailed(Story):
 
 def test_file_that_returns_to_its_group_replaces_its_old_version_even_after_an_error() -> None:
     ReturnedAndFailed(FOLDER).play()
+
+
+class ListingLost(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do("add --deliver-to a")
+        self._origin.change(["config"])
+        await self._sync()
+        for machine in self._cluster.machines.values():
+            machine.kill()
+            shutil.rmtree(machine.data / "documents")
+            machine.start()
+        await until(lambda: "failure.no_listing" in self._task.reason)
+        node = self._cluster.machines["a"].node
+        assert node
+        await answered(node, node.task_actions.remove(self._task.id))
+        await answered(node, node.groups.add(GroupCreate(url=link_of(MODEL), replace=True), by_owner=True))
+        await self._expect("completed on a", quiet_s=1)
+
+
+def test_folder_whose_listing_is_lost_can_be_removed_and_added_again() -> None:
+    ListingLost(FOLDER).play()

@@ -25,6 +25,7 @@ from ariacluster.domain.causes import http_status_in
 from ariacluster.domain.checksums import EMPTY_BLOB
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import Entry
+from ariacluster.domain.path_patterns import exclude_options, short_pattern_for
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, Task
 from ariacluster.domain.task_spec import TaskSpec
@@ -553,7 +554,8 @@ def with_advice(group: Task, entry: Entry, code: int, reason: str) -> str:
     can_sync = group.spec.urls and not group.is_for_hub_mirror
     if can_sync and code == retry.NOT_FOUND:
         # A sync keeps a deleted file in the group if a user has edited it, or a node that is off may have it.
-        return message("failure.sync_or_exclude", error=reason, id=group.id)
+        options = exclude_options([short_pattern_for(entry.path)])
+        return message("failure.sync_or_exclude", error=reason, id=group.id, options=options)
     if can_sync and code in (retry.WRONG_SIZE, retry.WRONG_CHECKSUM):
         return message("failure.sync", error=reason, id=group.id)
     if (entry.size or 0) > MAX_HUB_HTTP_BYTES and http_status_in(reason) == 400:

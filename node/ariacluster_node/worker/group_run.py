@@ -366,7 +366,7 @@ class GroupRun:
         try:
             return await self._listings.page(listing, index)
         except Unavailable:
-            raise GatewayError(retry.UNKNOWN_ERROR, "failure.no_document", kind=FailureKind.UNREACHABLE) from None
+            raise GatewayError(retry.UNKNOWN_ERROR, "failure.no_listing", kind=FailureKind.UNREACHABLE) from None
 
     async def _lacking(self, index: int, found: _Totals) -> tuple[dict[int, Entry], set[int]]:
         """Return the entries of a page whose files must be fetched, and the numbers of the files that have failed before.
