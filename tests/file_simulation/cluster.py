@@ -106,6 +106,11 @@ class Machine:
         self._installations = 0
         self.install()
 
+    @property
+    def documents(self) -> set[str]:
+        """The digests of the documents in its data folder, such as the pages of a group's listing."""
+        return {path.name for path in self.data.glob("documents/*")}
+
     def install(self) -> None:
         """Begin with an empty data folder, and so with a new id."""
         self._installations += 1

@@ -294,6 +294,8 @@ class Steps:
 
     def reinstall(self) -> None:
         machine = self._rng.choice([one for one in self._machines() if one.folder.away is None and not one.is_cut])
+        if self._has_last_copy_of_a_document(machine):
+            return
         self._note(f"{machine.name} loses its data folder")
         self._retire(machine, remove=True)
         machine.install()
@@ -302,6 +304,8 @@ class Steps:
     def lose(self) -> None:
         if len(machines := self._machines()) > 2:
             machine = self._rng.choice(machines)
+            if self._has_last_copy_of_a_document(machine):
+                return
             self._note(f"{machine.name} is lost")
             machine.is_lost = True
             self._retire(machine, remove=self._rng.random() < 0.5)
@@ -451,6 +455,11 @@ class Steps:
         node = node or min(self._node(), self._node(), key=lambda node: node.replica.stale)
         self._note(f"the user {what} on {node.me.name}")
         self._requests.append(asyncio.create_task(ask(node)))
+
+    def _has_last_copy_of_a_document(self, machine: Machine) -> bool:
+        """Return whether the rest of a majority has just been lost. A real log would not survive this machine either."""
+        others = (other.documents for other in self._machines() if other is not machine)
+        return bool(machine.documents.difference(*others))
 
     def _retire(self, machine: Machine, *, remove: bool) -> None:
         """End the machine's node for good. With `remove`, the user removes it from the cluster as soon as possible."""

@@ -21,6 +21,8 @@ class Wish(NamedTuple):
     group: str
     versions: dict[str, int]
     target: Machine | None
+    standalone: Machine | None
+    """The machine that has confirmed the request, if it had no leader."""
 
 
 class GroupChecks:
@@ -29,6 +31,8 @@ class GroupChecks:
     def __init__(self, home: "Round") -> None:
         self._home, self._origin = home, home.origin
         self.wishes: list[Wish] = []
+        self.removers: dict[str, set[Machine]] = defaultdict(set)
+        """The machines that were asked to remove each task."""
         self._seen: dict[Machine, set[str]] = defaultdict(set)
 
     def every_second(self) -> None:
@@ -53,12 +57,13 @@ class GroupChecks:
     def when_healed(self) -> Iterator[str]:
         """Yield the promises that don't hold yet."""
         truth = self._home.checks.truth
-        for group_id, versions, target in self.wishes:
+        for group_id, versions, target, standalone in self.wishes:
             if (group := truth.tasks.get(group_id)) is None:
                 if not self._may(group_id, "remove"):
                     yield f"an accepted group is lost: {group_id}"
             elif group.state is TaskState.COMPLETED:
-                yield from self._incomplete(group, versions, target)
+                is_withdrawn = standalone in self.removers[group_id]
+                yield from self._incomplete(group, {} if is_withdrawn else versions, target)
             elif group.state is TaskState.PAUSED and self._may(group_id, "pause"):
                 continue
             elif not (self._home.long_downloads or self._meets_other_version(group)):
@@ -92,7 +97,8 @@ class GroupChecks:
         entries, disks = self._origin.entries(group), map(self.files, self._home.machines.values())
         found = [(path, files[path]) for files in disks for path in entries.keys() & files.keys()]
         has_other = not all(self._origin.is_right(path, entries[path], content) for path, content in found)
-        return has_other and not self._is_alone(group) and "storage.name_taken_by_other" in group.reason
+        says_so = "storage.name_taken_by_other" in group.reason or "group.listed_commit" in group.reason
+        return has_other and not self._is_alone(group) and says_so
 
     def _may(self, group_id: str, action: str) -> bool:
         return any(asked == action for asked, _ in self._home.checks.requests[group_id])

@@ -19,8 +19,10 @@ from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, _SavedMembership
 from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.node import Node
+from ariacluster_node.peers.access import Access
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.core_interfaces import Status
 from ariacluster_node.raft.thread import RaftThread
 from ariacluster_node.state.commands import COMMAND_VERSION
@@ -152,6 +154,13 @@ class Machine:
                 self.log_disk.kill()
 
 
+def _welcome_from_first_machine() -> Membership:
+    """Return the answer of `a` to a join. With it, a node can ask `a` again if the lead has moved before it has the log."""
+    first = "a" * 16
+    access = Access(certificates=certificates_of([first]))
+    return msgspec.structs.replace(WELCOME, peers={first: "a:8001"}, api_addresses={first: "a:8000"}, access=access)
+
+
 class HomeNode(Node):
     """One run of a machine's node."""
 
@@ -218,7 +227,7 @@ class HomeNode(Node):
             folder_marker=self._storage.files.folder,
         )
         # The first machine creates the log, and has admitted the others.
-        admitted = None if machine.join else msgspec.structs.replace(WELCOME, peers={"a" * 16: "a:8001"})
+        admitted = None if machine.join else _welcome_from_first_machine()
         saved = self._data_folder._load("membership.json", _SavedMembership)
         self.wiring = self._wiring = Wiring(settings, adapters, me, saved.membership if saved else admitted, {})
         self.wiring.replica.knows_time.clear()

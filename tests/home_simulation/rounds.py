@@ -263,7 +263,9 @@ class Round(Timeline):
         else:
             self.note(f"STEP confirms the group {result.task.id}")
             self.group_ids.add(result.task.id)
-            self.checks.groups.wishes.append(Wish(result.task.id, versions, None if group_id else node.machine))
+            target = None if group_id else node.machine
+            standalone = node.machine if result.task.id in services.replica.unsynced else None
+            self.checks.groups.wishes.append(Wish(result.task.id, versions, target, standalone))
 
     async def _answer(self, node: HomeNode, action: str, task_id: str) -> None:
         services, requests = node.wiring.services, self.checks.requests[task_id]
@@ -272,6 +274,8 @@ class Round(Timeline):
         # The order of two requests is open if they overlap, or if another node has yet to hand the first one over.
         is_ordered = all(ok for _, ok in requests) and self._changed_alone.get(task_id, node.machine) is node.machine
         requests.append((action, False))
+        if action == "remove":
+            self.checks.groups.removers[task_id].add(node.machine)
         try:
             if action == "add":
                 self.checks.submitted[task_id] = node.machine
