@@ -180,8 +180,11 @@ def extended(group: GroupSpec, added: Selection) -> GroupSpec:
 
 
 def united(group: GroupSpec, other: GroupSpec) -> GroupSpec:
-    """Return `group` extended by the selections of `other`, except for the files that `group` excludes."""
-    for added in selections_of(excluding(other, group.exclude)):
+    """Return `group` extended by the selections of `other`, even by files that `group` excludes.
+
+    Otherwise an excluded file would stay at its old version, and replace the newer one that `other` has downloaded.
+    """
+    for added in selections_of(other):
         if not any(_contains(old, added) for old in selections_of(group)):
             group = replace(group, earlier=(*group.earlier, added))
     return group

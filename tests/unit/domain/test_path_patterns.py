@@ -3,7 +3,17 @@
 import random
 from fnmatch import fnmatchcase
 
-from ariacluster.domain.path_patterns import escape, extended, group_selector, matcher, selector
+import pytest
+
+from ariacluster.domain.path_patterns import (
+    escape,
+    extended,
+    group_selector,
+    matcher,
+    selector,
+    short_pattern_for,
+    united,
+)
 from ariacluster.domain.task_spec import GroupSpec, Selection
 
 
@@ -35,3 +45,15 @@ def test_further_request_adds_its_files_and_takes_away_only_what_it_excludes() -
             is_excluded, is_added = matcher(added.exclude), selector(added.include, added.exclude)
             expected = [is_added(path) or (path in before and not is_excluded(path)) for path in paths]
             assert list(map(group_selector(group), paths)) == expected
+
+
+def test_united_groups_have_the_files_that_only_one_of_them_excludes() -> None:
+    group = united(GroupSpec(source="http", exclude=("a", "b")), GroupSpec(source="http", exclude=("b", "c")))
+    assert list(filter(group_selector(group), "abcd")) == ["a", "c", "d"]
+
+
+@pytest.mark.parametrize("path", ["c [1].bin", "deep/" * 500 + "c [1].bin"], ids=["short", "long"])
+def test_short_pattern_matches_its_file(path: str) -> None:
+    pattern = short_pattern_for(path)
+    assert len(pattern) < 400
+    assert list(filter(selector([pattern], []), [path, path.replace("[1]", "1")])) == [path]
