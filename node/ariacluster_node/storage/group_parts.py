@@ -448,4 +448,11 @@ def _move(row: ManifestFile, target: str, source: Path) -> bool:
         if row.replaces and fingerprint_of(lstat(target)) == row.replaces:
             replace_file(source, target)
             return True
-    return move_new(source, Path(target), reserved=False)
+    try:
+        return move_new(source, Path(target), reserved=False)
+    except OSError:
+        # The disk may have failed after the file got its name. Without its row, the file would count as the user's.
+        with suppress(OSError):
+            if os.path.samestat(lstat(source), lstat(target)):
+                return True
+        raise

@@ -1,5 +1,6 @@
 """The files of a group, which are published in parts, and the rows of its manifest."""
 
+import errno
 import functools
 import json
 import os
@@ -7,6 +8,7 @@ from collections.abc import Callable, Mapping
 from math import inf
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -130,6 +132,14 @@ async def test_deletion_after_a_crash_leaves_no_old_version(nodes: Nodes, tmp_pa
             await publish(folders, SECOND, changed_at=1)
         await (folders := nodes.start(cut.root)).files.check(A)
         assert await folders.files.delete(A, proof) == [] and below(cut.root) == {}
+
+
+async def test_file_belongs_to_its_group_although_the_disk_fails_after_its_link(folders: LocalDownloadStorage) -> None:
+    with patch.object(Path, "unlink", side_effect=OSError(errno.EIO, "Input/output error")):
+        await publish(folders, FIRST)
+    assert below(folders.root) == on_disk(FIRST)
+    await folders.files.check(A)
+    assert await folders.files.delete(A) == [] and below(folders.root) == {}
 
 
 async def test_file_that_returns_to_its_group_replaces_its_old_version(folders: LocalDownloadStorage) -> None:
