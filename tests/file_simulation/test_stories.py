@@ -16,7 +16,7 @@ from tests.support.waiting import until
 from .cases.rounds import CaseRound, User
 from .cases.table import FILE, FOLDER, NODES, Case
 from .cluster import Machine, answered
-from .disks import Folder
+from .disks import File, Folder
 from .groups.checks import GroupChecks
 from .groups.disks import GroupDisks
 from .origin import INDEX, MODEL, link_of
@@ -218,3 +218,18 @@ class ListingLost(Story):
 
 def test_folder_whose_listing_is_lost_can_be_removed_and_added_again() -> None:
     ListingLost(FOLDER).play()
+
+
+class EachKeeperHasAnotherFileOfTheUser(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do("add --deliver-to a")
+        for keeper, name in zip(self._disks.folders[1:], ("config", "q4"), strict=True):
+            (keeper.root / MODEL).mkdir()
+            (keeper.root / MODEL / name).write_bytes(b"mine")
+            keeper.files[f"{MODEL}/{name}"] = File(b"mine")
+        await self._do("copy b; copy c; rm --from a")
+        assert not a.files
+
+
+def test_removed_copy_leaves_no_file_that_any_keeper_shows() -> None:
+    EachKeeperHasAnotherFileOfTheUser(FOLDER).play()

@@ -278,7 +278,8 @@ class ProvenDeletion:
         members = self._replica.state.members.values()
         cut_off = {member.folder for member in members if member.id in self._replica.no_path_to}
         for folder in sorted(folders, key=lambda folder: folder in cut_off):
-            if len(proven) < needed and folder not in proven:
+            needs_more = len(proven) < needed or bool(only_displaced)
+            if needs_more and folder not in proven:
                 try:
                     theirs = await self._proven_files(task, folder, own)
                 except AriaClusterError as refusal:
@@ -290,6 +291,9 @@ class ProvenDeletion:
                 fingerprints.update(file.fingerprint for file in theirs)
         if len(proven) < needed:
             raise Unavailable("copy.unproven", error=error.message)
+        stored = stored_folders(task, self._folders())
+        if only_displaced and any(copy.verify for copy in task.copies if copy.folder in stored):
+            raise NotReady("file_error.outdated")  # The keeper that is still being verified may show these files.
         return tuple(proven), Proof(contents - only_displaced, min(proven.values()) + PROOF_S, fingerprints)
 
     async def proven_inventory(self, task: Task, folder: str) -> Inventory:

@@ -27,6 +27,8 @@ class GroupChecks:
         """The files that have ever left a group, with its id. They stay on the disks until it is deleted."""
         self._adopted: set[tuple[str, Folder, str]] = set()
         """The group, folder and path of each file of the user that has been part of a completed model."""
+        self._last_visible: set[tuple[Folder, str]] = set()
+        """The files of dropped copies for which every available keeper had the user's version at that time."""
         self._listed: dict[str, set[str]] = {}
 
     def on_changed(self, group: Task) -> None:
@@ -48,6 +50,17 @@ class GroupChecks:
         # After a move, the files that the model had taken over are only the user's again.
         left = self._disks.released[group.id] - holders
         self._adopted -= {(group.id, folder, path) for folder in left for path in folder.files}
+        self._note_last_visible(group)
+
+    def _note_last_visible(self, group: Task) -> None:
+        reachable = {one.folder for one in self._cluster.machines.values() if one.node and not one.is_cut}
+        stored = (copy for copy in group.copies if copy.is_keeper and copy.state is CopyState.STORED)
+        keepers = [folder for folder in reachable & {self._markers[copy.folder] for copy in stored} if not folder.away]
+        for copy in group.copies:
+            if keepers and copy.state is CopyState.DROPPING:
+                folder = self._markers[copy.folder]
+                hidden = (path for path in folder.files if all(_is_users(keeper, path) for keeper in keepers))
+                self._last_visible |= {(folder, path) for path in hidden}
 
     def when_completed(self, group: Task) -> Iterator[str]:
         """Check the keepers at the moment of the commit. The user may have taken files away since they arrived."""
@@ -107,7 +120,7 @@ class GroupChecks:
             if len(keepers) < min(wanted, len(self._running() - left_out)):
                 yield f"copies are lacking: {group}"
             for folder in self._running() - keepers if len(keepers) >= wanted else ():
-                own = self._own_files(folder, group.id)
+                own = [path for path in self._own_files(folder, group.id) if (folder, path) not in self._last_visible]
                 if left := [path for path in own if not all(_is_users(keeper, path) for keeper in keepers)]:
                     yield f"a temporary copy is left in {folder.name}: {left} of {group}"
 
