@@ -71,8 +71,6 @@ async def test_commands_work_with_a_real_node(node: Node, tmp_path: Path) -> Non
 
 @pytest.mark.smoke
 @pytest.mark.medium
-@pytest.mark.smoke
-@pytest.mark.medium
 async def test_watch_continues_on_another_node(tmp_path: Path) -> None:
     path = "/bytes/5000000/film.mkv"
     async with origin.serving() as web, nodes.cluster(tmp_path, 3) as cluster:

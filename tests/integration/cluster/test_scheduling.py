@@ -27,8 +27,6 @@ async def wait_for_bytes(cluster: Cluster, task_id: str, count: int, *, attempt:
 
 @pytest.mark.smoke
 @pytest.mark.medium
-@pytest.mark.smoke
-@pytest.mark.medium
 async def test_download_continues_from_the_larger_part_of_a_node_that_returns(tmp_path: Path) -> None:
     async with origin.serving() as web, nodes.cluster(tmp_path) as cluster:
         web.throttle(FILE, 4_000_000)

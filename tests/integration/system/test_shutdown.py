@@ -18,8 +18,6 @@ SIZE = 3_000_000
 
 @pytest.mark.smoke
 @pytest.mark.medium
-@pytest.mark.smoke
-@pytest.mark.medium
 async def test_stopping_leader_transfers_leadership_and_keeps_partial_downloads(tmp_path: Path) -> None:
     # On a busy machine the restart takes longer than the tests' usual node timeout.
     timeout = ("--node-timeout", "60")
