@@ -36,7 +36,8 @@ def run(home: Path, *arguments: str) -> AbstractAsyncContextManager[Process]:
     env = {f"ARIACLUSTER_{name}": value for name, value in settings.items()}
     env |= {"ARIACLUSTER_PORT": str(ports.free_ports(2)), "ARIACLUSTER_NAME": "nas"}
     env |= {"HOME": str(home), "XDG_DATA_HOME": f"{home}/data", "XDG_RUNTIME_DIR": f"{home}/runtime"}
-    return processes.running([ROOT / "scripts/run", *arguments], home / "logs", env=env)
+    # If the tests run under `nohup`, the script would otherwise ignore SIGHUP, too.
+    return processes.running(["env", "--default-signal", ROOT / "scripts/run", *arguments], home / "logs", env=env)
 
 
 @pytest.mark.parametrize(
