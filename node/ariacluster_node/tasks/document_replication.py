@@ -262,7 +262,12 @@ class Documents:
 
     async def _fetch(self, digest: str) -> bool:
         me = self._replica.node_id
-        for member in list(self._replica.state.members.values()):
+
+        def may_be_silent(member: Member) -> bool:
+            return bool(member.lost_since) or self._replica.is_cut_off_from(member.id)
+
+        # Each silent node costs seconds, in which the only node with the document may go to sleep.
+        for member in sorted(self._replica.state.members.values(), key=may_be_silent):
             if member.id == me:
                 continue
             try:

@@ -10,7 +10,7 @@ from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum, NotFoun
 from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_TEXT
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.aria2.document_file import GZIP, file_of
-from ariacluster_node.state.commands import Assign, Remove, Start
+from ariacluster_node.state.commands import Assign, MarkLost, Remove, Start
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.tasks import document_replication
 from tests.support.fakes.site import FakeSite, SiteNode, working
@@ -69,6 +69,13 @@ async def test_torrent_is_identified_by_content(site: FakeSite, node: SiteNode) 
     with pytest.raises(Duplicate) as caught:
         await node.submit(TaskCreate(url=f"magnet:?xt=urn:btih:{HASH.upper()}"), None)
     assert caught.value.task == task.id
+
+
+async def test_document_is_fetched_without_waiting_for_a_lost_node(site: FakeSite, node: SiteNode) -> None:
+    await site.nodes["c"].documents.accept(digest(TORRENT), TORRENT)
+    await node.replica.change(MarkLost(site.nodes["a"].me.id, since=1))
+    assert await node.documents.data_of(digest(TORRENT)) == TORRENT
+    assert ("fetch_document", site.nodes["a"].me.api_address) not in site.peers.calls
 
 
 async def test_gzipped_torrent_is_unpacked(site: FakeSite, node: SiteNode) -> None:
