@@ -51,7 +51,11 @@ def when_verified(cluster: Cluster) -> Iterator[str]:
             is_intact = [path in own and own[path].content for path in listed] == list(wish.files.values())
             # A file that the user has put back stays missing if another task has taken its path in the meantime.
             has_lost_path = is_intact and any(folder.last_owners[path] != task.id for path in listed)
-            if copy and is_intact != (copy.state is CopyState.STORED) and not has_lost_path:
+            # The user may also have put back an equal file of another task.
+            found = [folder.files.get(path) for path in listed]
+            contents = [file and (file.task == task.id or file.may_stay) and file.content for file in found]
+            has_equal_files = not is_intact and contents == list(wish.files.values())
+            if copy and is_intact != (copy.state is CopyState.STORED) and not (has_lost_path or has_equal_files):
                 yield f"the copy in {folder.name} is not {copy.state}: {task}"
             # Files of an attempt that has lost stay until there is proof.
             if is_stored and (unlisted := [path for path in own if path not in listed and not own[path].may_stay]):

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.errors import StartFailed, Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.node_settings import Settings
 from ariacluster.protocol.task_resources import TaskFilesResource
@@ -202,8 +202,14 @@ class Node(Wiring):
             self.worker,
         )
         services += (self.folder_reconciler, self.group_downloads, self.documents)
-        for service in (*(one.run for one in services), self.local_node.register):
-            self.process.spawn(keep_running(service))
+        for service in services:
+            self.process.spawn(keep_running(service.run))
+        try:
+            await keep_running(self.local_node.register)
+        except* StartFailed:
+            if not self.process.error_rate:
+                raise
+            self.process.kill()  # A real node ends with this error, too.
 
     def _on_kill(self) -> None:
         cluster = self.machine.cluster

@@ -48,7 +48,8 @@ class GroupChecks:
         """Check the keepers at the moment of the commit. Another group may have brought them newer files."""
         folders = folders_of(self._home.checks.truth.members)
         keepers = [folders[keeper] for keeper in keeping_folders(group, folders)]
-        lacking = [one for one in keepers if self._lacks(group, self._home.machines[one.members[0].name])]
+        machines = self._home.machines
+        lacking = [one for one in keepers if self._lacks_at_completion(group, machines[one.members[0].name])]
         if len(lacking) == len(keepers):
             yield f"{group.id} is completed before its files have arrived"
         elif any(one.takes_files or self._home.checks.paths.is_steady(one.members[0].id) for one in lacking):
@@ -88,6 +89,14 @@ class GroupChecks:
         if not self._is_alone(group):
             return sorted(entries.keys() - files.keys())
         return [path for path, entry in entries.items() if not self._origin.is_right(path, entry, files.get(path))]
+
+    def _lacks_at_completion(self, group: Task, machine: Machine) -> list[str]:
+        """A machine may have synced the group alone, after it has proposed the completion and before that is committed."""
+        lacking, files = self._lacks(group, machine), self.files(machine)
+        if not (group.spec.group and any(wish.standalone is machine for wish in self.wishes)):
+            return lacking
+        commit = int(group.spec.group.revision)
+        return [path for path in lacking if self._origin.commit_of(path, files.get(path)) <= commit]
 
     def _is_alone(self, group: Task) -> bool:
         return self._home.group_ids == {group.id}

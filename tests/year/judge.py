@@ -113,6 +113,10 @@ class Judge:
         if is_final and removal.with_data and removal.side != UNSURE and sides <= {removal.side}:
             self._deleted.update(removal.places)
 
+    def on_absorbed(self, place: Place) -> None:
+        """Note that a laptop may keep the files of a group that it has downloaded for the NAS, but not delivered."""
+        self._unlisted.add(place)
+
     def on_reinstall(self, computer: Computer) -> None:
         self._unlisted.update(Place(computer, model) for model in self.models)
         for wish in self.owed:
