@@ -49,8 +49,7 @@ class Way:
 
 @pytest.fixture(params=["fake", "websocket"])
 async def way(request: pytest.FixtureRequest) -> AsyncIterator[Way]:
-    site = FakeSite()
-    await site.up("ab")
+    site = await FakeSite.with_nodes("ab")
     way = Way(site)
     if request.param == "fake":
         way.members = {name: node.me for name, node in site.nodes.items()}

@@ -11,9 +11,7 @@ from tests.support.fakes.site import FakeSite
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
-    return site
+    return await FakeSite.with_nodes("mn")
 
 
 @pytest.fixture(params=["m", "n"], ids=["leader", "follower"])

@@ -9,7 +9,7 @@ import zlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import cache, partialmethod
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 from unittest import mock
 
 import msgspec
@@ -209,6 +209,12 @@ class FakeSite:
         self.peers = FakePeerClient()
         self.nodes: dict[str, SiteNode] = {}
 
+    @classmethod
+    async def with_nodes(cls, names: str) -> Self:
+        site = cls()
+        await site.up(names)
+        return site
+
     async def up(self, names: str) -> list[SiteNode]:
         """Start established voters: in the log, registered, with running downloaders. The first is the leader."""
         nodes = [SiteNode(self, name) for name in names]
@@ -253,8 +259,7 @@ class FakeSite:
 
 async def site_with_tasks(count: int) -> FakeSite:
     """Return a site with the node `m` and this many pending tasks."""
-    site = FakeSite()
-    await site.up("m")
+    site = await FakeSite.with_nodes("m")
     await site.commit(*(Submit(f"{n:016x}", TaskSpec(urls=(f"http://origin/{n}",))) for n in range(count)))
     return site
 

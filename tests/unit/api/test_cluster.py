@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from io import BytesIO
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -35,10 +36,15 @@ class ApiClient:
         self._url = f"http://127.0.0.1:{port}"
 
     async def __call__(self, method: str, path: str, body: object = None, *, json: bool = True) -> Answer:
-        data = msgspec.json.encode(body) if body is not None else None
+        data = BytesIO(msgspec.json.encode(body)) if body is not None else None
         headers = {"Content-Type": "application/json" if json else "text/plain"} if data else {}
         async with self._session.request(method, self._url + path, data=data, headers=headers) as response:
             return Answer(response.status, await response.json(content_type=None))
+
+    async def refused(self, method: str, path: str, body: object = None) -> tuple[int, str | None, str]:
+        """Return the status, field and detail of a problem document."""
+        status, known = await self(method, path, body)
+        return status, known.get("field"), known["detail"]
 
 
 @asynccontextmanager

@@ -98,8 +98,7 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
     monkeypatch.setattr(subscriptions, "PERIOD", 0.02)
     monkeypatch.setattr(subscriptions, "MIN_PAUSE_S", 0.001)
     monkeypatch.setattr(subscriptions, "CATCH_UP_S", 0.05)
-    site = FakeSite()
-    await site.up("mn")
+    site = await FakeSite.with_nodes("mn")
     site.report_from("m", "n")
     await site.commit(Submit(A, SPEC))
     return site

@@ -25,9 +25,7 @@ A, B, M = "a" * 16, "b" * 16, "m" * 8
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
-    return site
+    return await FakeSite.with_nodes("mn")
 
 
 @pytest.fixture

@@ -51,8 +51,7 @@ async def served(node: SiteNode) -> AsyncIterator[ApiClient]:
 async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
     monkeypatch.setattr(replica_module.Replica.sync, "__kwdefaults__", {"timeout": 0.05})
     monkeypatch.setattr(status_reporting, "REFRESH_TIMEOUT_S", 0.05)
-    site = FakeSite()
-    await site.up("mn")
+    site = await FakeSite.with_nodes("mn")
     await site.commit(Submit(A, SPEC))
     return site
 

@@ -75,9 +75,7 @@ class ApiClient:
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("m")
-    return site
+    return await FakeSite.with_nodes("m")
 
 
 @asynccontextmanager

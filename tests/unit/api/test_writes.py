@@ -2,11 +2,7 @@
 
 from base64 import b64encode
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from io import BytesIO
-from typing import Any
 
-import aiohttp
 import msgspec
 import pytest
 
@@ -14,44 +10,19 @@ from ariacluster.domain.task import FailureKind
 from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster_node.api.tasks import MAX_SUBMIT_BYTES
 from ariacluster_node.state.commands import Assign, Fail, Pause, Start, Submit
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode
-from tests.support.servers import serving
+from tests.support.fakes.site import SPEC, FakeSite
 from tests.support.servers.torrent import bencode, padded
 
+from .test_cluster import ApiClient, served
+
 A, B = "a" * 16, "b" * 16
-JSON = {"Content-Type": "application/json"}
 TORRENT = bencode({"info": {"name": "set", "piece length": 4, "pieces": b"x" * 20, "length": 3}})
 METALINK = b'<metalink xmlns="urn:ietf:params:xml:ns:metalink"><file name="a"><url>http://o/x</url></file></metalink>'
 
 
-class ApiClient:
-    """One node's API on a loopback port."""
-
-    def __init__(self, session: aiohttp.ClientSession, port: int) -> None:
-        self._session = session
-        self._url = f"http://127.0.0.1:{port}"
-
-    async def __call__(self, method: str, path: str, body: object = None) -> tuple[int, Any]:
-        data = None if body is None else BytesIO(msgspec.json.encode(body))
-        async with self._session.request(method, self._url + path, data=data, headers=JSON) as response:
-            return response.status, await response.json(content_type=None)
-
-    async def refused(self, method: str, path: str, body: object = None) -> tuple[int, str | None, str]:
-        """Return the status, field and detail of a problem document."""
-        status, known = await self(method, path, body)
-        return status, known.get("field"), known["detail"]
-
-
-@asynccontextmanager
-async def served(node: SiteNode) -> AsyncIterator[ApiClient]:
-    async with serving.served(node.create_app()) as runner, aiohttp.ClientSession() as session:
-        yield ApiClient(session, serving.port_of(runner))
-
-
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
+    site = await FakeSite.with_nodes("mn")
     site.report_from("m", "n")
     await site.commit(Submit(A, SPEC))
     return site
@@ -59,7 +30,7 @@ async def site() -> FakeSite:
 
 @pytest.fixture
 async def ask(site: FakeSite) -> AsyncIterator[ApiClient]:
-    async with served(site.nodes["m"]) as api:
+    async with served(site.nodes["m"], as_owner=False) as api:
         yield api
 
 

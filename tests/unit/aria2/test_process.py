@@ -7,7 +7,7 @@ import socket
 import subprocess
 import sys
 import textwrap
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import IO, Any
@@ -40,8 +40,6 @@ A, B = "00000000000000aa", "00000000000000bb"
 PIECE = 1 << 18
 QUICK = SupervisorTimings(check_interval=0.1, first_delay=0.05, idle_timeout=600)
 """With the real `hang_timeout`, because a busy disk can block aria2c for seconds."""
-
-Make = Callable[..., Awaitable[Aria2Downloader]]
 
 
 @asynccontextmanager

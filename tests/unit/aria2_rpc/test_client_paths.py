@@ -14,8 +14,7 @@ from .test_methods import TORRENT, URL, RpcClient, served
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("m")
+    site = await FakeSite.with_nodes("m")
     await site.commit(UpdateSettings(ClusterSettings(path_aliases=r"/mnt, /mnt/nas, D:\Media, \\nas\share")))
     return site
 

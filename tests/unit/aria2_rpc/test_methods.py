@@ -67,8 +67,7 @@ async def served(site: FakeSite, name: str = "m", *, secret: str = "") -> AsyncI
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
+    site = await FakeSite.with_nodes("mn")
     site.report_from("m", "n")
     return site
 

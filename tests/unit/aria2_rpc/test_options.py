@@ -37,8 +37,7 @@ class Client(RpcClient):
 
 @pytest.fixture
 async def rpc() -> AsyncIterator[Client]:
-    site = FakeSite()
-    await site.up("m")
+    site = await FakeSite.with_nodes("m")
     async with served(site) as client:
         yield Client(client, site)
 

@@ -32,8 +32,7 @@ PADDED = {"b": 3, ".pad/1": 1, "a": 6, "c": 2}
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
+    site = await FakeSite.with_nodes("mn")
     site.report_from("m", "n")
     return site
 

@@ -12,9 +12,7 @@ N = "n" * 8
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mno")
-    return site
+    return await FakeSite.with_nodes("mno")
 
 
 async def test_any_node_hands_over_leadership(site: FakeSite) -> None:

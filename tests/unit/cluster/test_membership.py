@@ -1,5 +1,4 @@
 import asyncio
-from collections.abc import Callable
 from unittest.mock import call, patch
 
 import msgspec
@@ -50,10 +49,6 @@ async def announced(node: SiteNode) -> SiteNode:
     assert node.discovery
     await node.discovery.start(node.local_node.announcement())
     return node
-
-
-def asked(site: FakeSite, *calls: tuple[str, str]) -> Callable[[], bool]:
-    return lambda: set(calls) <= set(site.peers.calls)
 
 
 # -- bootstrap --------------------------------------------------------------------------------------------------

@@ -10,9 +10,7 @@ from tests.support.fakes.site import FakeSite, SiteNode
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("ab")
-    return site
+    return await FakeSite.with_nodes("ab")
 
 
 @pytest.fixture

@@ -20,9 +20,7 @@ A = "a" * 16
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
-    return site
+    return await FakeSite.with_nodes("mn")
 
 
 @pytest.fixture

@@ -45,9 +45,7 @@ STEPS: list[tuple[Command, int, int]] = [
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
-    return site
+    return await FakeSite.with_nodes("mn")
 
 
 @pytest.mark.parametrize("asked_first", [True, False], ids=["updated incrementally", "recounted"])

@@ -16,9 +16,7 @@ A, B = "a" * 16, "b" * 16
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
-    return site
+    return await FakeSite.with_nodes("mn")
 
 
 @pytest.fixture

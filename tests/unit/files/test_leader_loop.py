@@ -25,8 +25,7 @@ async def download(site: FakeSite, task_id: str, size: int) -> None:
 @pytest.fixture
 async def site() -> FakeSite:
     """The node `n` has a file that needs a second copy."""
-    site = FakeSite()
-    await site.up("mno")
+    site = await FakeSite.with_nodes("mno")
     await download(site, A, 100)
     site.report_from("m", "n", "o")
     return site

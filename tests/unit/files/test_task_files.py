@@ -21,8 +21,7 @@ A, N = "a" * 16, "n" * 8
 @pytest.fixture
 async def site() -> FakeSite:
     """The node `n` downloads the file `f`."""
-    site = FakeSite()
-    await site.up("mno")
+    site = await FakeSite.with_nodes("mno")
     await site.commit(Submit(A, SPEC), Assign(A, 1, N, ""), Start(A, 1))
     await add(site.nodes["n"].downloader, Job(gid=A, urls=("http://o/f",), folder=Path("/x"), out="f"))
     site.report_from("m", "n", "o")

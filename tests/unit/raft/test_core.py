@@ -194,10 +194,6 @@ def b() -> Iterator[Stage]:
     pysyncobj_patch.install()
 
 
-BEGIN = [(NO_OP, 1, 0)]
-"""The start of every log. The second entry holds the initial voters."""
-
-
 # -- follower -----------------------------------------------------------------------------------------------------
 
 

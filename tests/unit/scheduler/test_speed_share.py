@@ -87,8 +87,7 @@ def test_unused_shares_go_to_nodes_that_can_use_them() -> None:
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("ab")
+    site = await FakeSite.with_nodes("ab")
     await site.commit(UpdateSettings(ClusterSettings(speed_limit=1_000_000)))
     return site
 

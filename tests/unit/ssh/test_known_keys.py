@@ -49,8 +49,7 @@ async def is_refused(
 @pytest.fixture
 async def cluster() -> FakeSite:
     """Three nodes of an open cluster, with one download of an owner and one of a stranger."""
-    site = FakeSite()
-    await site.up("abc")
+    site = await FakeSite.with_nodes("abc")
 
     async def submit_as_stranger() -> None:
         proposals.CREDENTIAL.set(ANONYMOUS)

@@ -27,9 +27,7 @@ SECRETS = (b"s3cret-link", b"s3cret-cookie", b"s3cret-option")
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("ab")
-    return site
+    return await FakeSite.with_nodes("ab")
 
 
 @pytest.fixture

@@ -37,9 +37,7 @@ URL = "http://origin/file.bin"
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("ab")
-    return site
+    return await FakeSite.with_nodes("ab")
 
 
 @pytest.fixture(params=["a", "b"], ids=["leader", "follower"])

@@ -50,9 +50,7 @@ def stored(node: SiteNode) -> list[str]:
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("abc")
-    return site
+    return await FakeSite.with_nodes("abc")
 
 
 @pytest.fixture

@@ -49,8 +49,7 @@ FAIL = Fail(GROUP, 1, FailureKind.LINK, 3, "Gone.", 0.5, permanent=True)
 async def site_with_group(
     listing: StoredListing = LISTING, entries: Sequence[Entry] = ENTRIES, **fields: Any
 ) -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
+    site = await FakeSite.with_nodes("mn")
     site.report_from("m", "n")
     store, starts = Listings(site.leader().documents).store_page, range(0, len(entries), PAGE_ENTRIES)
     pages = tuple([await store(entries[start : start + PAGE_ENTRIES]) for start in starts])

@@ -15,8 +15,7 @@ A, N = "a" * 16, "n" * 8
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mno")
+    site = await FakeSite.with_nodes("mno")
     await site.commit(Submit(A, SPEC))
     return site
 

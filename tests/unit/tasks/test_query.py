@@ -47,8 +47,7 @@ def spec(name: str, **changes: object) -> TaskSpec:
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("mn")
+    site = await FakeSite.with_nodes("mn")
     specs = [
         spec("Delta.iso", priority=Priority.HIGH, tags={"kind": "iso", "place": "attic"}),
         spec("alpha.bin", tags={"kind": "bin"}),
@@ -186,8 +185,7 @@ async def test_number_of_snapshots_is_limited(listing: TaskQuery) -> None:
 @pytest.mark.parametrize("q", ["", "item"])
 @pytest.mark.medium
 async def test_pages_show_every_task_once(sort: str, q: str) -> None:
-    site = FakeSite()
-    await site.up("m")
+    site = await FakeSite.with_nodes("m")
     node, rng = site.nodes["m"], random.Random(sort)
     await site.commit(*(Submit(task_id(number), spec(f"item{number % 7}")) for number in range(60)))
     wanted = node.services.task_query.parse_filter(TaskFilter(q=q))

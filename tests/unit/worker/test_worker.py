@@ -821,8 +821,6 @@ async def test_slots_and_limits_come_from_state(site: FakeSite) -> None:
 
 # -- origin checks ------------------------------------------------------------------------------------------------
 
-URL = SPEC.urls[0]
-
 
 async def resumed(site: FakeSite, node: SiteNode, size: int, validator: str = '"1"') -> None:
     """Start a task with a file of that size, pause it, and assign it to the same node again."""
