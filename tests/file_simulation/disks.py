@@ -49,6 +49,8 @@ class Wish:
     requests: Counter[str] = field(default_factory=Counter)
     doubtful: dict[bytes, bytes] = field(default_factory=dict)
     downloads: Counter[bytes] = field(default_factory=Counter)
+    unheard_losses: int = 0
+    """The files that the user has taken from a node that may have been unable to report their repair."""
 
     @property
     def fewest_copies(self) -> int:
@@ -58,7 +60,7 @@ class Wish:
         """A job is done once. `copies` repairs until a file is lost twice, and may start again after each request."""
         downloads = max(self.downloads.values())
         if any(self.copies):
-            return (1 + len(self.files)) * (downloads + self.requests.total())
+            return (1 + len(self.files)) * (downloads + self.requests.total()) + self.unheard_losses
         return downloads + self.requests[folder.name] + self.requests["*"]
 
     def original(self, content: bytes) -> bytes:

@@ -215,7 +215,7 @@ class Steps:
 
     def change_file(self) -> None:
         folder, path = self._file()
-        file, keeps_time = self._disks.take(folder, path), self._rng.random() < 0.5
+        file, keeps_time = self._take(folder, path), self._rng.random() < 0.5
         at = self._rng.randrange(len(file.content) or 1)
         content = file.content[:at] + b"#" + file.content[at + 1 :]
         self._note(f"the user edits {folder.name}/{path} of {file.task}, keeps_time={keeps_time}")
@@ -227,12 +227,12 @@ class Steps:
 
     def delete_file(self) -> None:
         folder, path = self._file()
-        self._note(f"the user deletes {folder.name}/{path} of {self._disks.take(folder, path).task}")
+        self._note(f"the user deletes {folder.name}/{path} of {self._take(folder, path).task}")
         (folder.root / path).unlink()
 
     def move_file(self) -> None:
         (folder, path), target = self._file(), f"mine-{secrets.token_hex(4)}"
-        file = self._disks.take(folder, path)
+        file = self._take(folder, path)
         self._note(f"the user moves {folder.name}/{path} of {file.task}")
         (folder.root / path).rename(folder.root / target)
         folder.files[target] = File(file.content)
@@ -455,6 +455,12 @@ class Steps:
         node = node or min(self._node(), self._node(), key=lambda node: node.replica.stale)
         self._note(f"the user {what} on {node.me.name}")
         self._requests.append(asyncio.create_task(ask(node)))
+
+    def _take(self, folder: Folder, path: str) -> File:
+        file = self._disks.take(folder, path)
+        if any(one.folder is folder and (one.is_cut or not one.node) for one in self._machines()):
+            self._disks.wishes[file.task].unheard_losses += 1
+        return file
 
     def _has_last_copy_of_a_document(self, machine: Machine) -> bool:
         """Return whether the rest of a majority has just been lost. A real log would not survive this machine either."""

@@ -365,8 +365,8 @@ class Life:
         # A group may be absorbed by its twin, or meet the twin's files after a trip (see docs/known-problems.md).
         has_twin = sum(name == wish.place.model.name for name, _ in self._seen_groups) > 1
         may_fail |= has_twin and (wish.side != CLUSTER or " is failed " not in told)
-        if code and has_twin and is_for_other and wish.side != CLUSTER:
-            self.judge.on_absorbed(Place(computer, wish.place.model))
+        if has_twin:
+            self.judge.on_twins(Place(laptop, wish.place.model) for laptop in self.laptops)
         if code and not may_fail:
             self.fail(f"--watch has failed for no reason: {wish.place}, exit code {code}, {told}")
 
