@@ -1,6 +1,8 @@
 """The blobs of a cache are offered while the hub's last answer calls their repository public."""
 
 import asyncio
+import os
+import time
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -9,14 +11,16 @@ import pytest
 from ariacluster.timing import loop_time
 from ariacluster_node.files import cached_blobs
 from ariacluster_node.files.cached_blobs import CachedBlobs
+from tests.support.waiting import until
 
 DIGEST = "a" * 64
 
 
 def started(folder: Path, *answers: bool | None) -> CachedBlobs:
     """Return the blobs of a node that has just started, and gets these answers from its hub."""
-    (blobs := folder / "models--org--name" / "blobs").mkdir(parents=True, exist_ok=True)
-    (blobs / DIGEST).write_bytes(b"content")
+    if not (blobs := folder / "models--org--name" / "blobs").exists():
+        blobs.mkdir(parents=True)
+        (blobs / DIGEST).write_bytes(b"content")
     return CachedBlobs(folder, folder / "record", AsyncMock(side_effect=answers))
 
 
@@ -43,3 +47,19 @@ async def test_refusal_replaces_the_stored_answer(tmp_path: Path, monkeypatch: p
     await is_offered(blobs)
     await asyncio.wait([blobs.questions.start("models--org--name", AsyncMock())])
     assert not await is_offered(started(tmp_path, None))
+
+
+@pytest.mark.parametrize("second", [None, False, True])
+async def test_answer_counts_only_for_older_blobs(tmp_path: Path, second: bool | None) -> None:
+    blobs = started(tmp_path, True, second)
+    assert await is_offered(blobs)
+    answered_at = time.time_ns()
+    newer = tmp_path / "models--org--name" / "blobs" / ("b" * 64)
+
+    def is_written_later() -> bool:
+        newer.write_bytes(b"private")
+        os.utime(newer, (0, 0))
+        return newer.stat().st_ctime_ns > answered_at
+
+    await until(is_written_later)
+    assert bool(await blobs.find([f"sha-256={newer.name}"], loop_time() + 10)) == bool(second)
