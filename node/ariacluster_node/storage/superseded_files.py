@@ -8,11 +8,13 @@ import itertools
 from collections.abc import Iterable
 from pathlib import Path, PurePosixPath
 
+from msgspec.structs import replace
+
 from ariacluster.domain.file_names import numbered
 from ariacluster.domain.name_conflicts import superseded_folder
 from ariacluster.host.files import lstat, move_new, sync_path
 from ariacluster_node.storage.cross_device import rename_or_copy
-from ariacluster_node.storage.manifests import Manifest, Manifests, Owner
+from ariacluster_node.storage.manifests import MAX_RETIRED_FILES, Manifest, Manifests, Owner, retired_id
 from ariacluster_node.storage.publisher import Publisher, checked, is_used_by_others
 from ariacluster_node.storage.safe_paths import fingerprint_of, missing_folders, remove_empty
 
@@ -47,15 +49,29 @@ class SupersededFiles:
         return next((owner for owner in owners if is_used_by_others(head, [owner])), unchanged)
 
     def move_aside(self, head: Manifest, paths: Iterable[str]) -> None:
-        """Move the files at these paths to the model's `superseded_folder`, if they are unchanged and the model may do so."""
+        """Move the files at these paths to the model's `superseded_folder`, if they are unchanged and the model may do so.
+
+        A retired manifest records them there, so that they are found by their checksums if the model needs them again.
+        """
+        moved = []
         for path in paths:
             owner = self.unchanged_at(head, path)
             if owner and may_supersede(head, owner):
                 with self._publisher.folders_lock:
-                    self._move(PurePosixPath(path), depth=len(PurePosixPath(head.dir).parts) + 1)
+                    target = self._move(PurePosixPath(path), depth=len(PurePosixPath(head.dir).parts) + 1)
+                new_path, fingerprint = target.relative_to(self._root).as_posix(), fingerprint_of(lstat(target))
+                claim = self._manifests.next_stamp()
+                moved.append(replace(owner.file, path=new_path, fingerprint=fingerprint, claim=claim))
+        if moved:
+            # The id differs from the model's, because the files are the user's now, and stay when the model is deleted.
+            manifest_id = retired_id(f"superseded-{moved[0].claim}")
+            self._manifests.save([Manifest(id=manifest_id, task="", files=tuple(moved[:MAX_RETIRED_FILES]))])
 
-    def _move(self, path: PurePosixPath, depth: int) -> None:
-        """Move one file, whose first `depth` parts are the model's folder. It gets a number if its new name is taken."""
+    def _move(self, path: PurePosixPath, depth: int) -> Path:
+        """Move one file, whose first `depth` parts are the model's folder, and return its new path.
+
+        It gets a number if its name is taken there.
+        """
         missing_folders(self._root, str(path.parent))  # This rejects a symlink that leads out of the download folder.
         folder = "/".join((superseded_folder("/".join(path.parts[:depth])), *path.parts[depth:-1]))
         changed: set[Path] = set()
@@ -70,6 +86,7 @@ class SupersededFiles:
             left = left.parent
         for touched in (*changed, self._root / left):
             sync_path(touched)
+        return target
 
 
 def may_supersede(head: Manifest, owner: Owner) -> bool:

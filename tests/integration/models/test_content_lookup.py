@@ -112,6 +112,20 @@ async def test_removed_model_is_copied_instead_of_downloaded(cluster: Cluster, i
         )
 
 
+async def test_rollback_takes_the_weights_that_an_update_has_moved_aside(cluster: Cluster) -> None:
+    files, node = new_model(), cluster.nodes[0]
+    async with upstream(cluster, files) as served:
+        task = await add_on(node, cluster, served)
+        for commit in ({"other.bin": new_bytes(100)}, files):
+            served.commit(commit)
+            served.sent.clear()
+            await ask(node, "POST", f"/groups/{task['id']}/sync", {"replace": True})
+            await completed(node, task)
+        assert files_in(model_folder(node, served)) == files
+        assert not served.sent[WEIGHTS]
+    assert files_in(Path(f"{model_folder(node, served)}.superseded"))[WEIGHTS] == files[WEIGHTS]
+
+
 async def test_content_that_a_model_has_twice_is_downloaded_once(cluster: Cluster) -> None:
     files, node = dict.fromkeys(["a.bin", "b.bin"], new_bytes(LARGE)), cluster.nodes[0]
     async with upstream(cluster, files) as served:
