@@ -41,7 +41,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     is_superseded: bool = False
     """For a dropped entry of a model: whether the model's commit lacks the file. Keepers move it out of the model's folder."""
     is_moved_away: bool = False
-    """For a dropped entry: whether a user has moved or deleted its file. See `Task.accepts_moved_files`."""
+    """For a dropped entry: whether a user has moved or deleted its file. See `file_locations.accepts_moved_files`."""
     earlier: tuple[int, str] | None = None
     """In a model: the size and checksum before the file's last update, by which a keeper recognizes a user's own copy."""
     mirrors: tuple[str, ...] = ()

@@ -493,19 +493,9 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return self.sync_check.problem if self.sync_check else ""
 
     @property
-    def accepts_moved_files(self) -> bool:
-        """Whether the task is a subscription: a group with a schedule, and without several `copies` to keep up.
-
-        A file that a user takes from a keeper is then not lost, and only a user's request brings it back.
-        """
-        return self.spec.sync_schedule is not None and self.spec.copies in (None, 1)
-
-    @property
-    def is_being_restored(self) -> bool:
-        """Whether a user has asked for the missing files of a subscription, and a keeper has yet to get them."""
-        return any(
-            copy.is_keeper and 0 < copy.arrived_at < self.last_sync_check.restore_asked_at for copy in self.copies
-        )
+    def is_subscription(self) -> bool:
+        """Whether the task is a folder with a schedule, and without several `copies` to keep up. A model is none."""
+        return self.spec.sync_schedule is not None and self.spec.copies in (None, 1) and not self.is_model
 
     @property
     def is_model(self) -> bool:

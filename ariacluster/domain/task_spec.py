@@ -174,8 +174,6 @@ class SyncCheck(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     """The number of checks in a row that have failed."""
     must_repeat: bool = False
     """Whether the next check is due at once, because a user may have solved the problem that this one has found."""
-    restore_asked_at: int = 0
-    """When a user last asked for missing files with a sync or a retry, in ms since the epoch; 0 if not since this check."""
 
 
 def sync_delay_ms(schedule: SyncSchedule, check: SyncCheck) -> int:

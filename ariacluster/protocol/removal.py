@@ -17,8 +17,6 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
     online: bool = False
     lost: OnlyCopiesResource | None = None
     """The finished downloads whose files no other node has."""
-    subscriptions: list[str] = []
-    """The names of the first few folders with a schedule whose older files may exist only on this node."""
     settings: list[str] = []
     """The settings that name the node."""
     deliveries: int = 0
@@ -55,8 +53,6 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
         if lost := self.lost:
             size = format_size(lost.total_bytes)
             effects.append(message("remove.lost", node=name, n=lost.count, size=size, names=lost.names))
-        if self.subscriptions:
-            effects.append(message("remove.subscriptions", node=name, names=self.subscriptions))
         if self.settings:
             effects.append(message("remove.settings", node=name))
         if self.deliveries:

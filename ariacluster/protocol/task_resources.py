@@ -69,6 +69,8 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
     """The names of the nodes on which files are deleted."""
     ended_schedules: list[str] = []
     """The names of the removed folders that were synced at an interval. A dry run lists them, too."""
+    removed_models: list[str] = []
+    """The names of the models whose files stay, but which the mirror may no longer serve without the internet."""
 
     @staticmethod
     def total(results: list["BulkResult"]) -> "BulkResult":
@@ -82,6 +84,7 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
             freed_bytes=sum(result.freed_bytes for result in results),
             freed_on=sorted({name for result in results for name in result.freed_on}),
             ended_schedules=[name for result in results for name in result.ended_schedules],
+            removed_models=[name for result in results for name in result.removed_models],
         )
 
 

@@ -596,7 +596,7 @@ class Wiring:
             attention,
             clock,
             lambda group: why_unlinked(group, replica.state, self.hub_choice.default_hub),
-            self.moved_files.before_keepers_change,
+            self.moved_files.before_new_keeper,
         )
         task_index = TaskIndex(replica, node_status, clock)
         self.contents = TaskContents(self.documents, self.task_files)

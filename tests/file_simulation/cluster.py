@@ -201,7 +201,7 @@ class Node(Wiring):
             self.status_reporter,
             self.worker,
         )
-        services += (self.folder_reconciler, self.group_downloads, self.documents)
+        services += (self.folder_reconciler, self.group_downloads, self.documents, self.sync_timer)
         for service in services:
             self.process.spawn(keep_running(service.run))
         try:

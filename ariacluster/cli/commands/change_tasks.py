@@ -50,6 +50,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidTransition
 from ariacluster.domain.task import ATTENTION, TRANSITIONS, TaskState
 from ariacluster.domain.task_spec import HERE, PRIORITIES
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.requests import ServerLogin, TaskFilter, TaskPatch, TrustRequest
 from ariacluster.protocol.task_resources import BulkResult, TaskResource
@@ -436,10 +437,17 @@ async def copy(invocation: Invocation, selection: Selection, to: TargetOption, y
     If the node has the files already, it replaces those that are missing or changed; a filter skips such downloads.
     `watch` follows the transfer.
     """
+
+    async def copy_one(client: NodeClient, ref: str) -> TaskResource:
+        task = await client.copy(ref, to)
+        if task.is_synced and task.group and len(task.group.keepers) > 1:
+            invocation.output.note(to_text("sync.all_keep"))
+        return task
+
     return await _change(
         invocation,
         selection,
-        lambda client, ref: client.copy(ref, to),
+        copy_one,
         {"node": "--to"},
         applies=lambda task: has_files(task) and not _is_on(task, to),
         question=f"Copy {{}} to {to}?",
@@ -625,6 +633,11 @@ def _schedule_warnings(names: list[str]) -> list[str]:
     return [f"This ends the automatic sync (`--every`) of {_list_folders(names)}."] if names else []
 
 
+def _model_warnings(names: list[str]) -> list[str]:
+    """Return the warning that these models need the internet again; none if there are no names."""
+    return [to_text(message("hub_mirror.ends_offline_use", names=[_list_folders(names)]))] if names else []
+
+
 def _list_folders(names: list[str]) -> str:
     rest = f" and {format_count(len(names) - MAX_SHOWN)} more" if len(names) > MAX_SHOWN else ""
     return ", ".join(names[:MAX_SHOWN]) + rest
@@ -666,9 +679,11 @@ async def _bulk_action(
         if parts and not yes:
             selection = describe_selected(sum(len(part.ids) for part in parts), description)
             names = await _lines_for_question(client, parts) if action in (CANCEL, REMOVE, DELETE) else []
-            names += _schedule_warnings(preview.ended_schedules)
+            names += _schedule_warnings(preview.ended_schedules) + _model_warnings(preview.removed_models)
             confirm_or_exit(output, names, _question(action, selection, preview.freed_bytes), yes)
-        spared = replace(preview, done_count=0, done=[], freed_bytes=0, freed_on=[], ended_schedules=[])
+        spared = replace(
+            preview, done_count=0, done=[], freed_bytes=0, freed_on=[], ended_schedules=[], removed_models=[]
+        )
         result = BulkResult.total([spared, await _send_parts(output, client, action, parts, changes)])
         refused_ids = [item.id for item in result.refused[:MAX_SHOWN] if item.id]
         refused = await client.tasks_by_id(refused_ids) if refused_ids and output.for_people else {}
@@ -725,6 +740,8 @@ def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResul
         output.sentence(Text(f"{plural(result.done_count, 'download')} {action.past_tense}."))
         if action.name == "remove" and result.done_count:
             output.note("Finished files stay where they are.")
+        for warning in _model_warnings(result.removed_models):
+            output.note(warning)
         if result.ended_schedules:
             folders = _list_folders(result.ended_schedules)
             output.note(f"Now no longer synced: {folders}. To go on, add the link again with `--every`.")

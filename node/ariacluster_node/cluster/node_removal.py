@@ -260,7 +260,6 @@ def _with_tasks(
     folders = {member.folder for member in others}
     takes_folder_along = bool(removed.folder) and removed.folder not in folders
     lost: list[Task] = []
-    subscriptions: list[Task] = []
     deliveries = pinned = short_of_copies = 0
     for task in tasks:
         old, new = task.spec, redirection.spec(task)
@@ -272,14 +271,10 @@ def _with_tasks(
             lost.append(task)
         elif takes_folder_along and isinstance(old.copies, int) and old.copies > len(folders):
             short_of_copies += 1
-        elif takes_folder_along and task.accepts_moved_files and removed.folder in occupied_folders(task):
-            # A file that is moved away on one keeper leaves the group, although the others still have it.
-            subscriptions.append(task)
     only_copies = OnlyCopiesResource(count=len(lost), total_bytes=sum(map(size_of, lost)), names=_first_names(lost))
     return replace(
         plan,
         lost=only_copies if lost else None,
-        subscriptions=_first_names(subscriptions),
         deliveries=deliveries,
         pinned=pinned,
         short_of_copies=short_of_copies,

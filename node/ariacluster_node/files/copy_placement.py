@@ -12,6 +12,7 @@ from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDeliv
 from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.state.file_locations import (
     Folders,
+    accepts_moved_files,
     copies_with_files,
     due_targets,
     folders_with_files,
@@ -177,7 +178,7 @@ def _for_rule(
     damaged = {copy.folder for copy in task.copies if copy.state is CopyState.DAMAGED}
     # Damaged copies that have lost different files can repair each other.
     has_several = task.result is not None and task.result.file_count > 1
-    may_add_up = len(damaged) > 1 and has_several and not task.accepts_moved_files
+    may_add_up = len(damaged) > 1 and has_several
     is_unfinished = task.state is not TaskState.COMPLETED
     has_source = is_unfinished or bool(reachable_copies(task, folders))
     if not task.spec.copies or not (has_source or may_add_up):
@@ -226,7 +227,7 @@ def lacks_copies(task: Task, folders: Folders) -> bool:
     """
     if task.result is None or task.is_dry_run or not task.spec.copies or task.state in INACTIVE:
         return False
-    if task.accepts_moved_files:
+    if accepts_moved_files(task, folders):
         return False
     asleep = {
         name for name, folder in folders.items() if not folder.takes_files and folder.members[0].absence == "asleep"

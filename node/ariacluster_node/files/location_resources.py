@@ -24,6 +24,7 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import CancelCopy, WantCopy
 from ariacluster_node.state.file_locations import (
     HAS_FILES,
+    accepts_moved_files,
     copies_with_files,
     folders_of,
     folders_with_files,
@@ -89,10 +90,11 @@ class LocationResources:
 
     def _unavailable(self, task: Task, locations: list[LocationResource], damaged: list[LocationResource]) -> str:
         """Return a message that says why nobody can get the task's files now. Empty if they are available."""
+        if not (locations or damaged):
+            return holder_gone(self._state, task)
         if not locations:
-            return (
-                message("file_error.lost", reason=_reason_of(damaged[0])) if damaged else holder_gone(self._state, task)
-            )
+            code = "sync.restores" if accepts_moved_files(task, self._folders) else "file_error.lost"
+            return message(code, reason=_reason_of(damaged[0]), id=task.id)
         if any(place.online for place in locations):
             return ""
         first = locations[0]

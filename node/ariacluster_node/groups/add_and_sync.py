@@ -213,7 +213,7 @@ class Groups:
                 is_trusted=IS_TRUSTED.get(),
                 may_use_logins=self._may_use_logins(group),
                 # A user who excludes files wants fewer of them, and not the moved ones back.
-                drops_moved_files=group.accepts_moved_files and bool(request.exclude),
+                drops_moved_files=bool(request.exclude),
             )
             if spec.urls:
                 self._absorb_twins(plan, group)
@@ -247,7 +247,7 @@ class Groups:
                 replaces=schedule.replaces,
                 is_trusted=not schedule.spares_users_files,
                 may_use_logins=self._may_use_logins(group),
-                drops_moved_files=group.accepts_moved_files,
+                drops_moved_files=True,
             )
             await self._plan_sync(plan, group, [])
             problem = message("sync.changed", n=plan.outdated_count, id=group.id) if plan.outdated_count else ""
@@ -290,8 +290,7 @@ class Groups:
             if known:
                 self._merge_into_known(plan, known, request)
                 # Adding a subscription for another node is like copying it there, unless the request names files.
-                is_copy = bool(self._new_keepers(plan)) and not request.include
-                plan.drops_moved_files = known.accepts_moved_files and is_copy
+                plan.drops_moved_files = bool(self._new_keepers(plan)) and not request.include
             if request.text is None:
                 await self._plan_folder(plan, request, _group_of(requested), by_owner)
             else:
@@ -405,7 +404,7 @@ class Groups:
         async for page in self.downloaded.pages(plan.known):
             async for file in in_turns(page):
                 is_lacking_everywhere = file.needs_retry and not file.may_exist
-                if file.entry.is_dropped or is_lacking_everywhere or plan.leaves_out(file):
+                if file.entry.is_dropped or is_lacking_everywhere:
                     continue
                 if (found := listing.entries.find(file.entry.path)) is None:
                     plan.gone.add(file.entry)
@@ -634,8 +633,7 @@ class Groups:
         stored = await self._stored(plan, replace(spec, group=plan.group, copies=spec.copies or plan.spec.copies))
         if must_run:
             twins = tuple(twin.id for twin in plan.twins)
-            sync = Sync(plan.id, stored, spec_hash(current.spec), target, paused, twins)
-            await self.replica.change(replace(sync, restores_files=plan.restores_files))
+            await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused, twins))
         elif stored != current.spec:
             await self.replica.change(Edit(plan.id, stored, spec_hash(current.spec)))
 

@@ -14,7 +14,7 @@ from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.task import FINAL, Copy, CopyState, Task, TaskState
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.state.cluster_state import INACTIVE
-from ariacluster_node.state.file_locations import folders_of, keeping_folders
+from ariacluster_node.state.file_locations import accepts_moved_files, folders_of, keeping_folders
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import FileRow
 from ariacluster_node.system.concurrency import in_turns
@@ -48,7 +48,12 @@ class KnownFile(NamedTuple):
     is_borrowed: bool = False
     """Whether a node uses an identical file that was already in its folder (`ManifestFile.is_borrowed`)."""
     is_moved_away: bool = False
-    """Whether a user has deleted or moved the file on at least one keeper, now or before its entry was dropped."""
+    """Whether a user has taken the file from a group that `accepts_moved_files`, now or before its entry was dropped."""
+
+    @property
+    def moved_entry(self) -> Entry:
+        """The entry once the moved file has left the group. It keeps a version by which a newer file is recognized."""
+        return replace(self.entry, is_dropped=True, is_moved_away=True, version=self.entry.version or self.validator)
 
 
 class _PageEvidence(NamedTuple):
@@ -56,8 +61,8 @@ class _PageEvidence(NamedTuple):
 
     answers: list[_Rows]
     """The rows of each folder whose node has answered."""
-    keeping: list[_Rows]
-    """The answers of the keepers."""
+    tidied: _Rows
+    """The answer of the only keeper, if the group `accepts_moved_files`."""
     settled: list[_Rows]
     """The answers of the keepers that are not about to fetch any more files."""
     unasked: list[Copy]
@@ -83,6 +88,7 @@ class DownloadedFiles:
         await self.task_files.refresh(group)
         folders = folders_of(self.replica.state.members)
         keepers = keeping_folders(group, folders)
+        may_be_tidied = bool(keepers) and accepts_moved_files(group, folders)
         copies = [copy for copy in group.copies if copy.folder in folders]
         reachable = (copy.folder for copy in copies if copy.state is not CopyState.AWAY)
         nodes = {folder: folders[folder].node_for(group).id for folder in reachable if not folders[folder].is_lost}
@@ -95,8 +101,8 @@ class DownloadedFiles:
             settled = [
                 rows[copy.folder] for copy in copies if copy.folder in rows and _is_settled(group, copy, keepers)
             ]
-            keeping = [rows[folder] for folder in keepers if folder in rows]
-            evidence = _PageEvidence(list(rows.values()), keeping, settled, unasked)
+            tidied = rows.get(keepers[0], {}) if may_be_tidied else {}
+            evidence = _PageEvidence(list(rows.values()), tidied, settled, unasked)
             yield [_judge_file(group, number, entry, evidence) async for number, entry in in_turns(entries.items())]
 
     async def entries(self, group: Task | None) -> AsyncIterator[Entry]:
@@ -154,9 +160,12 @@ def _is_settled(group: Task, copy: Copy, keepers: list[str]) -> bool:
 def _judge_file(group: Task, number: int, entry: Entry, evidence: _PageEvidence) -> KnownFile:
     """Return the download status of the group's file with this number."""
     file = _judge_download(group, number, entry, evidence)
-    rows = (answer[number] for answer in evidence.keeping if number in answer)
-    is_missing = any(row.file.is_for(file.entry) and cause_of(row.fault) is Cause.FILE_MISSING for row in rows)
-    return file._replace(is_moved_away=is_missing or (entry.is_dropped and entry.is_moved_away))
+    if entry.is_dropped and entry.is_moved_away:
+        return file._replace(is_moved_away=True, validator=entry.version)
+    row = evidence.tidied.get(number)
+    if row and row.file.is_for(file.entry) and cause_of(row.fault) is Cause.FILE_MISSING:
+        return file._replace(is_moved_away=True, validator=row.file.validator)
+    return file
 
 
 def _judge_download(group: Task, number: int, entry: Entry, evidence: _PageEvidence) -> KnownFile:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import redact_message
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import Conflict, InvalidInput, ListingFailed
+from ariacluster.domain.hub_links import SOURCE, parse_address
 from ariacluster.domain.listing import Entry, SkippedEntry
 from ariacluster.domain.name_conflicts import superseded_folder
 from ariacluster.domain.task import TaskState
@@ -22,7 +23,7 @@ from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER, OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
 from ariacluster_node.groups.model_commits import at_commit
 from ariacluster_node.groups.plan import Plan
-from ariacluster_node.sources.gguf import Quantizations
+from ariacluster_node.sources.gguf import Quantizations, is_gguf
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import MAX_SHOWN_CHARS, shown
 from ariacluster_node.sources.walk import MAX_REASON_CHARS
@@ -93,21 +94,18 @@ class FolderPlanner:
     async def _add_page(self, page: list[KnownFile]) -> None:
         """Plan one page of the group's existing files, and append their entries to the draft."""
         pairs = [(file, self._find(file.entry.path)) async for file in in_turns(page)]
-        differences = await self._compare([pair for pair in pairs if not self._plan.leaves_out(pair[0])])
+        # A moved file is compared only if a newer version would be downloaded.
+        differences = await self._compare([pair for pair in pairs if self._plan.replaces or not pair[0].is_moved_away])
         async for file, listed in in_turns(pairs):
             updated = self._at_commit(file.entry)
-            if self._plan.leaves_out(file):
-                if not file.entry.is_dropped:
-                    self._plan.dropped.add(file.entry)
-                entry = replace(updated, is_dropped=True)
+            if file.is_moved_away:
+                entry = self._plan_moved_file(file, listed, differences.get(file.entry.path))
             elif updated != file.entry:
                 entry = self._plan_update(file, updated)
             elif listed:
                 entry = self._plan_listed_file(file, listed, differences.get(listed.path))
             else:
                 entry = self._plan_unlisted_file(file)
-            self._plan.restores_files |= file.is_moved_away and not (file.entry.is_dropped or entry.is_dropped)
-            entry = replace(entry, is_moved_away=entry.is_dropped and file.is_moved_away)
             self._plan.draft.append(entry, is_changed=file.is_restored or entry != file.entry)
 
     def _at_commit(self, entry: Entry) -> Entry:
@@ -115,6 +113,17 @@ class FolderPlanner:
         if not self._listing.revision:
             return entry
         return _without_login(at_commit(entry, self._listing.entries, self._plan.draft.listed_at))
+
+    def _plan_moved_file(self, file: KnownFile, listed: Entry | None, is_changed: bool | None) -> Entry:
+        """Count a file that the user has moved away, and return its entry for the next listing."""
+        plan = self._plan
+        if listed and self._is_requested(listed.path) and (is_changed or not plan.drops_moved_files):
+            # As a new version, the file no longer counts as moved away, however long its download has to wait.
+            plan.count_new(listed)
+            return replace(_without_login(listed), changed_at=plan.draft.listed_at)
+        if not file.entry.is_dropped:
+            plan.dropped.add(file.entry)
+        return file.moved_entry
 
     def _plan_update(self, file: KnownFile, updated: Entry) -> Entry:
         """Count a file of a model that differs in the listed commit, and return its entry for the next listing.
@@ -143,7 +152,16 @@ class FolderPlanner:
         """Return whether the user has taken the file away, or has canceled its first download."""
         known = self._plan.known
         is_canceled = known is not None and known.state is TaskState.CANCELED and not known.has_canceled_update
-        return file.is_taken_away or (is_canceled and not file.is_downloaded)
+        is_unwanted = file.is_taken_away and not self._is_part_of_model(file.entry.path)
+        return is_unwanted or (is_canceled and not file.is_downloaded)
+
+    def _is_part_of_model(self, path: str) -> bool:
+        """Return whether the group's other files are useless without this one.
+
+        That doesn't go for the files of a data set, nor for GGUF files, among which a user chooses.
+        """
+        is_data_set = self._listing.source == SOURCE and parse_address(self._plan.spec.urls[0]).kind == "datasets"
+        return bool(self._listing.revision) and not is_data_set and not is_gguf(path)
 
     def _find(self, path: str) -> Entry | None:
         """Return the source's entry for a path that the group has; None if the path is gone or no longer selected."""

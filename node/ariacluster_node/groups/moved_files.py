@@ -1,4 +1,4 @@
-"""Let the files that a user has moved away leave a subscription between two checks (`Task.accepts_moved_files`).
+"""Let the files that a user has moved away leave a subscription between two checks (`accepts_moved_files`).
 
 Otherwise these files would be fetched again, and no copy would be complete enough to replace another.
 """
@@ -16,7 +16,7 @@ from ariacluster.timing import loop_time
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.plan import Draft
 from ariacluster_node.state.commands import Sync
-from ariacluster_node.state.file_locations import copies_with_files, folders_of, keepers_of
+from ariacluster_node.state.file_locations import accepts_moved_files, copies_with_files, folders_of, keepers_of
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
 
@@ -36,13 +36,13 @@ class MovedFiles:
         self._clock = clock
 
     async def before_fetch(self, group_id: str) -> None:
-        """Drop the files before this node downloads or copies the group, unless a user has asked to restore them.
+        """Drop the files before this node downloads or copies the group.
 
         A user may have deleted them to make room, or on a keeper that was asleep. Raises `NotReady` if files were dropped,
         because the group then starts again.
         """
         group = self._replica.state.tasks.get(group_id)
-        if group is None or not group.accepts_moved_files or group.is_being_restored:
+        if group is None or not accepts_moved_files(group, folders_of(self._replica.state.members)):
             return
         has_dropped = False
         # Without a leader, it is better to fetch too many files than none.
@@ -51,21 +51,20 @@ class MovedFiles:
         if has_dropped:
             raise NotReady("file_error.outdated")
 
-    async def before_keepers_change(self, task: Task, leaving: str) -> None:
+    async def before_new_keeper(self, task: Task) -> None:
         """Drop the files of a completed subscription, and wait until it is completed again.
 
-        Nothing happens if only the folder `leaving` lacks files. Raises `Conflict` if no copy is complete, or can become so.
+        Raises `Conflict` if no copy is complete, or can become so.
         """
-        if not task.accepts_moved_files or task.state is not TaskState.COMPLETED:
-            return
         replica = self._replica
+        if task.state is not TaskState.COMPLETED or not accepts_moved_files(task, folders_of(replica.state.members)):
+            return
         await self._downloaded.task_files.refresh(task)
         await replica.try_sync()
         group, folders = replica.state.tasks.get(task.id), folders_of(replica.state.members)
         if group is None or group.state is not TaskState.COMPLETED:
             return
-        staying = (copy for copy in keepers_of(group, folders) if copy.folder != leaving)
-        if not any(cause_of(copy.damage) is Cause.FILE_MISSING for copy in staying):
+        if not any(cause_of(copy.damage) is Cause.FILE_MISSING for copy in keepers_of(group, folders)):
             return
         if not await self._drop(group):
             if not copies_with_files(group, folders):
@@ -78,15 +77,13 @@ class MovedFiles:
             await asyncio.sleep(POLL_S)
 
     async def _drop(self, group: Task) -> bool:
-        """Run the group again without the files that its keepers report as moved. Return False if nothing can be dropped."""
+        """Run the group again without the files that its keeper reports as moved. Return False if nothing can be dropped."""
         assert group.spec.group is not None
         old = group.spec.group.listing
         with closing(Draft(old, self._clock.now())) as draft:
             async for page in self._downloaded.pages(group):
                 async for file in in_turns(page):
-                    entry = file.entry
-                    if file.is_moved_away:
-                        entry = replace(entry, is_dropped=True, is_moved_away=True)
+                    entry = file.moved_entry if file.is_moved_away else file.entry
                     draft.append(entry, is_changed=entry != file.entry)
             # A group must keep at least one file.
             if draft.files.count in (0, old.file_count):

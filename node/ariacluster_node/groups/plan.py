@@ -17,7 +17,6 @@ from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Changes, Paths
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.task_resources import SkippedResource
-from ariacluster_node.groups.downloaded_files import KnownFile
 from ariacluster_node.groups.preview import Tree
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.tasks.listings import Listings
@@ -211,9 +210,7 @@ class Plan:
     may_use_logins: bool = False
     """See `TaskSpec.may_use_logins`."""
     drops_moved_files: bool = False
-    """Whether the files that a user has moved away leave the group, instead of being downloaded again."""
-    restores_files: bool = False
-    """Whether a keeper has had such files, and must get them again."""
+    """Whether the files that are `KnownFile.is_moved_away` leave the group, instead of being downloaded again."""
     local_servers: tuple[str, ...] = ()
     """The servers on this machine (`host:port`) that the group may use."""
     listing: Listing | None = None
@@ -326,10 +323,6 @@ class Plan:
         is_unreported = self.known.state is not TaskState.COMPLETED and not self.draft.old.replace_asked_at
         has_other_commit = any(cause_of(copy.error) is Cause.OTHER_COMMIT for copy in self.known.copies)
         return is_unreported or has_other_commit or any(copy.kept for copy in self.known.copies)
-
-    def leaves_out(self, file: KnownFile) -> bool:
-        """Return whether the plan ignores the file and its changes at the source, because the user has moved it away."""
-        return self.drops_moved_files and file.is_moved_away
 
     def select(self, entry: Entry) -> None:
         """Count a file that the request asks for."""

@@ -18,7 +18,7 @@ from ariacluster.messages import message, shorten
 from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.state import trust
 from ariacluster_node.state.commands import Command, RecordSyncCheck
-from ariacluster_node.state.file_locations import folders_of, keeping_folders
+from ariacluster_node.state.file_locations import folders_of, folders_with_files, keeping_folders
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS, MAX_PAUSE_S
 from ariacluster_node.system.concurrency import WakeEvent
 
@@ -75,13 +75,13 @@ class SyncTimer:
         return self._replica.leads_tasks
 
     def _waits_for_keeper(self, group: Task) -> bool:
-        """Return whether the check of a subscription must wait, because no keeper can tell which files it still has.
+        """Return whether the check must wait, because no keeper can tell which files it still has.
 
         Another node would otherwise download all files again, including those that the user has moved away.
         """
         folders = folders_of(self._replica.state.members)
         keepers = keeping_folders(group, folders)
-        if not (group.accepts_moved_files and keepers):
+        if not keepers:
             return False
         mounted = (copy for copy in group.copies if copy.folder in keepers and copy.state is not CopyState.AWAY)
         nodes = (folders[copy.folder].node_for(group) for copy in mounted)
@@ -123,5 +123,9 @@ def _is_due(group: Task, now: int) -> bool:
     if group.spec.sync_schedule is None or group.state not in SYNCED_ON_SCHEDULE:
         return False
     check = group.last_sync_check
+    has_new_damage = any(copy.state is CopyState.DAMAGED and copy.changed_at > check.at for copy in group.copies)
+    # A keeper that waits for files would wait until the next interval if no copy is complete any more.
+    if has_new_damage and any(copy.job for copy in group.copies) and not folders_with_files(group):
+        return True
     # The distance counts in both directions: the last check lies in the future if a wrong clock was corrected since.
     return abs(now - check.at) >= sync_delay_ms(group.spec.sync_schedule, check)

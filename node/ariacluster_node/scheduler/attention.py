@@ -146,7 +146,7 @@ def _concern_of_paused(task: Task) -> Concern | None:
 
 def _was_moved_on_purpose(task: Task) -> bool:
     """Return whether files have left a folder, as those of Sonarr and other aria2 clients do, and those of a subscription."""
-    is_expected = task.spec.from_rpc or task.accepts_moved_files
+    is_expected = task.spec.from_rpc or task.is_subscription
     return is_expected and any(copy.state is CopyState.DAMAGED for copy in task.copies)
 
 

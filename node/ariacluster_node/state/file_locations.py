@@ -184,6 +184,14 @@ def keeping_folders(task: Task, folders: Folders) -> list[str]:
     return [copy.folder for copy in keepers_of(task, folders) or stand_ins]
 
 
+def accepts_moved_files(task: Task, folders: Folders) -> bool:
+    """Return whether a file that a user takes from the task's keeper leaves the task, until a sync by hand brings it back.
+
+    That needs a single keeper, because the listing then describes only that disk. With several, a missing file is damage.
+    """
+    return task.is_subscription and len(keeping_folders(task, folders)) <= 1
+
+
 def stored_keepers(task: Task) -> set[str]:
     """Return the folders that have all files, and keep them. Only these can prove that another copy may be deleted."""
     return {copy.folder for copy in task.copies if copy.is_keeper and copy.state is CopyState.STORED}

@@ -94,11 +94,11 @@ class TaskActions:
         attention: AttentionIndex,
         clock: Clock,
         why_unlinked: Callable[[Task], str],
-        drop_moved_files: Callable[[Task, str], Awaitable[None]],
+        drop_moved_files: Callable[[Task], Awaitable[None]],
     ) -> None:
         """`why_unlinked` returns a message if a model can't be linked into the Hugging Face cache, and else an empty string.
 
-        `drop_moved_files` is awaited before a task's keepers change, with the folder that is to lose its copy, if any.
+        `drop_moved_files` is awaited before a task gets another keeper.
         """
         self._drop_moved_files = drop_moved_files
         self._why_unlinked = why_unlinked
@@ -114,8 +114,8 @@ class TaskActions:
         `login` is a new `user:password` for the link of a group.
         """
         task = self.find(task_id)
-        if patch.deliver_to and patch.deliver_to != task.spec.deliver_to and patch.copies in (msgspec.UNSET, None, 1):
-            await self._drop_moved_files(task, "")
+        if patch.deliver_to and patch.deliver_to != task.spec.deliver_to:
+            await self._drop_moved_files(task)
         await self._submissions.edit(task.id, patch, login=login)
         edited = self.find(task.id)
         if patch.deliver_to and edited.spec.deliver_to == task.spec.deliver_to and edited.state is TaskState.COMPLETED:
@@ -187,7 +187,7 @@ class TaskActions:
         folders = folders_of(self._replica.state.members)
         if task.result and not any(copy.folder in folders for copy in task.copies):
             raise Conflict(holder_gone(self._replica.state, task))
-        await self._drop_moved_files(task, "")
+        await self._drop_moved_files(task)
         await self._replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
         return self.show(task.id)
 
@@ -197,7 +197,6 @@ class TaskActions:
         copy = task.copy_in(node.folder)
         if task.result and (copy is None or (copy.state is CopyState.WANTED and not copy.job)):
             raise Conflict("file_error.no_copy", name=name_of(task), node=node.name)
-        await self._drop_moved_files(task, node.folder)
         # A copy that the user has deleted by hand must not count as the one that stays.
         await self.refresh_copies([task.id])
         await self._replica.change(ReleaseCopy(task.id, node.folder))
@@ -250,6 +249,8 @@ class TaskActions:
         sentences = [f"Removed {shown.name} from the list."]
         if task.data_node and not task.is_group:
             sentences.append("Its partial download is deleted.")
+        if task.is_model and task.result and not data:
+            sentences.append(to_text(message("hub_mirror.ends_offline_use", names=[shown.name])))
         holders = shown.locations or shown.partial
         staying = [place for place in holders if not place.temporary] or holders
         places = [f"{place.node.name}:{place.path}" for place in staying]

@@ -137,6 +137,7 @@ class BulkActions:
             for task_id in found:
                 self._replica.check_own(task_id)
         scheduled = self._scheduled_names() if request.action in ("remove", "delete") else {}
+        models = self._model_names() if request.action == "remove" else {}
         if request.dry_run:
             return BulkResult(
                 done_count=len(found),
@@ -147,6 +148,7 @@ class BulkActions:
                 freed_bytes=freed_bytes,
                 freed_on=freed_on,
                 ended_schedules=[scheduled[task_id] for task_id in found if task_id in scheduled],
+                removed_models=[models[task_id] for task_id in found if task_id in models],
             )
         task_ids = iter(found)
         while chunk := list(islice(task_ids, CHUNK_SIZE)):
@@ -171,12 +173,18 @@ class BulkActions:
             freed_bytes=freed_bytes,
             freed_on=freed_on,
             ended_schedules=[scheduled[task_id] for task_id in done if task_id in scheduled],
+            removed_models=[models[task_id] for task_id in done if task_id in models],
         )
 
     def _scheduled_names(self) -> dict[str, str]:
         """Return the names of the groups that are synced at an interval, by id."""
         state = self._replica.state
         return {task_id: name_of(state.tasks[task_id]) for task_id in state.scheduled}
+
+    def _model_names(self) -> dict[str, str]:
+        """Return the names of the downloaded models, by id."""
+        groups = (self._replica.state.tasks[task_id] for task_id in self._replica.state.groups)
+        return {group.id: name_of(group) for group in groups if group.is_model and group.result}
 
     async def _suitable(self, request: BulkRequest, found: list[str]) -> list[str]:
         """Return those of the tasks that can take the request's kind of change."""

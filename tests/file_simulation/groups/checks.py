@@ -7,7 +7,7 @@ from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.path_patterns import group_selector
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec
-from ariacluster_node.state.file_locations import folders_of
+from ariacluster_node.state.file_locations import folders_of, keepers_of
 from ariacluster_node.storage.interface import ORIGINALS
 from tests.file_simulation.cluster import Cluster
 from tests.file_simulation.disks import Folder
@@ -62,6 +62,21 @@ class GroupChecks:
                 hidden = (path for path in folder.files if all(_is_users(keeper, path) for keeper in keepers))
                 self._last_visible |= {(folder, path) for path in hidden}
 
+    def when_listed(self, before: Task, after: Task) -> Iterator[str]:
+        """Check that no file has left a folder of which a keeper has it, unless the user has excluded it."""
+        if after.is_model or after.spec.group is None:
+            return
+        is_selected, staying = group_selector(after.spec.group), self._origin.entries(after)
+        keepers = [self._markers[copy.folder] for copy in keepers_of(before, folders_of(self._cluster.truth.members))]
+        for path, entry in self._origin.entries(before).items():
+            if path in staying or not is_selected(entry.path):
+                continue
+            for folder in keepers:
+                file = folder.files.get(path)
+                is_own = file is not None and file.task == after.id and (folder, path) not in self._disks.touched_at
+                if is_own and self._origin.is_right(path, entry, _content(folder, path)):
+                    yield f"a file has left {after.id}, although a keeper has it: {folder.name}/{path}"
+
     def when_completed(self, group: Task) -> Iterator[str]:
         """Check the keepers at the moment of the commit. The user may have taken files away since they arrived."""
         folders = folders_of(self._cluster.truth.members)
@@ -70,6 +85,15 @@ class GroupChecks:
         if all(self._lacks(group, folder) for folder in keepers):
             yield f"{group.id} is completed before its files have arrived"
         yield from self._incomplete(group, keepers & reachable, "is completed, but")
+        if group.is_model and group.id not in self._disks.canceled and (left_out := self._left_out_of(group)):
+            yield f"half a model is completed: {group.id} leaves out {left_out}"
+
+    def _left_out_of(self, model: Task) -> list[str]:
+        """Return the files that the model selects in its commit, but doesn't list."""
+        assert model.spec.group is not None
+        is_selected = group_selector(model.spec.group)
+        unlisted = self._origin.models[model.spec.group.revision].keys() - self._origin.entries(model).keys()
+        return sorted(path for path in unlisted if is_selected(path.removeprefix(f"{MODEL}/")))
 
     def when_failed(self, group: Task) -> Iterator[str]:
         """Check that after a bad file, the folder of the attempt lacks no more files than the error counts."""

@@ -31,6 +31,8 @@ class GroupDisks(Disks):
         self._leaving: set[tuple[Folder, str, bytes]] = set()
         """The files that have got a name beside the model's folder, and are about to lose their old one."""
         self.removed: set[str] = set()
+        self.canceled: set[str] = set()
+        """The groups that the user has ever canceled."""
         self.unlisted: dict[str, set[str]] = defaultdict(set)
         """By group, the files that have left it and have not come back."""
         self.former_keepers: dict[str, set[Folder]] = defaultdict(set)

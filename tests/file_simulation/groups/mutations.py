@@ -100,6 +100,20 @@ MUTATIONS = {
         "add rest copy rest remove_copy_and_delete_kept_file wait",
         seed=2,
     ),
+    "one-keeper-is-tidied": Mutation(
+        file_locations.accepts_moved_files,
+        " and len(keeping_folders(task, folders)) <= 1",
+        "",
+        "although a keeper has it",
+        "add rest copy rest delete_file delete_file check rest",
+    ),
+    "models-stay-whole": Mutation(
+        file_locations.accepts_moved_files,
+        "task.is_subscription",
+        "task.spec.sync_schedule is not None",
+        "half a model is completed",
+        "add rest delete_file check rest",
+    ),
     "all-pages-dropped": Mutation(
         ProvenDeletion.drop,
         "await self._files.pages(task.id)",

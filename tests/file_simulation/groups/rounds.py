@@ -60,6 +60,8 @@ class GroupRound(Round):
                 copies = [f"{one.folder[:4]} {one.state} {one.job.name} {one.role}" for one in after.copies]
                 self.note(f"{after.id} is {after.state}: {copies}")
                 self._checks.on_changed(after)
+            if before and after:
+                self._judge(self._checks.when_listed(before, after))
             if before and after and before.state is not after.state is TaskState.COMPLETED:
                 self._judge(self._checks.when_completed(after))
             if before and after and before.state is not after.state is TaskState.FAILED:

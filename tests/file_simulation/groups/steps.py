@@ -6,9 +6,10 @@ from contextlib import closing, suppress
 from random import Random
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import CopyState, Task, TaskState
+from ariacluster.domain.task import SYNCED_ON_SCHEDULE, CopyState, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
+from ariacluster.units import DAY
 from tests.file_simulation.cluster import Cluster, Node, answered
 from tests.file_simulation.disks import BLOCK_BYTES, Folder
 from tests.file_simulation.origin import INDEX, MODEL, SIZES, link_of
@@ -18,7 +19,7 @@ from .disks import GroupDisks, usual_path
 
 REQUESTS = {"add": 2, "sync": 3, "update": 3, "exclude": 0.5, "edit": 1, "copy": 2, "move": 3, "verify": 1}
 REQUESTS |= {"pause": 1, "resume": 2, "retry": 2, "cancel": 1, "remove": 1, "read": 1, "interrupted_update": 3}
-REQUESTS |= {"add_without_keeper": 1, "remove_copy": 2}
+REQUESTS |= {"add_without_keeper": 1, "remove_copy": 2, "check": 4}
 CHANGES = {"commit": 2, "spoil": 1, "change_file": 1.5, "delete_file": 2, "create_file": 0.5, "unmount": 1}
 CHANGES |= {"roll_back": 0.5, "supply_model": 0.5}
 
@@ -45,8 +46,9 @@ class GroupSteps(Steps):
         target, pin = self._target(), self._rng.choice((None, None, None, "a", "b"))
         include = self._rng.choice((["q*"], ["doc/*", "q4"])) if self._rng.random() < self._pattern_rate else []
         defaults = TaskCreate(deliver_to=target, node=pin, copies=self._copies(), force=True)
+        replace, sync_every = self._rng.random() < 0.5, self._rng.choice((None, DAY, DAY))
         request = GroupCreate(
-            url=link_of(self._source), include=include, defaults=defaults, replace=self._rng.random() < 0.5
+            url=link_of(self._source), include=include, defaults=defaults, replace=replace, sync_every=sync_every
         )
 
         async def add(node: Node) -> None:
@@ -56,10 +58,21 @@ class GroupSteps(Steps):
             if machine and member and member.drain_until is None:
                 self._disks.targets[result.task.id].add(machine.folder)
 
-        self._ask(f"adds {self._source}{include} to {target}, node={pin} copies={defaults.copies}", add)
+        self._ask(f"adds {self._source}{include} to {target}, node={pin} copies={defaults.copies} {sync_every=}", add)
 
     def sync(self) -> None:
         self._sync(SyncRequest(replace=self._rng.random() < 0.5, force=True))
+
+    def check(self) -> None:
+        """Let a group's interval end, without the day of waiting."""
+        scheduled = [group for group in self._cluster.truth.tasks.values() if group.spec.sync_schedule]
+        group = self._rng.choice([group for group in scheduled if group.state in SYNCED_ON_SCHEDULE])
+
+        async def check(node: Node) -> None:
+            if not node.sync_timer._waits_for_keeper(group):
+                await node.sync_timer.check(group)
+
+        self._ask(f"lets the schedule check {group.id}", check)
 
     def update(self) -> None:
         self.commit()
@@ -116,6 +129,7 @@ class GroupSteps(Steps):
 
     def cancel(self) -> None:
         self._disks.released[(group := self._task()).id].update(self._disks.folders)
+        self._disks.canceled.add(group.id)
         self._act("cancel", group)
 
     def read(self) -> None:

@@ -75,13 +75,14 @@ async def test_moved_files_stay_away_until_a_sync_by_hand(cluster: Cluster, fold
     assert content(place(nas, folder)) == content(folder.path)
 
 
-async def test_keeper_that_has_missed_a_sync_gets_only_the_new_file(cluster: Cluster, folder: Folder) -> None:
+async def test_file_that_one_of_two_keepers_lacks_comes_from_the_other(cluster: Cluster, folder: Folder) -> None:
     nas, laptop, _ = cluster.nodes
     task = await subscribe(nas, folder)
     await ask(nas, "POST", f"/tasks/{task['id']}/copy", {"node": laptop.name})
     await completed(nas, task)
     await laptop.stop()
     (place(laptop, folder) / "1.mp3").unlink()
+    (folder.path / "1.mp3").unlink()
     folder.write({"3.mp3": "3"})
     await check(nas, task)
     await restart(cluster, laptop)
@@ -91,10 +92,8 @@ async def test_keeper_that_has_missed_a_sync_gets_only_the_new_file(cluster: Clu
 
     await until(has_new_file, "the laptop has caught up")
     task = await check(nas, task)
-    assert (task["attention"], task["group"]["file_count"]) == (None, 2)
-    assert content(place(laptop, folder)) == {"2.mp3": "2", "3.mp3": "3"}
-    assert content(place(nas, folder)) == content(folder.path)
-    assert task["name"] in (await ask(nas, "GET", f"/nodes/{nas.name}/removal"))["subscriptions"]
+    assert (task["attention"], task["group"]["file_count"]) == (None, 3)
+    assert content(place(laptop, folder)) == content(place(nas, folder)) == {"1.mp3": "1"} | content(folder.path)
 
 
 async def test_single_copy_restores_no_moved_file(cluster: Cluster, folder: Folder) -> None:
@@ -122,16 +121,17 @@ async def test_new_keeper_brings_no_moved_file_back(cluster: Cluster, folder: Fo
     assert sorted(folder.fetched) == ["1.mp3", "2.mp3"]
 
 
-async def test_copy_from_a_sleeping_keeper_brings_no_moved_file_back(cluster: Cluster, folder: Folder) -> None:
+@pytest.mark.parametrize("sleeps", ["source", "target"])
+async def test_copy_ends_although_its_source_loses_a_file(cluster: Cluster, folder: Folder, sleeps: str) -> None:
     nas, laptop, _ = cluster.nodes
-    task = await subscribe(laptop, folder)
+    source, target = (laptop, nas) if sleeps == "source" else (nas, laptop)
+    task = await subscribe(source, folder)
     await laptop.stop()
-    (place(laptop, folder) / "1.mp3").unlink()
-    await ask(nas, "POST", f"/tasks/{task['id']}/copy", {"node": nas.name})
+    await ask(nas, "POST", f"/tasks/{task['id']}/copy", {"node": target.name})
+    (place(source, folder) / "1.mp3").unlink()
     await restart(cluster, laptop)
     await task_when(nas, task, lambda found: len(found["locations"]) == 2, "both nodes have the folder")
-    assert content(place(nas, folder)) == content(place(laptop, folder)) == {"2.mp3": "2"}
-    assert sorted(folder.fetched) == ["1.mp3", "2.mp3"]
+    assert content(place(nas, folder)) == content(place(laptop, folder)) == content(folder.path)
 
 
 @pytest.mark.parametrize("is_by_hand", [False, True], ids=["scheduled", "by hand"])
@@ -153,16 +153,16 @@ async def test_file_deleted_while_a_sync_waits_stays_away(cluster: Cluster, fold
     assert content(place(nas, folder)) == {"2.mp3": "2", "3.mp3": "3"}
 
 
-@pytest.mark.parametrize("action", ["sync", "retry", "exclude"])
-async def test_only_a_request_for_it_restores_a_moved_file(cluster: Cluster, folder: Folder, action: str) -> None:
+@pytest.mark.parametrize("action", ["sync", "exclude"])
+async def test_only_a_whole_sync_restores_a_moved_file(cluster: Cluster, folder: Folder, action: str) -> None:
     nas, _, desktop = cluster.nodes
     task = await subscribe(nas, folder, node=desktop.name)
     (place(nas, folder) / "1.mp3").unlink()
-    await verify(nas, task)
-    if action == "retry":
-        await ask(nas, "POST", f"/tasks/{task['id']}/retry")
-    else:
-        await ask(nas, "POST", f"/groups/{task['id']}/sync", {"exclude": ["3.mp3"]} if action == "exclude" else {})
+    advice = f"ariacluster sync {task['id']}"
+    assert advice in (await verify(nas, task))["reason"]
+    status, problem = await nas.call("POST", f"/tasks/{task['id']}/retry")
+    assert status == 409 and advice in problem["detail"]
+    await ask(nas, "POST", f"/groups/{task['id']}/sync", {"exclude": ["3.mp3"]} if action == "exclude" else {})
     await completed(nas, task)
     assert (place(nas, folder) / "1.mp3").exists() == (action != "exclude")
 
@@ -177,26 +177,33 @@ async def test_copy_is_refused_if_all_files_were_moved(cluster: Cluster, folder:
     assert (again[0], again[1]["detail"]) == (status, problem["detail"])
 
 
-async def test_removed_copy_leaves_the_file_that_no_keeper_has(cluster: Cluster, folder: Folder) -> None:
+async def test_copy_stays_while_the_other_keeper_lacks_a_file(cluster: Cluster, folder: Folder) -> None:
     nas, laptop, _ = cluster.nodes
     task = await subscribe(nas, folder)
     path = f"/tasks/{task['id']}"
     await ask(nas, "POST", f"{path}/copy", {"node": laptop.name})
     await completed(nas, task)
     (place(nas, folder) / "1.mp3").unlink()
+    assert (await nas.call("DELETE", f"{path}/copies/{laptop.name}"))[0] == 409
+    await check(nas, task)
     await ask(nas, "DELETE", f"{path}/copies/{laptop.name}")
     await task_when(nas, task, lambda found: len(found["locations"]) == 1, "the laptop has deleted its copy")
-    assert f"{folder.path.name}/1.mp3" in str(await ask(nas, "GET", "/history?kind=files_kept"))
 
-    # The laptop looks at its folder again after a sync, and must not take the file for a copy.
-    folder.write({"3.mp3": "3"})
-    assert len((await check(nas, task))["locations"]) == 1
-    assert content(place(nas, folder)) == {"2.mp3": "2", "3.mp3": "3"}
-    assert content(place(laptop, folder)) == {"1.mp3": "1"}
+    # The only keeper may be tidied again.
+    (place(nas, folder) / "2.mp3").unlink()
+    await check(nas, task)
+    assert content(place(nas, folder)) == {"1.mp3": "1"}
 
-    await ask(nas, "DELETE", f"{path}?data=true")
 
-    async def is_deleted() -> bool:
-        return not place(laptop, folder).exists()
-
-    await until(is_deleted, "the laptop has deleted the last file")
+async def test_rewritten_file_of_the_same_size_returns_with_replace(cluster: Cluster, folder: Folder) -> None:
+    nas, *_ = cluster.nodes
+    task = await subscribe(nas, folder)
+    await ask(nas, "PATCH", f"/tasks/{task['id']}", {"sync_replaces": True})
+    for modified, text in enumerate("ab", 1_100_000_000):
+        (place(nas, folder) / "1.mp3").unlink()
+        await check(nas, task)
+        await check(nas, task)
+        assert content(place(nas, folder)) == {"2.mp3": "2"}
+        folder.write({"1.mp3": text}, modified)
+        await check(nas, task)
+        assert content(place(nas, folder)) == content(folder.path)

@@ -9,17 +9,18 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import FailureKind, Result, Task, TaskState
+from ariacluster.domain.task import Copy, FailureKind, Result, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec, SyncSchedule, TaskSpec
 from ariacluster.messages import message
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
-from ariacluster.protocol.requests import TaskCreate, TaskPatch
+from ariacluster.protocol.requests import BulkRequest, TaskCreate, TaskFilter, TaskPatch
 from ariacluster.protocol.task_resources import SyncScheduleResource
 from ariacluster.units import DAY, MINUTE
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.state import trust
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Pause, SetLock, Start
+from ariacluster_node.state.file_locations import accepts_moved_files, folders_of
 from ariacluster_node.storage.interface import FileRow, ManifestFile
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.tasks.submit import patched_schedule
@@ -165,31 +166,71 @@ async def test_folder_gets_new_files_and_reports_changed_ones(home: Home) -> Non
 
 
 @pytest.mark.parametrize("replaces", [False, True])
-@pytest.mark.parametrize("commit", ["", "commit"])
-async def test_moved_file_stays_away_even_if_it_changes(home: Home, replaces: bool, commit: str) -> None:
-    home.serve(commit, x=1, y=1)
-    await home.add(replace=replaces)
-    await home.download()
-    home.move_away(1)
-    await home.wait(DAY)
-    await home.download()
-    home.serve(commit * 2, x=2, y=1, z=1)
-    await home.wait(DAY)
-    assert (await home.files(), home.shown.problem_code) == ({"y", "z"}, "")
-
-
 @pytest.mark.parametrize("is_dropped", [False, True])
-async def test_copies_restore_a_moved_file(home: Home, is_dropped: bool) -> None:
+async def test_new_version_of_a_moved_file_comes_only_with_replace(
+    home: Home, replaces: bool, is_dropped: bool
+) -> None:
     home.serve(x=1, y=1)
-    await home.add()
+    await home.add(replace=replaces)
     await home.download()
     home.move_away(1)
     if is_dropped:
         await home.wait(DAY)
         await home.download()
+        await home.wait(DAY)
+        assert await home.files() == {"y"}
+    home.serve(x=2, y=1)
+    await home.wait(DAY)
+    assert (await home.files(), home.shown.problem_code) == ({"x", "y"} if replaces else {"y"}, "")
+
+
+async def test_copies_restore_a_moved_file(home: Home) -> None:
+    home.serve(x=1, y=1)
+    await home.add()
+    await home.download()
+    home.move_away(1)
     await home.node.task_actions.edit("d", TaskPatch(copies=2))
     await home.wait(DAY)
     assert (await home.files(), home.group.state) == ({"x", "y"}, TaskState.PENDING)
+
+
+async def test_check_restores_the_file_of_a_model(home: Home) -> None:
+    home.serve_model("first", "shard1", "shard2")
+    await home.add("hf://o/d", hub=HUB)
+    await home.download()
+    home.move_away(1)
+    await home.wait(DAY)
+    assert (await home.files(), home.group.state) == ({"shard1", "shard2"}, TaskState.PENDING)
+
+
+@pytest.mark.parametrize(("deleted", "comes_back"), [("a.safetensors", True), ("a-Q4_0.gguf", False)])
+async def test_further_patterns_leave_no_half_model(home: Home, deleted: str, comes_back: bool) -> None:
+    home.serve_model("first", deleted, "b", "c")
+    await home.add("hf://o/d", sync_every=None, hub=HUB, exclude=["c"])
+    await home.download()
+    home.move_away(1)
+    await home.add("hf://o/d", sync_every=None, hub=HUB, include=["c"])
+    assert (deleted in await home.files()) == comes_back
+
+
+async def test_removal_of_a_model_says_that_it_needs_the_internet_again(home: Home) -> None:
+    home.serve_model("first", "weights")
+    await home.add("hf://o/d", hub=HUB)
+    await home.download()
+    preview = await home.node.services.bulk_actions.run_action(
+        BulkRequest(action="remove", matching=TaskFilter(ids=[home.group.id]), dry_run=True)
+    )
+    assert preview.removed_models == ["d"]
+    assert "Without the internet" in await home.node.task_actions.remove("d")
+
+
+async def test_keeper_on_a_removed_node_does_not_count(home: Home) -> None:
+    await home.add()
+    await home.download()
+    folders = folders_of(home.node.replica.state.members)
+    for folder, counts in (("removed", False), (home.nodes["b"].me.folder, True)):
+        group = replace(home.group, copies=(*home.group.copies, Copy(folder=folder, arrived_at=1)))
+        assert accepts_moved_files(group, folders) != counts
 
 
 async def test_file_that_has_never_arrived_is_fetched_when_it_is_back_on_the_server(home: Home) -> None:

@@ -102,6 +102,9 @@ class OneTask(NamedTuple):
             node=", ".join(holders) or task.node_name,
             others=", ".join(task.spared_keepers),
         )
+        warnings = _schedule_warnings([task.name] if task.is_synced and action != "cancel" else [])
+        if action == "remove" and task.group and task.group.revision and task.locations:
+            warnings += _model_warnings([task.name])
         return Confirmation(
             heading=t(key, name=task.name),
             text=text,
@@ -110,7 +113,7 @@ class OneTask(NamedTuple):
             deletable_bytes=task.stored_bytes,
             deletable=self,
             nodes=[] if task.spared_keepers else holders,
-            warnings=_schedule_warnings([task.name] if task.is_synced and action != "cancel" else []),
+            warnings=warnings,
         )
 
     def _text_variant(self, action: str) -> str:
@@ -195,10 +198,9 @@ class ManyTasks(NamedTuple):
         """Return the question before a removal from the list. A dry run tells which files could be deleted, too."""
         deletable, preview = await store.client.preview_action("delete", self.filters)
         question = self._question("remove", self.number, deletable, preview)
-        removal = preview
-        if preview.refused_count:  # A removal also takes the downloads that a deletion spares.
-            _, removal = await store.client.preview_action("remove", self.filters)
-        warnings = _schedule_warnings(removal.ended_schedules)
+        # A removal also takes the downloads that a deletion spares.
+        _, removal = await store.client.preview_action("remove", self.filters)
+        warnings = _schedule_warnings(removal.ended_schedules) + _model_warnings(removal.removed_models)
         if preview.freed_bytes:  # Otherwise, the dialog has no checkbox for deleting files.
             warnings += _refusal_warnings(preview)
         return question._replace(warnings=warnings)
@@ -238,6 +240,11 @@ def _refusal_warnings(preview: BulkResult) -> list[str]:
 def _schedule_warnings(names: list[str]) -> list[str]:
     """Return the warning that these folders will no longer be synced; none if there are no names."""
     return [t("tasks.ask.ends_sync", names=names)] if names else []
+
+
+def _model_warnings(names: list[str]) -> list[str]:
+    """Return the warning that these models need the internet again; none if there are no names."""
+    return [t("hub_mirror.ends_offline_use", names=names)] if names else []
 
 
 async def _do_nothing() -> None:

@@ -53,7 +53,7 @@ def _fields_for_finished(store: Store, task: TaskResource) -> list[Field]:
     holders = {place.node.id: place.node.name for place in task.locations}
     others = sorted(node.name for node in _storing_nodes(store) if node.status != "offline" and node.id not in holders)
     names = list(holders.values())
-    options = [(KEEP, t("save_to.keep", nodes=names), "")]
+    options = [(KEEP, t("save_to.keep", nodes=names), t("sync.all_keep") if task.is_synced else "")]
     options += [(node, t("save_to.remove", node=name), t("save_to.remove_help")) for node, name in holders.items()]
     return [
         save_to_field(next(iter(others), ""), t("save_to.unchanged", nodes=names), nodes_only=True),

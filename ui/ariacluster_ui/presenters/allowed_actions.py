@@ -159,6 +159,8 @@ def _group_actions(task: TaskResource, group: GroupResource, actions: list[str])
     has_files = "completed" in group.files_by_status
     if task.urls and not group.is_for_hub_mirror:
         offered |= {"sync", "edit_schedule"}
+    if task.is_synced:
+        offered.discard("redownload")  # Only a sync brings back the files that a user has moved away.
     if has_files:
         offered.add("delete")
     if task.status == "failed":

@@ -412,7 +412,7 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
     if task.is_folder_link:
         return {"text": "task.advice.folder", "actions": ["add_folder", "keep"]}
     if task.has_lost_files:
-        return {"text": "task.advice.lost", "actions": ["redownload", "remove"]}
+        return {"text": "task.advice.lost", "actions": ["sync" if task.is_synced else "redownload", "remove"]}
     if task.refused_key:
         return {"text": "task.advice.accept_key", "actions": ["accept_key"]}
     if task.login_host:

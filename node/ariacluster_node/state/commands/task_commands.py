@@ -316,8 +316,6 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     For a group of the hub mirror, it drops files that are about to be evicted. That group doesn't run again, and is removed
     if it has neither files nor commits left.
     """
-    restores_files: bool = False
-    """Whether a user has asked for files that were moved away from a keeper; see `Task.is_being_restored`."""
 
 
 class RecordSyncCheck(msgspec.Struct, frozen=True, tag="record_sync_check"):

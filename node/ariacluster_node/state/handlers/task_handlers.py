@@ -7,6 +7,7 @@ import msgspec
 
 from ariacluster import credential_detection
 from ariacluster.domain.aria2_options import have_same_files, start_options
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.file_selection import same_selection
@@ -60,6 +61,7 @@ from ariacluster_node.state.delivery_rules import with_defaults
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_locations import (
     Folders,
+    accepts_moved_files,
     folders_of,
     followers_of,
     keepers_of,
@@ -359,9 +361,11 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
         return state.transition(
             task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts(task, command.spec)
         )
+    if damage := _moved_file(task, folders_of(state.members)):
+        # The run would let the file leave the group, although the user asks for it.
+        return Refusal("conflict", message("sync.restores", reason=damage, id=task.id))
     if task.is_group and _lacks_files(task, folders_of(state.members)):
-        # The retry of an unfinished group only resumes its sync.
-        return _run_again(state, _with_restore_request(task, at) if task.state is TaskState.COMPLETED else task, at)
+        return _run_again(state, task, at)
     if task.state in DOWNLOADED and file_handlers.needs_download(task, folders_of(state.members)):
         return state.transition(without_files(state, task, at), "redownload", at, **_reset_attempts(task, task.spec))
     if task.result is not None:
@@ -419,8 +423,6 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
         if absorbed_id != task.id and (absorbed := state.tasks.get(absorbed_id)) and _is_same_group(absorbed.spec, new):
             task = keepers.with_keepers(task, keeping_folders(absorbed, folders), at)
             state.drop(absorbed)
-    if command.restores_files:
-        task = _with_restore_request(task, at)
     if not command.only_drops:
         task = keepers.with_request(task, named_folders(command.deliver_to, folders), at)
     _run_again(state, task, at)
@@ -453,15 +455,6 @@ def _takes_scheduled_sync(state: ClusterState, group: Task, command: Sync) -> bo
     return group.state in SYNCED_ON_SCHEDULE
 
 
-def _with_restore_request(group: Task, at: int) -> Task:
-    """Return the group with a note that a user wants its missing files back. Only a subscription needs that note."""
-    if not group.accepts_moved_files:
-        return group
-    return msgspec.structs.replace(
-        group, sync_check=msgspec.structs.replace(group.last_sync_check, restore_asked_at=at)
-    )
-
-
 def _record_sync_check(state: ClusterState, task: Task, command: RecordSyncCheck, at: int) -> Outcome:
     if spec_hash(task.spec) != command.expected_hash:
         return Refusal("conflict", "group.changed")
@@ -486,6 +479,13 @@ def _is_same_group(old: TaskSpec, new: TaskSpec) -> bool:
     """Return whether both specs are groups with the same source and target folder. Their logins may differ."""
     has_same_source = list(map(normalize_url, old.urls)) == list(map(normalize_url, new.urls))
     return bool(old.group and new.group) and has_same_source and old.path == new.path
+
+
+def _moved_file(task: Task, folders: Folders) -> str:
+    """Return the message that names a file which has left a completed subscription's only keeper; empty if none has."""
+    if task.state is not TaskState.COMPLETED or not accepts_moved_files(task, folders):
+        return ""
+    return next((copy.damage for copy in keepers_of(task, folders) if cause_of(copy.damage) is Cause.FILE_MISSING), "")
 
 
 def _lacks_files(group: Task, folders: Folders) -> bool:
