@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode
 from msgspec.structs import replace
 
 from ariacluster.client.transport import NotReached, RequestQuota, Stream, Transport
-from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, FileChanged, InvalidInput
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.protocol import routes
@@ -99,6 +99,8 @@ class FileInfo(NamedTuple):
     """A value that changes whenever the content changes."""
     modified: int = 0
     """The modification time in ns since the epoch, or 0 while the file is still downloading."""
+    disposition: str = ""
+    """The header `Content-Disposition`, which has the file's name."""
 
 
 class NodeClient:
@@ -616,13 +618,14 @@ class NodeClient:
         return self._transport.stream(method, fill_path(routes.TASK_ARCHIVE, ref), {})
 
     async def file_info(self, ref: str, index: int) -> FileInfo:
-        """Return length, ETag and modification time of a file."""
+        """Return length, ETag, modification time and name of a file."""
         try:
             async with self.open_file(ref, index, method="HEAD") as response:
                 return FileInfo(
                     int(response.headers.get("content-length", 0)),
                     response.headers.get("etag", ""),
                     int(response.headers.get(routes.MODIFIED.lower(), 0)),
+                    response.headers.get("content-disposition", ""),
                 )
         except NotReached:
             raise
@@ -634,13 +637,13 @@ class NodeClient:
     async def read_file(self, ref: str, index: int, *, start: int = 0, etag: str = "") -> AsyncGenerator[bytes, None]:
         """Yield the content of a task's file in blocks, beginning at byte `start`.
 
-        Raises `Conflict` if the file's ETag is no longer `etag`. Raises `NotReached` if the connection breaks; the caller can
-        then resume with a later `start`.
+        Raises `FileChanged` if the file's ETag is no longer `etag`. Raises `NotReached` if the connection breaks; the caller
+        can then resume with a later `start`.
         """
         headers = {"Range": f"bytes={start}-", "If-Range": etag} if start else {}
         async with self.open_file(ref, index, headers=headers) as response:
             if response.headers.get("etag") != etag or response.status not in (200, 206):
-                raise Conflict("client.file_changed")
+                raise FileChanged("file_error.other_version")
             async for block in response.blocks:
                 yield block
 

@@ -168,6 +168,12 @@ class NotAFolder(ListingFailed):
     code, title = "not_a_folder", "The link is not a folder"
 
 
+class FileChanged(Conflict):
+    """The rest of a file may not fit the part that the client has read."""
+
+    code, title = "file_changed", "The file must be read again"
+
+
 class Unavailable(AriaClusterError):
     """The request can't be served at the moment. Nothing was changed, and the same request may succeed later."""
 

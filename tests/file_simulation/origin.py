@@ -107,6 +107,11 @@ class Origin:
             return status_error(404, "origin", 0)
         return self._links[url][1]
 
+    @property
+    def contents(self) -> set[bytes]:
+        """The bytes that any file has ever had."""
+        return {content for _, content in self._commits}
+
     def has_served(self, content: bytes) -> bool:
         """Return whether any file has ever had exactly these bytes."""
         return any(served == content for _, served in self._commits)

@@ -24,7 +24,16 @@ from ariacluster.cli.task_selection import Selection, find_task, for_each, has_f
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.client import FileInfo, NodeClient
 from ariacluster.domain.checksums import start_hash
-from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, TaskNotFound, Unavailable
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    Conflict,
+    FileChanged,
+    InvalidInput,
+    NotFound,
+    NotReady,
+    TaskNotFound,
+    Unavailable,
+)
 from ariacluster.domain.file_names import FOLDER_MARKER, exported_name, portable_name, portable_namer
 from ariacluster.host.files import delete, mark_as_downloaded, open_file, sync, try_lock
 from ariacluster.host.files import replace as replace_file
@@ -116,6 +125,10 @@ async def _get_files(output: Output, client: NodeClient, ref: str, path: str, sa
     missing_names: list[str] = []
     missing_count = 0
     task, inner_path = await _split_reference(client, ref)
+    if task.attempt and not (task.group or task.result):
+        # Between two attempts, no node lists the files. If the wait doesn't help, the listing says what is wrong.
+        with suppress(NotFound, Conflict):
+            await _wait_for_file(client, task, 1)
     name_for = _namer()  # One namer serves all pages, because names on two pages may differ only in case.
     async for page, is_tree in _pages(client, task, inner_path):
         if path == "-":
@@ -242,7 +255,7 @@ async def _save_page(
     saved += await _save_all(client, output, task, available)
     for file, target in pairs:
         if file.index in missing and _may_be_on_another_node(file):
-            with suppress(NotFound, Conflict):
+            with suppress(NotFound, Conflict, NotReady):
                 saved += await _save_all(client, output, task, [(file, target)])
                 del missing[file.index]
     return missing
@@ -327,15 +340,45 @@ def _targets_in(path: str, files: Sequence[TaskFileResource], name_for: Callable
     return targets
 
 
+async def _wait_for_file(client: NodeClient, task: TaskResource, index: int) -> FileInfo:
+    """Return the facts about a file. While no node can send it, keep asking for `MAX_OUTAGE_S`."""
+    deadline = time.monotonic() + MAX_OUTAGE_S
+    while True:
+        try:
+            return await client.file_info(task.id, index)
+        except Unavailable:
+            if time.monotonic() > deadline:
+                raise
+        await asyncio.sleep(RETRY_DELAY_S)
+
+
 async def _save(
     client: NodeClient, task: TaskResource, index: int, target: Path, show: Callable[[int, int], None]
 ) -> int:
     """Save one file at `target`, and return its length. `show` is called with the bytes done and the total.
 
+    If the file's download starts over, so does this.
+    """
+    info = await client.file_info(task.id, index)
+    while True:
+        try:
+            return await _save_version(client, task, index, info, target, show)
+        except FileChanged:
+            info, old = await _wait_for_file(client, task, index), info
+            # The index means another file if a user has changed the selection of a torrent.
+            is_new_version = info.etag != old.etag and info.disposition == old.disposition
+            if not is_new_version:
+                raise
+
+
+async def _save_version(
+    client: NodeClient, task: TaskResource, index: int, info: FileInfo, target: Path, show: Callable[[int, int], None]
+) -> int:
+    """Save the version of a file that `info` describes, or raise `FileChanged`.
+
     A partial file from an interrupted run is continued. If an earlier run has saved the file, it is only compared. Raises
     `Conflict` if something else is at `target`.
     """
-    info = await client.file_info(task.id, index)
     # The partial file's name has the file's index and ETag, so that another file or version is never resumed from it.
     version = re.sub("[^0-9a-zA-Z-]", "", info.etag)[:40]
     part = target.with_name(f"{portable_name(target.name[:50])}.{index}.{version}.part")
@@ -361,7 +404,7 @@ async def _save(
             sync(output.fileno())  # The user may delete the original next, so this copy must be on the disk.
             mark_as_downloaded(part)
             _rename_without_replacing(part, target)
-    except _WrongChecksum:
+    except (_WrongChecksum, FileChanged):
         with suppress(OSError):
             delete(part)
         raise

@@ -5,12 +5,21 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import aclosing, closing
 from email.utils import formatdate
+from functools import partial
 from urllib.parse import quote
 
 import structlog
 from aiohttp import web
 
-from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, TaskNotFound, Unavailable
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    Conflict,
+    FileChanged,
+    InvalidInput,
+    NotFound,
+    TaskNotFound,
+    Unavailable,
+)
 from ariacluster.domain.listing import PAGE_ENTRIES
 from ariacluster.domain.task import Task, name_of
 from ariacluster.protocol import host_check, requests, task_resources
@@ -38,19 +47,28 @@ from ariacluster_node.api.route_declarations import (
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.server.client_limits import abort_connection
 from ariacluster_node.api.services import SERVICES, read_services, write_services
+from ariacluster_node.files.resumed_reads import Blocks, span_of
 from ariacluster_node.files.share_links import ShareLinks, hidden_members, node_for_link
-from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
+from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name, best_error
 from ariacluster_node.state.api_resources import valid_https_url
+from ariacluster_node.state.cluster_state import drop_oldest
 from ariacluster_node.tasks.file_pages import FileQuery
 
 log = structlog.get_logger()
 
 _PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto")
 
+Stream = Callable[[web.StreamResponse, Blocks], Awaitable[web.StreamResponse]]
+"""Sends a response with these blocks as its body."""
+
 routes = Routes()
 
 FILES: web.AppKey[TaskFiles] = web.AppKey("files", TaskFiles)
 SHARE_LINKS: web.AppKey[ShareLinks] = web.AppKey("share_links", ShareLinks)
+SENT_ETAGS: web.AppKey[dict[int, str]] = web.AppKey("sent_etags")
+"""The ETag that each client has last got for a file, the oldest first. See `_check_same_version`."""
+
+MAX_SENT_ETAGS = 10_000
 
 MAX_INDEX = 10_000_000
 
@@ -79,6 +97,7 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
     """Add the routes to `app`, backed by these services."""
     app[FILES] = files
     app[SHARE_LINKS] = share_links
+    app[SENT_ETAGS] = {}
     app.add_routes(routes)
 
 
@@ -127,17 +146,17 @@ async def get_file(request: web.Request) -> web.StreamResponse:
 
 async def _respond_with_file(request: web.Request, task: Task, index: int) -> web.StreamResponse:
     inline = bool_param(request, "inline")
+    stream = partial(_stream_file, request, task, index)
 
     async def send() -> web.StreamResponse:
         content = await request.app[FILES].open(task, index)
         with closing(content.file):
-            return await _send_file(request, content, inline=inline)
+            return await _send_file(request, content, stream, inline=inline)
 
     async def forward(node: str, is_last: bool) -> web.StreamResponse:
         name = request.app[FILES].name_at(task, node, index)
-        return await _forward(
-            request, task, node, paths.TASK_FILE.format(id=task.id, index=index), name, inline=inline, is_last=is_last
-        )
+        path = paths.TASK_FILE.format(id=task.id, index=index)
+        return await _forward(request, task, node, path, name, stream, inline=inline, is_last=is_last)
 
     return await _respond(request, task, send, forward)
 
@@ -169,7 +188,8 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
 
     async def forward(node: str, is_last: bool) -> web.StreamResponse:
         path = paths.TASK_ARCHIVE.format(id=task.id) + (f"?files={','.join(map(str, indexes))}" if indexes else "")
-        return await _forward(request, task, node, path, archive_name(task), inline=False, is_last=is_last)
+        stream = partial(_stream, request)
+        return await _forward(request, task, node, path, archive_name(task), stream, inline=False, is_last=is_last)
 
     return await _respond(request, task, send, forward)
 
@@ -285,12 +305,11 @@ async def _respond(
             return await (send_own() if node == me else forward(node, node == nodes[-1]))
         except (NotFound, Conflict, Unavailable) as error:
             errors.append(error)
-    # Prefer `Unavailable` to `NotFound`: while any copy is only out of reach, the file is not lost.
-    raise max(errors, key=lambda error: isinstance(error, Unavailable))
+    raise best_error(errors)
 
 
 async def _forward(
-    request: web.Request, task: Task, node: str, path: str, name: str, *, inline: bool, is_last: bool
+    request: web.Request, task: Task, node: str, path: str, name: str, stream: Stream, *, inline: bool, is_last: bool
 ) -> web.StreamResponse:
     """Request `path` from another node and pass its bytes on as the file `name`, or raise that node's error."""
     if "fresh" in request.query:
@@ -298,16 +317,16 @@ async def _forward(
     headers = forwarded_request_headers(request.headers)
     with client_limits.forwarding(request):
         async with request.app[FILES].request_file(
-            node, request.method, path, headers, is_last=is_last
+            task, node, request.method, path, headers, is_last=is_last
         ) as peer_response:
             if peer_response.status >= 400 and peer_response.status != 416:
                 raise await peer_response.read_error()
             headers = forwarded_file_headers(peer_response.status, peer_response.headers, name, inline=inline)
-            async with aclosing(request.app[FILES].blocks_of(task, node, path, peer_response)) as blocks:
-                return await _stream(request, web.StreamResponse(status=peer_response.status, headers=headers), blocks)
+            async with aclosing(peer_response.blocks()) as blocks:
+                return await stream(web.StreamResponse(status=peer_response.status, headers=headers), blocks)
 
 
-async def _send_file(request: web.Request, content: FileContent, *, inline: bool) -> web.StreamResponse:
+async def _send_file(request: web.Request, content: FileContent, stream: Stream, *, inline: bool) -> web.StreamResponse:
     """Send a file from this node, and honor the headers `Range`, `If-Range` and `If-None-Match`."""
     modified = formatdate(content.modified / 1e9, usegmt=True) if content.modified else ""
     headers = {"Accept-Ranges": "bytes", "ETag": content.etag, **file_headers(content.name, inline=inline)}
@@ -321,7 +340,43 @@ async def _send_file(request: web.Request, content: FileContent, *, inline: bool
         return response
     span = wanted or range(content.length)
     async with aclosing(content.read(span.start, span.stop)) as blocks:
+        return await stream(response, blocks)
+
+
+async def _stream_file(
+    request: web.Request, task: Task, index: int, response: web.StreamResponse, blocks: Blocks
+) -> web.StreamResponse:
+    """Send the response to a request for one file, whose `blocks` come from this node or another one."""
+    if request.method == "HEAD" or response.status not in (200, 206):
         return await _stream(request, response, blocks)
+    files, etag, span = request.app[FILES], response.headers.get("ETag", ""), span_of(response.headers)
+    files.check_not_rejected(task, etag)
+    # Only the node to which the client is connected knows that client, and looks for another source.
+    if not is_from_member(request):
+        _check_same_version(request, task, index, etag, span)
+        blocks = files.resumed(task, index, etag, span, blocks)
+    is_whole_file = response.status == 200 or (
+        not span.start and response.headers.get("Content-Range", "").endswith(f"/{span.stop}")
+    )
+    if is_whole_file and task.spec.checksum and task.result is None:
+        blocks = files.verified(task, etag, span.stop, blocks)
+    async with aclosing(blocks):
+        return await _stream(request, response, blocks)
+
+
+def _check_same_version(request: web.Request, task: Task, index: int, etag: str, span: range) -> None:
+    """Raise `FileChanged` if a client goes on in another version than it has last got from this node.
+
+    `curl -C -` and most players send no `If-Range`, so the node must remember their version for them.
+    """
+    sent = request.app[SENT_ETAGS]
+    # Only the hash is kept, because a client chooses the length of its header.
+    reader = hash((request.remote, request.headers.get("User-Agent"), task.id, index))
+    if span.start and "If-Range" not in request.headers and sent.get(reader, etag) != etag:
+        raise FileChanged("file_error.other_version")
+    sent.pop(reader, None)
+    sent[reader] = etag
+    drop_oldest(sent, MAX_SENT_ETAGS)
 
 
 def requested_range(request: web.Request, length: int, validators: Collection[str]) -> range | None:

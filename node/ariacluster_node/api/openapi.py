@@ -46,7 +46,10 @@ HEADERS: Json = {
         "schema": {"type": "string"},
     },
     "Content-Disposition": {"description": "File name (RFC 6266).", "schema": {"type": "string"}},
-    "ETag": {"description": "Changes with the content. For `If-Range`.", "schema": {"type": "string"}},
+    "ETag": {
+        "description": "Names the content on every node, also while it downloads. For `If-Range`.",
+        "schema": {"type": "string"},
+    },
     "Location": {"description": "Path of the new task.", "schema": {"type": "string"}},
     "Retry-After": {"description": "Seconds to wait before you repeat the request.", "schema": {"type": "string"}},
     paths.STALE: {

@@ -18,7 +18,7 @@ from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
-from ariacluster_node.aria2.file_lists import adapt_to_disk, prepare_seeding, running_files
+from ariacluster_node.aria2.file_lists import adapt_to_disk, content_id_for, prepare_seeding, running_files
 from ariacluster_node.aria2.ftp_logins import judge_ftp_login
 from ariacluster_node.aria2.gateway_jobs import GatewayJob
 from ariacluster_node.aria2.interface import (
@@ -109,6 +109,7 @@ class _Running:
     speed_limit: int
     """The job's own limit in bytes per second; 0 for none."""
     checksum: RunningChecksum | None
+    job_content_id: str
     split: frozenset[str] = frozenset()
     """The gateway addresses for which aria2 has been given further connections."""
     files: tuple[StagedFile, ...] = ()
@@ -127,10 +128,17 @@ class _Running:
         return self.checksum is not None and not self.checksum.has_passed
 
     @property
+    def content_id(self) -> str:
+        """The `Detail.content_id`. Only the gateway knows the version of a link's file."""
+        is_plain_link = self.job.document is None and len(self.gateway.files) == 1
+        return (self.gateway.files[0].content_id if is_plain_link else "") or self.job_content_id
+
+    @property
     def current_detail(self) -> Detail | None:
         """The `last_detail`, with what the gateway knows now about the version of the bytes."""
         if (detail := self.last_detail) is None:
             return None
+        detail = replace(detail, content_id=self.content_id)
         if self.job.document is None and len(detail.files) == len(self.gateway.files) == 1:
             generation = self.gateway.files[0].generation(detail.piece_length)
             detail = replace(detail, files=(replace(detail.files[0], generation=generation),))
@@ -283,7 +291,9 @@ class Aria2Downloader(Downloader):
             options_for=partial(gateway_jobs.order_options, job),
         )
         checksum = RunningChecksum(job.checksum, self._hashing_turn, self._notify) if job.checksum else None
-        running: _Running = _Running(job, gateway, speed_option(job, "max-download-limit"), checksum)
+        running: _Running = _Running(
+            job, gateway, speed_option(job, "max-download-limit"), checksum, content_id_for(job)
+        )
         self._running[job.gid] = running
         return running
 
@@ -657,7 +667,8 @@ class Aria2Downloader(Downloader):
             if files and running.plain_file and (file := running.gateway.files[0]).html_link:
                 path = running.job.folder / files[0].path
                 running.obstacle, file.page = await asyncio.to_thread(_inspect_page, file, path)
-            running.files, running.is_dry = files, not files
+            running.files = tuple(file._replace(content_id=running.content_id) for file in files)
+            running.is_dry = not files
         return self._folded(running.job.gid, family)
 
     async def _launch(self) -> Aria2Process:

@@ -5,6 +5,7 @@ A running download has the same files as the finished one, so their numbers neve
 
 import os
 import re
+import secrets
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import accumulate, pairwise
 from pathlib import Path
@@ -19,7 +20,7 @@ from ariacluster.host.paths import is_valid_name, valid_path
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.aria2.interface import DetailFile, ForbiddenName
-from ariacluster_node.storage.interface import StagedFile
+from ariacluster_node.storage.interface import StagedFile, digest_of
 from ariacluster_node.storage.partial_downloads import SUFFIX, finished_files, torrent_control_file
 from ariacluster_node.storage.safe_paths import accepts_file
 
@@ -98,6 +99,14 @@ def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | 
         paths = [file.path for file in finished_files(job.folder)]
     names = [plain.name] if plain and plain.name and len(paths) == 1 else paths
     return tuple(map(StagedFile, paths, logical_paths(names)))
+
+
+def content_id_for(job: Aria2Job) -> str:
+    """Return the `Detail.content_id` for a job whose version the gateway doesn't know. Only that of a torrent is stable."""
+    if job.document is None or job.is_metalink:
+        return secrets.token_hex(8)
+    # The selection counts, because readers ask for a file by its number among the selected ones.
+    return digest_of(job.document.data + job.options.get("select-file", "").encode()).hex()[:16]
 
 
 def running_files(

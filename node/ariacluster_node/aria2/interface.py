@@ -204,6 +204,8 @@ class Detail(msgspec.Struct, frozen=True, kw_only=True):
     upload_speed: int = 0
     uploaded: int = 0
     """The bytes that were uploaded to peers."""
+    content_id: str = ""
+    """A name for the bytes of the files, which is new whenever they may differ from those that were read before."""
 
 
 class Downloader(Protocol):

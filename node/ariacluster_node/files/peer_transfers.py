@@ -190,6 +190,7 @@ class StoredSource(Source):
                 whole_file(f.name, f.size, f.modified, f.digests),
                 checksum=f.checksum,
                 is_public=f.is_public,
+                content_id=f.content_id,
                 fingerprint=f.fingerprint,
             )
             for f in manifest.files

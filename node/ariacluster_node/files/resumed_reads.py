@@ -1,71 +1,47 @@
-"""Go on reading a file from another node after the connection was lost, as in a gap of the Wi-Fi or a change of route."""
+"""Go on with a response whose source is lost, as in a gap of the Wi-Fi, or when another node takes the download over."""
 
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import aclosing
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster.host.sockets import is_refused
-from ariacluster_node.cluster.peer_client import FILE_SILENCE_S, PeerResponse
+from ariacluster.timing import loop_time
+
+MAX_OUTAGE_S = 60.0
+"""Seconds for which a response waits for another source. By default, a takeover begins after a third of that."""
 
 RETRY_DELAY_S = 0.5
 
-_CONTENT_RANGE = re.compile(r"bytes (\d+)-(\d+)/(\d+)")
+_CONTENT_RANGE = re.compile(r"bytes (\d+)-(\d+)/\d+")
 
-RequestFile = Callable[[Mapping[str, str]], AbstractAsyncContextManager[PeerResponse]]
-"""Requests the same file from the same node again, with these headers."""
+Blocks = AsyncGenerator[bytes, None]
 
 
-async def resumed_blocks(response: PeerResponse, request: RequestFile) -> AsyncGenerator[bytes, None]:
-    """Yield the body of a response that has an ETag, and request the rest whenever the connection is lost.
+async def resumed_blocks(blocks: Blocks, span: range, read_rest: Callable[[range], Blocks]) -> Blocks:
+    """Yield the `blocks`, which have the bytes `span` of a file. Whenever they break off, go on with `read_rest`.
 
-    Raises `Unavailable` if the node has stopped, stays silent, or no longer sends this version of the file.
+    Raises `Unavailable` if that brings no byte for `MAX_OUTAGE_S`, and any other error at once.
     """
-    now = asyncio.get_running_loop().time
-    etag = response.headers["ETag"]
-    offset, last, length = _extent(response)
-    resumed_at = None
-    heard_at = now()
-    async with AsyncExitStack() as stack:
-        while True:
-            try:
-                async for block in response.blocks():
-                    offset += len(block)
-                    yield block
-                    heard_at = now()
-                return
-            except Unavailable as lost:
-                # A node also breaks the connection if it can't read on. It then does so again at the same byte.
-                if offset == resumed_at:
-                    raise
-                resumed_at = offset
-                await stack.aclose()
-                headers = {"Range": f"bytes={offset}-{last}", "If-Range": etag}
-                try:
-                    async with asyncio.timeout_at(heard_at + FILE_SILENCE_S):
-                        response = await _ask_until_answered(stack, request, headers)
-                except TimeoutError:
-                    raise lost from None
-                is_same_version = response.status == 206 and response.headers.get("ETag") == etag
-                if not is_same_version or _extent(response) != (offset, last, length):
-                    raise
-
-
-async def _ask_until_answered(stack: AsyncExitStack, request: RequestFile, headers: Mapping[str, str]) -> PeerResponse:
+    offset, lost_at = span.start, None
     while True:
         try:
-            return await stack.enter_async_context(request(headers))
-        except Unavailable as error:
-            # A refusal shows that the network works, and that the node no longer runs.
-            if is_refused(error.__cause__):
+            async with aclosing(blocks):
+                async for block in blocks:
+                    offset, lost_at = offset + len(block), None
+                    yield block
+            return
+        except Unavailable:
+            if lost_at is None:
+                lost_at = loop_time()
+            elif loop_time() > lost_at + MAX_OUTAGE_S:
                 raise
         await asyncio.sleep(RETRY_DELAY_S)
+        blocks = read_rest(range(offset, span.stop))
 
 
-def _extent(response: PeerResponse) -> tuple[int, int, int]:
-    """Return the offsets of the first and the last byte of the body, and the length of the whole file."""
-    if match := _CONTENT_RANGE.fullmatch(response.headers.get("Content-Range", "")):
-        return int(match[1]), int(match[2]), int(match[3])
-    length = int(response.headers.get("Content-Length", 0))
-    return 0, length - 1, length
+def span_of(headers: Mapping[str, str]) -> range:
+    """Return the offsets in the file that the body of a response with these headers has."""
+    if match := _CONTENT_RANGE.fullmatch(headers.get("Content-Range", "")):
+        return range(int(match[1]), int(match[2]) + 1)
+    return range(int(headers.get("Content-Length", 0)))

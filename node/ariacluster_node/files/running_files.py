@@ -3,11 +3,10 @@
 import asyncio
 import re
 import threading
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing, closing, contextmanager, suppress
 from itertools import islice
 
-from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import Conflict, NotReady, Unavailable
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.timing import loop_time
@@ -41,48 +40,23 @@ _spare_blocks = threading.Semaphore(SPARE_BLOCKS)
 class RunningFile:
     """Reads a file that aria2 is still downloading, and waits for bytes that are missing.
 
-    `entry` is aria2's description of the file, and `file` is the open file. The methods raise `Unavailable` once the
-    attempt has ended without completing the task, because the next attempt may get another version.
-    `on_mismatch` is called if a read finds that the file doesn't match its checksum.
+    `entry` is aria2's description of the file, `content_id` names its bytes, and `file` is the open file. The methods raise
+    `Unavailable` once this node no longer downloads these bytes, unless it has completed them.
     """
 
     def __init__(
-        self,
-        replica: Replica,
-        downloader: Downloader,
-        task: Task,
-        entry: DetailFile,
-        file: LocalFile,
-        on_mismatch: Callable[[], None] = lambda: None,
+        self, replica: Replica, downloader: Downloader, task: Task, entry: DetailFile, content_id: str, file: LocalFile
     ) -> None:
-        self._on_mismatch = on_mismatch
         self._replica = replica
         self._downloader = downloader
         self._task = task
         self._entry = entry
+        self._content_id = content_id
         self._file = file
         self._gid = task.id
 
     async def read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes from `start` to `stop`. If some are missing, make the download fetch those first.
-
-        A client that reads a whole file with a checksum gets the last block only if the checksum matches.
-        """
-        checksum = self._task.spec.checksum
-        is_whole_file = start == 0 and stop == self._entry.length
-        # The reader has its own hash, because the download's verdict may come minutes later, when the client has given up.
-        hashed, expected = start_hash(checksum, stop) if checksum and is_whole_file else (None, "")
-        async with aclosing(self._read(start, stop)) as blocks:
-            async for block in blocks:
-                start += len(block)
-                if hashed:
-                    await asyncio.to_thread(hashed.update, block)
-                    if start == stop and hashed.hexdigest() != expected:
-                        self._on_mismatch()
-                        raise Unavailable("failure.checksum")
-                yield block
-
-    async def _read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        """Yield the bytes from `start` to `stop`. If some are missing, make the download fetch those first."""
         while start < stop:
             before, gap = start, await self._next_gap(start)
             source = (
@@ -92,13 +66,18 @@ class RunningFile:
             )
             async with aclosing(source):
                 async for block in source:
-                    # The next attempt may have emptied the file while the reader paused.
-                    if self._replica.state.tasks.get(self._task.id, self._task).attempt != self._task.attempt:
-                        raise self._stopped()
+                    await self._check_content()
                     start += len(block)
                     yield block
             if start == before:
                 await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _check_content(self) -> None:
+        """Raise `Unavailable` if the block that was just read may have other bytes, because the download has started over."""
+        detail = await self._downloader.last_detail(self._gid)
+        attempt = self._replica.state.tasks.get(self._task.id, self._task).attempt
+        if attempt != self._task.attempt or (detail and detail.content_id != self._content_id):
+            raise self._stopped()
 
     async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         """Point the download to the byte `start`, and yield bytes straight from the server if aria2 won't get them soon."""
@@ -112,6 +91,8 @@ class RunningFile:
         # `detail` is None while the worker publishes the files, because aria2 no longer has the download.
         detail = await self._downloader.detail(self._task.id)
         task = self._replica.state.tasks.get(self._task.id)
+        if await self._file.is_deleted():  # aria2 has started over, and its pieces are those of another file.
+            raise self._stopped()
         if (
             task is None
             or task.attempt != self._task.attempt
@@ -125,8 +106,6 @@ class RunningFile:
         entry = next((file for file in detail.files if file.path == self._entry.path), None) if detail else None
         if detail is None or entry is None:
             return offset
-        if await self._file.is_deleted():  # aria2 has started over, and its pieces are those of another file.
-            raise self._stopped()
         return next_gap(pieces_of(detail), detail.piece_length, entry, offset)
 
     def _stopped(self) -> Unavailable:
@@ -145,10 +124,11 @@ class RunningGroupFile(RunningFile):
         downloader: Downloader,
         group: Task,
         entry: DetailFile,
+        content_id: str,
         file: LocalFile,
         stored_files: StoredFiles,
     ) -> None:
-        super().__init__(replica, downloader, group, entry, file)
+        super().__init__(replica, downloader, group, entry, content_id, file)
         self._gid = file_gid(group.id, entry.number)
         self._stored_files = stored_files
         self._first_gap = 0

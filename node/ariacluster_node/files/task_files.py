@@ -1,17 +1,17 @@
 """Files of tasks: which node has them, and reading those on this node."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, closing, suppress
-from functools import partial
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterator, Mapping
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, closing, contextmanager, suppress
 from typing import NamedTuple
 
 import msgspec
 
-from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
-from ariacluster.domain.listing import MAX_ENTRIES
+from ariacluster.domain.checksums import start_hash
+from ariacluster.domain.errors import AriaClusterError, Conflict, FileChanged, NotFound, NotReady, Unavailable
+from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import CopyState, FileEntry, Result, Task, TaskState, name_of
+from ariacluster.domain.task import ASSIGNED, CopyState, FileEntry, Result, Task, TaskState, name_of
 from ariacluster.protocol import routes
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResource
@@ -21,8 +21,9 @@ from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerRespo
 from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.files.folder_reconciler import TASKS_PER_STEP, FolderReconciler
 from ariacluster_node.files.location_resources import holder_gone
-from ariacluster_node.files.resumed_reads import resumed_blocks
+from ariacluster_node.files.resumed_reads import Blocks, resumed_blocks
 from ariacluster_node.files.running_files import (
+    POLL_INTERVAL_S,
     RunningFile,
     RunningGroupFile,
     RunningSource,
@@ -32,6 +33,7 @@ from ariacluster_node.files.running_files import (
 )
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message
+from ariacluster_node.state.cluster_state import drop_oldest
 from ariacluster_node.state.commands import SetFolder
 from ariacluster_node.state.file_locations import INCOMPLETE, copies_with_files, folders_of, readers_of
 from ariacluster_node.state.replica import Replica
@@ -43,6 +45,7 @@ from ariacluster_node.storage.interface import (
     Rows,
     RowsRequest,
     Source,
+    digest_of,
 )
 from ariacluster_node.storage.manifests import ALL_NUMBERS
 from ariacluster_node.storage.open_files import LocalFile, StoredFile
@@ -64,6 +67,9 @@ MAX_ARCHIVE_FILES = 250_000
 REFRESHED_FILES_PER_S = 50
 """The check of a group gets one more second for this many files. Even a disk that seeks for each file is faster."""
 
+MAX_MISMATCHES = 1_000
+"""The number of running files with a wrong checksum that a node remembers."""
+
 
 class FileContent(NamedTuple):
     """An open file that is about to be sent to a client."""
@@ -73,7 +79,7 @@ class FileContent(NamedTuple):
     modified: int
     """The modification time in ns since the epoch; 0 while the file is being downloaded."""
     etag: str
-    """The HTTP ETag, which changes with the content."""
+    """The HTTP ETag. It names the bytes, so it is the same during the download, after a takeover, and on every copy."""
     file: LocalFile
     running: RunningFile | None = None
     """Waits for the missing bytes of a file that is still being downloaded. None for a finished file."""
@@ -114,8 +120,8 @@ class TaskFiles:
         self._stored_files = stored_files
         self._reconciler = reconciler
         self._peers = peers
-        self._mismatches: dict[str, int] = {}
-        """The attempt of each running download in which a reader has found a wrong checksum, by task id."""
+        self._mismatches: dict[tuple[str, str], None] = {}
+        """The checksum and the ETag of each running file that a reader has found wrong, the oldest first."""
 
     async def list_files(self, task: Task, *, forwarded: bool) -> TaskFilesResource:
         """List the task's files. If their node is offline, list what the cluster knows of them."""
@@ -248,6 +254,8 @@ class TaskFiles:
             raise NotFound("file_error.dry_run")
         if forwarded and me not in nodes:
             raise NotReady("file_error.moved")
+        if task.attempt and _is_under_way(task) and not nodes:
+            raise NotReady("file_error.waiting", name=name_of(task))
         if not (task.is_group or _has_files(task)):
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [node for node in nodes if node == me or (not forwarded and self._node_status.is_reachable(node))]
@@ -267,53 +275,103 @@ class TaskFiles:
 
     @asynccontextmanager
     async def request_file(
-        self, node: str, method: str, path: str, headers: Mapping[str, str], *, is_last: bool = True
+        self, task: Task, node: str, method: str, path: str, headers: Mapping[str, str], *, is_last: bool = True
     ) -> AsyncIterator[PeerResponse]:
-        """Forward an HTTP request for files to the node that has them, and yield its response.
+        """Forward an HTTP request for a task's files to the node that has them, and yield its response.
 
         Raises `Unavailable` if the node doesn't answer. Unless it `is_last` of the nodes to try, it gets only
-        `HEADERS_TIMEOUT_S`.
+        `HEADERS_TIMEOUT_S`. A node that falls asleep doesn't close its connections, so the wait for it also ends when its
+        download gets a new attempt.
         """
         async with AsyncExitStack() as stack:
             request = self._peers.request_file(self._member(node), method, path, headers)
             try:
-                async with asyncio.timeout(None if is_last else HEADERS_TIMEOUT_S):
-                    response = await stack.enter_async_context(request)
+                async with asyncio.timeout(None if is_last else HEADERS_TIMEOUT_S) as limit:
+                    with self._on_new_attempt(task, lambda: None if limit.expired() else limit.reschedule(0)):
+                        response = await stack.enter_async_context(request)
             except (Unavailable, TimeoutError):
                 raise self._unreachable(node) from None
+            is_running_file = task.result is None and routes.MODIFIED not in response.headers
+            if is_running_file:
+                stack.enter_context(self._on_new_attempt(task, response.close))
             yield response
 
-    def blocks_of(self, task: Task, node: str, path: str, response: PeerResponse) -> AsyncGenerator[bytes, None]:
-        """Yield the body of a response of `request_file`. If possible, go on after a lost connection."""
-        # A zip archive has no ETag, and a running file of a group keeps its ETag when it starts over with other content.
-        is_running_in_group = task.is_group and routes.MODIFIED not in response.headers
-        if "ETag" not in response.headers or is_running_in_group:
-            return response.blocks()
-        return resumed_blocks(response, partial(self._peers.request_file, self._member(node), "GET", path))
+    @contextmanager
+    def _on_new_attempt(self, task: Task, callback: Callable[[], object]) -> Iterator[None]:
+        """Call `callback` if the task gets a new attempt during the `with` statement."""
+
+        async def watch() -> None:
+            while True:
+                await asyncio.sleep(POLL_INTERVAL_S)
+                if self._replica.state.tasks.get(task.id, task).attempt != task.attempt:
+                    callback()
+                    return
+
+        watcher = asyncio.create_task(watch())
+        try:
+            yield
+        finally:
+            watcher.cancel()
+
+    def resumed(self, task: Task, index: int, etag: str, span: range, blocks: Blocks) -> Blocks:
+        """Yield the `blocks` of a response. If they break off, go on at any node that has the file with the same ETag."""
+
+        async def read_rest(rest: range) -> Blocks:
+            if (current := self._replica.state.tasks.get(task.id)) is None:
+                raise NotFound("file_error.stopped", name=name_of(task))
+            errors = []
+            for node in self.nodes_to_ask(current, forwarded=False):
+                try:
+                    async with aclosing(self._read_at(current, index, node, rest, etag)) as blocks:
+                        async for block in blocks:
+                            rest = rest[len(block) :]
+                            yield block
+                    return
+                except (NotFound, Conflict, Unavailable) as error:
+                    errors.append(error)
+            raise best_error(errors)
+
+        return resumed_blocks(blocks, span, read_rest)
+
+    async def verified(self, task: Task, etag: str, length: int, blocks: Blocks) -> Blocks:
+        """Yield the `blocks` of a whole running file, but the last one only if the file has the task's checksum."""
+        assert task.spec.checksum
+        # The reader has its own hash, because the download's verdict may come minutes later, when the client has given up.
+        hashed, expected = start_hash(task.spec.checksum, length)
+        async with aclosing(blocks):
+            async for block in blocks:
+                length -= len(block)
+                await asyncio.to_thread(hashed.update, block)
+                if not length and hashed.hexdigest() != expected:
+                    self._mismatches[task.spec.checksum, etag] = None
+                    drop_oldest(self._mismatches, MAX_MISMATCHES)
+                    raise Conflict("failure.checksum")
+                yield block
+
+    def check_not_rejected(self, task: Task, etag: str) -> None:
+        """Raise `Conflict` if `verified` has found this running file wrong. Its client would otherwise get the rest."""
+        if task.result is None and (task.spec.checksum, etag) in self._mismatches:
+            raise Conflict("failure.checksum")
 
     async def open(self, task: Task, index: int) -> FileContent:
         """Open the file number `index` of a task on this node. The caller closes `file`."""
-        # The ETag is the same during the download and on every copy, so that a reader can continue anywhere.
-        etag = f'"{task.id}-{task.result.attempt if task.result else task.attempt}"'
         if task.is_group and (content := await self._open_running_group_file(task, index)):
             return content
         if task.result or task.is_group:
             await self._check_number(task, index)
+            manifest = task.result.manifest if task.result else task.id
             async with self._checking(task):
-                stored = await self._stored_files.open(task.result.manifest if task.result else task.id, index)
-            if task.is_group:
-                etag = f'"{task.id}-{stored.entry.changed_at}-{stored.entry.attempt}"'
-            stored.reader = self._stored_files.reads.watch(task.id, index, stored.entry.size)
+                stored = await self._stored_files.open(manifest, index)
+            row = stored.entry
+            stored.reader = self._stored_files.reads.watch(task.id, index, row.size)
             if not stored.matches_fingerprint:
                 self._reconciler.enqueue([task.id])
-            return FileContent(
-                stored.entry.path.rsplit("/", 1)[-1], stored.entry.size, stored.entry.modified, etag, stored
-            )
-        # A client that was cut off before the last block would otherwise ask for the rest, and keep the wrong file.
-        if self._mismatches.get(task.id) == task.attempt:
-            raise Conflict("failure.checksum")
+            etag = _etag(row.changed_at, row.content_id or f"{manifest} {row.attempt}")
+            return FileContent(row.path.rsplit("/", 1)[-1], row.size, row.modified, etag, stored)
         detail = await self._downloader.detail(task.id)
-        files = _selected_files(detail) if detail else []
+        if detail is None:  # aria2 is being restarted, or the files are being published.
+            raise NotReady("file_error.waiting", name=name_of(task))
+        files = _selected_files(detail)
         _check_number(task, index, len(files))
         entry = files[index - 1]
         name = entry.name.rsplit("/", 1)[-1]
@@ -322,14 +380,8 @@ class TaskFiles:
         if not entry.length:
             raise NotReady("file_error.no_size", name=name)
         file = await self._stored_files.open_partial(task.id, entry.path)
-        running = RunningFile(self._replica, self._downloader, task, entry, file, lambda: self._note_mismatch(task))
-        return FileContent(name, entry.length, 0, etag, file, running)
-
-    def _note_mismatch(self, task: Task) -> None:
-        """Remember that this attempt's file is wrong, and forget the downloads that no longer run here."""
-        running = {other.id for other in self._replica.state.assigned_to(self._replica.node_id)}
-        self._mismatches = {task_id: attempt for task_id, attempt in self._mismatches.items() if task_id in running}
-        self._mismatches[task.id] = task.attempt
+        running = RunningFile(self._replica, self._downloader, task, entry, detail.content_id, file)
+        return FileContent(name, entry.length, 0, _etag(0, detail.content_id), file, running)
 
     async def _open_running_group_file(self, group: Task, index: int) -> FileContent | None:
         """Open a file that aria2 is downloading, unless this folder has an intact earlier version of it."""
@@ -342,38 +394,50 @@ class TaskFiles:
         [entry] = detail.files
         file = await self._stored_files.open_partial(group.id, entry.path)
         file.reader = self._stored_files.reads.watch(group.id, index, entry.length)
-        running = RunningGroupFile(self._replica, self._downloader, group, entry, file, self._stored_files)
-        etag = f'"{group.id}-{entry.changed_at}-{group.attempt}"'
+        running = RunningGroupFile(
+            self._replica, self._downloader, group, entry, detail.content_id, file, self._stored_files
+        )
+        etag = _etag(entry.changed_at, detail.content_id)
         return FileContent(entry.name.rsplit("/", 1)[-1], entry.length, 0, etag, file, running)
 
-    async def read(
-        self, task: Task, index: int, changed_at: int, node: str, span: range
-    ) -> AsyncGenerator[bytes, None]:
+    async def read(self, task: Task, index: int, changed_at: int, node: str, span: range) -> Blocks:
         """Yield a range of bytes of a group's file on this node or another one. Errors as for `open`.
 
         Raises `NotReady` unless the file has the version `changed_at`, because a sync may have just replaced it.
         """
-
-        def check_version(etag: str) -> None:
-            if not etag.startswith(f'"{task.id}-{changed_at}-'):
+        async with self._reading(task, index, node, span) as (etag, is_finished, blocks):
+            if not etag.startswith(f'"{changed_at}-'):
                 raise NotReady("file_error.outdated")
+            # The caller must learn at once that a running download has ended, because it may have to start another one.
+            source = self.resumed(task, index, etag, span, blocks) if is_finished else blocks
+            async with aclosing(source):
+                async for block in source:
+                    yield block
 
+    async def _read_at(self, task: Task, index: int, node: str, span: range, wanted_etag: str) -> Blocks:
+        """Yield a range of bytes of a file on a node. Raises `FileChanged` if that has another ETag."""
+        async with self._reading(task, index, node, span) as (etag, _, blocks):
+            if etag != wanted_etag:
+                raise FileChanged("file_error.other_version")
+            async for block in blocks:
+                yield block
+
+    @asynccontextmanager
+    async def _reading(self, task: Task, index: int, node: str, span: range) -> AsyncIterator[tuple[str, bool, Blocks]]:
+        """Open a range of a file on a node, and yield the file's ETag, whether it is finished, and the range's blocks."""
         if node == self._replica.node_id:
             content = await self.open(task, index)
             with closing(content.file):
-                check_version(content.etag)
                 async with aclosing(content.read(span.start, span.stop)) as blocks:
-                    async for block in blocks:
-                        yield block
+                    yield content.etag, content.running is None, blocks
             return
         path = routes.TASK_FILE.format(id=task.id, index=index)
-        async with self.request_file(node, "GET", path, {"Range": f"bytes={span.start}-{span.stop - 1}"}) as response:
+        headers = {"Range": f"bytes={span.start}-{span.stop - 1}"}
+        async with self.request_file(task, node, "GET", path, headers) as response:
             if response.status != 206:
                 raise await response.read_error()
-            check_version(response.headers.get("ETag", ""))
-            async with aclosing(self.blocks_of(task, node, path, response)) as blocks:
-                async for block in blocks:
-                    yield block
+            async with aclosing(response.blocks()) as blocks:
+                yield response.headers.get("ETag", ""), routes.MODIFIED in response.headers, blocks
 
     async def archive(self, task: Task, indexes: Collection[int]) -> ArchiveContent:
         """Return a zip archive of these files of a completed task on this node, of all if `indexes` is empty."""
@@ -467,6 +531,9 @@ class TaskFiles:
             _check_number(task, index, task.result.file_count if task.result else 0, field)
             return
         rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(task.id, index))
+        may_be_listed = task.listing is not None and index <= len(task.listing.pages) * PAGE_ENTRIES
+        if index not in rows and may_be_listed and _is_under_way(task):
+            raise NotReady("file_error.waiting", name=name_of(task))
         if index not in rows or not rows[index].path:
             raise NotFound("group.no_file", name=name_of(task), index=index, field=field)
 
@@ -524,6 +591,24 @@ class TaskFiles:
 def archive_name(task: Task) -> str:
     """Return the file name for a zip archive of the task's files."""
     return f"{name_of(task)}.zip"
+
+
+def best_error(errors: Collection[AriaClusterError]) -> AriaClusterError:
+    """Return the error to report if no node has sent a file.
+
+    While any copy is only out of reach, the file is not lost. But waiting doesn't help the reader of another version.
+    """
+    return max(errors, key=lambda error: (isinstance(error, FileChanged), isinstance(error, Unavailable)))
+
+
+def _etag(changed_at: int, content_id: str) -> str:
+    """Return the ETag of a file. The id is hashed, because it may come from another node, and have any characters."""
+    return f'"{changed_at}-{digest_of(content_id.encode()).hex()[:16]}"'
+
+
+def _is_under_way(task: Task) -> bool:
+    """Return whether the task is being downloaded, or will be without a user's request."""
+    return task.state is TaskState.PENDING or task.state in ASSIGNED
 
 
 def _has_files(task: Task) -> bool:

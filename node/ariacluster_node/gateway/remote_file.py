@@ -38,6 +38,7 @@ from ariacluster_node.gateway.versions import (
     Verdict,
     Version,
     Versions,
+    content_id_of,
     has_same_head,
     is_clock,
     is_confirmed,
@@ -245,6 +246,11 @@ class RemoteFile:
     @property
     def _generation_id(self) -> str:
         return next((version.generation for version in self._versions.values()), "")
+
+    @property
+    def content_id(self) -> str:
+        """The `Version.content_id` of the bytes that aria2 has; empty before the first response."""
+        return next((version.content_id for version in self._versions.values()), "")
 
     def generation(self, piece_length: int) -> Generation | None:
         """Return the generation of the bytes that aria2 has; None before the first response, and after a change."""
@@ -520,6 +526,7 @@ class RemoteFile:
         seen = replace(seen, links=self._links_key, server=name_of_server(mirror.link))
         seen = replace(seen, in_metalink=self._spec.in_metalink, has_checksum=self._spec.has_checksum)
         seen = replace(seen, generation=self._generation_id or secrets.token_hex(8))
+        seen = replace(seen, content_id=self.content_id or content_id_of(seen))
         if self._versions.get(mirror.key) != seen:
             self._versions[mirror.key] = seen
             if self._spec.in_metalink or seen.size >= MIN_RECORDED_BYTES:

@@ -1,5 +1,6 @@
 """Decide whether two responses belong to the same version of a file. Section numbers refer to RFC 9110."""
 
+import hashlib
 import re
 import zlib
 from collections.abc import Mapping, Sequence
@@ -51,6 +52,8 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether the file had a checksum when this version was recorded."""
     generation: str = ""
     """A random name of the partial file, which is new whenever that starts over. It is the same for all its mirrors."""
+    content_id: str = ""
+    """A name of the file's bytes for its readers, from `content_id_of`. It stays the same within a generation."""
 
     @property
     def modified(self) -> int:
@@ -209,6 +212,17 @@ def version_to_record(recorded: Version | None, known: Version, seen: Version) -
     """
     kept = recorded or replace(seen, size=seen.size or known.size)
     return replace(kept, head=kept.head or seen.head or known.head)
+
+
+def content_id_of(first: Version) -> str:
+    """Return the name for the bytes of a generation that begins with a response of this version.
+
+    A download that only starts over, for example on another node, keeps the name if its server shows that the file is the
+    same. One with a checksum doesn't, because it also starts over when its bytes were wrong.
+    """
+    if first.has_checksum or not (first.validator and first.size):
+        return first.generation
+    return hashlib.blake2b(f"{first.validator} {first.size} {first.head}".encode(), digest_size=8).hexdigest()
 
 
 def has_same_head(known: Version, with_head: Version) -> bool:

@@ -279,6 +279,7 @@ class FinishedDownloads:
                 checksum=checksum,
                 is_public=request.is_public,
                 is_from_home=file.is_from_home,
+                content_id=file.content_id,
             )
             for file, name, size, hashed in zip(staged, names, sizes, digests, strict=True)
         )

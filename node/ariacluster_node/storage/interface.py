@@ -125,6 +125,8 @@ class InventoryFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """For a finished file: as in `ManifestFile`."""
     is_public: bool = False
     """For a finished file: as in `ManifestFile`."""
+    content_id: str = ""
+    """For a finished file: as in `ManifestFile`."""
 
     @property
     def ranges(self) -> Ranges:
@@ -175,6 +177,8 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     """Whether the content is known to have come from its server without a secret, so that anybody could download it."""
     is_from_home: bool = False
     """Whether the task has found the content on a disk at home, instead of downloading it."""
+    content_id: str = ""
+    """The `Detail.content_id` of the file's download, so that its readers can go on with the finished file. May be empty."""
     path: str = ""
     """The actual path below the download folder."""
     claim: int = 0
@@ -423,6 +427,8 @@ class StagedFile(NamedTuple):
     """See `ManifestFile.is_from_home`."""
     original: str = ""
     """For a copy of the user's own file: that file's fingerprint. If it is at the destination, it is borrowed instead."""
+    content_id: str = ""
+    """See `ManifestFile.content_id`."""
 
 
 class PublishRequest(NamedTuple):

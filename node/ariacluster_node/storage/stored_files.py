@@ -222,7 +222,12 @@ class StoredFiles(CheckedFiles):
                 raise NotReady("file_error.outdated")
             files = list(known.files) or [
                 ManifestFile(
-                    name=file.path, size=file.size, modified=0, checksum=file.checksum, is_public=file.is_public
+                    name=file.path,
+                    size=file.size,
+                    modified=0,
+                    checksum=file.checksum,
+                    is_public=file.is_public,
+                    content_id=file.content_id,
                 )
                 for file in inventory.files
             ]

@@ -422,7 +422,7 @@ class GroupRun:
         try:
             file = await self.origin.download(number, entry, self._part_has_room, has_failed=has_failed)
             row = row_for(self._group, entry, replace(NO_FILE, modified=file.modified, validator=file.validator))
-            row = replace(row, is_public=await self.content.is_public(entry))
+            row = replace(row, content_id=file.content_id, is_public=await self.content.is_public(entry))
             if isinstance(file.content, bytes):
                 new = NewFile(replace(row, size=len(file.content)), file.content)
             else:

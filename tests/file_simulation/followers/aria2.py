@@ -144,7 +144,13 @@ class Aria2(FakeDownloader):
         file = DetailFile(name, name, partial.size, partial.completed, True, generation=generation)
         field_bytes = -(-partial.count // 8)
         bits = sum(1 << (8 * field_bytes - 1 - piece) for piece in partial.pieces).to_bytes(field_bytes)
-        return Detail(files=(file,), piece_length=PIECE_BYTES, piece_count=partial.count, pieces=bits.hex())
+        return Detail(
+            files=(file,),
+            piece_length=PIECE_BYTES,
+            piece_count=partial.count,
+            pieces=bits.hex(),
+            content_id=partial.remote.content_id,
+        )
 
     async def _remove(self, gid: str) -> None:
         self._stop(gid)
@@ -197,5 +203,9 @@ class Aria2(FakeDownloader):
             if self._rng.random() < 0.5:
                 await on_disk(partial.save)
         await on_disk(partial.finish)
-        self._set(job.gid, files=(StagedFile(remote.name, remote.name),), validator=remote.validator)
+        self._set(
+            job.gid,
+            files=(StagedFile(remote.name, remote.name, content_id=remote.content_id),),
+            validator=remote.validator,
+        )
         self.complete(job.gid, size)

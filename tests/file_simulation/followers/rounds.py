@@ -11,11 +11,13 @@ from ariacluster.domain.task import FINAL, CopyState, Task, TaskState
 from ariacluster_node.gateway import remote_file
 from ariacluster_node.state.commands import Proposal
 from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.system.lifecycle import background_tasks
 from tests.file_simulation.disks import Folder
 from tests.file_simulation.rounds import Round
 
 from .aria2 import Aria2
 from .disks import FollowerDisks
+from .readers import Readers
 from .steps import LARGE_FILES, FollowerSteps
 
 STEPS = 20
@@ -40,9 +42,10 @@ class FollowerRound(Round):
 
     async def _play(self) -> None:
         steps = FollowerSteps(self._cluster, self._rng, self.note, self.fail)
-        await self._play_and_heal(steps)
-        await steps.finish_all()
-        await self._settle()
+        async with background_tasks(Readers(self._cluster, random.Random(self.seed), self.fail).run()):
+            await self._play_and_heal(steps)
+            await steps.finish_all()
+            await self._settle()
         for task in self._cluster.truth.tasks.values():
             if task.state is not TaskState.COMPLETED:
                 self.fail(f"a download does not complete: {task}")

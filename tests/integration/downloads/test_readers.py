@@ -6,6 +6,7 @@ The tests count downloaded bytes instead of seconds: a reader must get its part 
 import asyncio
 import hashlib
 import os
+import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
@@ -41,9 +42,16 @@ class Film(NamedTuple):
     node: Node
     task: str
 
+    @property
+    def url(self) -> str:
+        return f"http://{self.node.address}/tasks/{self.task}/files/1"
+
+    async def etag(self) -> str:
+        async with aiohttp.request("HEAD", self.url) as response:
+            return response.headers.get("ETag", "")
+
     async def read(self, start: int, stop: int) -> bytes:
-        url = f"http://{self.node.address}/tasks/{self.task}/files/1"
-        async with aiohttp.request("GET", url, headers={"Range": f"bytes={start}-{stop - 1}"}) as response:
+        async with aiohttp.request("GET", self.url, headers={"Range": f"bytes={start}-{stop - 1}"}) as response:
             assert response.status == 206, await response.text()
             return await response.read()
 
@@ -172,3 +180,53 @@ async def test_reader_keeps_the_limit_of_the_server(cluster: Cluster) -> None:
         async with downloading(cluster, f"{web.url}/film.mp4") as film:
             assert await film.read(6 * MB - 1000, 6 * MB) == bytes(1000)
         assert len(web.requests) == 1
+
+
+@pytest.mark.slow
+async def test_torrent_keeps_its_etag_over_a_pause(cluster: Cluster, tmp_path: Path) -> None:
+    await asyncio.to_thread((tmp_path / "film.mp4").write_bytes, os.urandom(SIZE))
+    async with (
+        torrent.swarm(tmp_path / "film.mp4", tmp_path / "swarm") as swarm,
+        downloading(cluster, swarm.torrent.magnet, options={"max-download-limit": "2M"}) as film,
+    ):
+        etag = await until(film.etag, "the file can be read")
+        for action in ("pause", "resume"):
+            assert (await film.node.post(f"/tasks/{film.task}/{action}"))[0] == 200
+        assert await until(film.etag, "the file can be read again") == etag
+
+
+async def test_client_without_if_range_cannot_go_on_in_another_version(cluster: Cluster) -> None:
+    async with origin.serving() as web:
+        url = web.put("/replaced.mp4", b"a" * 4 * MB)
+        web.throttle(url, MB)
+        async with downloading(cluster, url, options=IN_ONE_PART) as film:
+            assert await film.read(0, 10) == b"a" * 10
+            assert (await film.node.post(f"/tasks/{film.task}/pause"))[0] == 200
+            web.put("/replaced.mp4", b"b" * 4 * MB)
+            web.throttle(url, None)
+            assert (await film.node.post(f"/tasks/{film.task}/resume"))[0] == 200
+            await cluster.finished([film.task])
+            async with aiohttp.request("GET", film.url, headers={"Range": "bytes=10-"}) as response:
+                assert (response.status, (await response.json())["code"]) == (409, "file_changed")
+            assert await film.read(0, 10) + await film.read(10, 20) == b"b" * 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "asleep"])
+@pytest.mark.parametrize("copies", [1, "all"])
+async def test_response_outlives_a_takeover(tmp_path: Path, fault: signal.Signals, copies: int | str) -> None:
+    path = f"/bytes/{12 * MB}/film.mp4"
+    async with nodes.cluster(tmp_path, 3) as cluster, origin.serving() as web:
+        request = {"url": web.url(path, rate=2 * MB), "copies": copies, "options": IN_ONE_PART}
+        _, task = await cluster.nodes[0].post("/tasks", request)
+        await until(lambda: web.served[path] > 3 * MB, "the download is under way")
+        worker = cluster.node((await cluster.tasks([task["id"]]))[0]["node_name"])
+        film = Film(next(node for node in cluster.nodes if node is not worker), task["id"])
+        etag = await until(film.etag, "the file can be read")
+        async with aiohttp.request("GET", film.url) as response:
+            os.kill(worker.process.pid, fault)
+            try:
+                assert await response.read() == web.body(path)
+            finally:
+                await worker.kill()
+        assert await until(film.etag, "the finished file can be read") == etag

@@ -16,7 +16,7 @@ import pytest
 from ariacluster.cli.commands import get
 from ariacluster.client.client import FileInfo, NodeClient
 from ariacluster.client.transport import NotReached
-from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, Unavailable
+from ariacluster.domain.errors import Conflict, FileChanged, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.host import paths
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResource
@@ -114,6 +114,20 @@ async def test_interrupted_download_continues(tmp_path: Path, monkeypatch: pytes
     target.write_bytes(CONTENT[:-1] + b"x")
     with pytest.raises(Conflict, match="exists already"):
         await save()
+
+
+async def test_saving_starts_over_with_its_download(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def read_file(ref: str, index: int, *, start: int, etag: str) -> AsyncIterator[bytes]:
+        if etag == "old":
+            yield b"old"
+            raise FileChanged("file_error.other_version")
+        yield CONTENT[start:]
+
+    monkeypatch.setattr(get, "RETRY_DELAY_S", 0)
+    answers = [FileInfo(20, "old"), NotReady("file_error.moved"), FileInfo(len(CONTENT), "new")]
+    client = Mock(file_info=AsyncMock(side_effect=answers), read_file=read_file)
+    assert await get._save(client, TASK, 1, tmp_path / "a", lambda done, total: None) == len(CONTENT)
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [CONTENT]
 
 
 async def test_continued_file_of_a_running_download_is_verified_whole(tmp_path: Path) -> None:

@@ -1,68 +1,48 @@
-"""A read from another node goes on after a lost connection, but only with the same version of the file."""
-
-import errno
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+"""A response goes on at the same byte after its source is lost, unless waiting can't help."""
 
 import pytest
 
-from ariacluster.domain.errors import Unavailable
-from ariacluster_node.cluster.peer_client import PeerResponse
+from ariacluster.domain.errors import FileChanged, NotFound, NotReady, Unavailable
 from ariacluster_node.files import resumed_reads
+from ariacluster_node.files.resumed_reads import Blocks
+
+DATA = b"012345678"
+
+LOST = Unavailable("peer.connection_lost", address="nas")
 
 
-class Answer(PeerResponse):
-    """A response that breaks after `body`, unless that ends with a full stop."""
-
-    def __init__(self, body: bytes, extent: str, etag: str = "v1", status: int = 206) -> None:
-        self.status = status
-        self.headers = {"ETag": etag, "Content-Range": f"bytes {extent}"}
-        self._body = body
-
-    async def blocks(self) -> AsyncGenerator[bytes, None]:
-        yield self._body
-        if not self._body.endswith(b"."):
-            raise Unavailable("peer.connection_lost", address="nas")
+@pytest.fixture(autouse=True)
+def no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resumed_reads, "RETRY_DELAY_S", 0)
 
 
-REST = Answer(b"c.", "4-5/9")
+async def read(*sources: tuple[int, Exception]) -> bytes:
+    """Read the bytes 2 to 6. Each source sends so many bytes and then fails, and a last one sends the rest."""
+    remaining = iter(sources)
 
+    async def read_rest(rest: range) -> Blocks:
+        count, error = next(remaining, (len(rest), None))
+        for offset in rest[:count]:
+            yield DATA[offset : offset + 1]
+        if error:
+            raise error
 
-async def read(*answers: Answer | OSError) -> bytes:
-    """Read the bytes 2 to 5 over a connection that is lost halfway. The next requests get `answers`."""
-    remaining = iter(answers)
-
-    @asynccontextmanager
-    async def request(headers: Mapping[str, str]) -> AsyncIterator[PeerResponse]:
-        assert headers == {"Range": "bytes=4-5", "If-Range": "v1"}
-        answer = next(remaining)
-        if isinstance(answer, OSError):
-            raise Unavailable("peer.connection_lost", address="nas") from answer
-        yield answer
-
-    return b"".join([block async for block in resumed_reads.resumed_blocks(Answer(b"ab", "2-5/9"), request)])
+    span = resumed_reads.span_of({"Content-Range": "bytes 2-6/9", "Content-Length": "5"})
+    return b"".join([block async for block in resumed_reads.resumed_blocks(read_rest(span), span, read_rest)])
 
 
 async def test_read_goes_on_at_the_same_byte() -> None:
-    assert await read(TimeoutError(), REST) == b"abc."
+    assert await read((2, LOST), (0, NotReady("file_error.moved")), (1, LOST)) == b"23456"
 
 
-ENDINGS: dict[str, Answer | OSError] = {
-    "stopped": OSError(errno.ECONNREFUSED, "refused"),
-    "failed": Answer(b"c.", "4-5/9", status=404),
-    "other version": Answer(b"c.", "4-5/9", etag="v2"),
-    "other length": Answer(b"c.", "4-5/8"),
-    "unreadable": Answer(b"", "4-5/9"),
-}
+@pytest.mark.parametrize("error", [FileChanged("file_error.other_version"), NotFound("file_error.dry_run")])
+async def test_read_ends_if_waiting_cannot_help(error: Exception) -> None:
+    with pytest.raises(type(error)):
+        await read((2, LOST), (0, error))
 
 
-@pytest.mark.parametrize("ending", ENDINGS)
-async def test_read_ends_if_waiting_cannot_help(ending: str) -> None:
+async def test_read_ends_only_after_a_long_time_without_a_byte(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resumed_reads, "MAX_OUTAGE_S", -1)
+    assert await read((2, LOST), (1, LOST)) == b"23456"
     with pytest.raises(Unavailable):
-        await read(ENDINGS[ending], REST)
-
-
-async def test_read_ends_after_long_silence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resumed_reads, "FILE_SILENCE_S", 0.01)
-    with pytest.raises(Unavailable):
-        await read(TimeoutError(), REST)
+        await read((2, LOST), (0, LOST))

@@ -1,13 +1,12 @@
-"""Reading a file ahead of its clients, and while its checksum is not verified yet."""
+"""Reading a file ahead of its clients, and while it is being downloaded."""
 
-import hashlib
-from contextlib import AsyncExitStack, aclosing, nullcontext
+from contextlib import AsyncExitStack, aclosing
 from unittest import mock
 
 import pytest
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster_node.aria2.interface import DetailFile
+from ariacluster_node.aria2.interface import Detail, DetailFile
 from ariacluster_node.files import running_files
 from ariacluster_node.files.running_files import MAX_BLOCKS_PER_READ, SPARE_BLOCKS, RunningFile, read_blocks
 from ariacluster_node.storage.open_files import LocalFile
@@ -66,21 +65,19 @@ async def test_file_that_is_too_short_fails_after_its_last_byte() -> None:
         await anext(blocks)
 
 
-class UnverifiedFile(RunningFile):
+class CompleteFile(RunningFile):
     """A download that has all bytes, and whose check never ends."""
 
     async def _next_gap(self, offset: int) -> int:
         return len(DATA)
 
 
-@pytest.mark.parametrize("is_right", [True, False])
-async def test_whole_file_gets_its_last_block_only_with_the_right_checksum(is_right: bool) -> None:
-    task, replica = mock.Mock(), mock.Mock()
-    task.spec.checksum = f"sha-256={hashlib.sha256(DATA if is_right else b'').hexdigest()}"
+async def test_read_ends_when_the_file_starts_over_within_one_attempt() -> None:
+    task, replica, downloader = mock.Mock(), mock.Mock(), mock.AsyncMock()
     replica.state.tasks = {task.id: task}
+    downloader.last_detail.side_effect = [Detail(content_id="old"), Detail(content_id="new")]
     entry = DetailFile(path="f", name="f", length=len(DATA), completed=len(DATA), selected=True)
-    received, on_mismatch = b"", mock.Mock()
-    with nullcontext() if is_right else pytest.raises(Unavailable):
-        async for block in UnverifiedFile(replica, mock.Mock(), task, entry, File(), on_mismatch).read(0, len(DATA)):
-            received += block
-    assert (received, on_mismatch.called) == ((DATA, False) if is_right else (DATA[:-1], True))
+    blocks = CompleteFile(replica, downloader, task, entry, "old", File()).read(0, len(DATA))
+    assert await anext(blocks) == DATA[:1]
+    with pytest.raises(Unavailable):
+        await anext(blocks)

@@ -1,13 +1,17 @@
 """Files of tasks, requested through any node."""
 
+import hashlib
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.task import Copy, Task
 from ariacluster_node.aria2.interface import Job
-from ariacluster_node.state.commands import Assign, SetFolder, Start, Submit
+from ariacluster_node.files.resumed_reads import Blocks
+from ariacluster_node.state.commands import Assign, SetFolder, Start, Submit, Withdraw
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker.attempt_results import attempt_completed
 from tests.support.fakes.site import SPEC, FakeSite
@@ -92,11 +96,30 @@ async def test_changed_file_is_not_opened(site: FakeSite) -> None:
     assert [copy.state for copy in node.task(A).copies] == ["damaged"]
 
 
-async def test_running_file_is_refused_once_a_reader_has_found_its_checksum_wrong(site: FakeSite) -> None:
-    node = site.nodes["n"]
-    node.task_files._note_mismatch(node.task(A))
-    with pytest.raises(Conflict, match="checksum"):
-        await node.task_files.open(node.task(A), 1)
+@pytest.mark.parametrize("is_right", [True, False])
+async def test_running_file_gets_its_last_block_only_with_the_right_checksum(site: FakeSite, is_right: bool) -> None:
+    async def blocks() -> Blocks:
+        yield b"a"
+        yield b"b"
+
+    checksum = f"sha-256={hashlib.sha256(b'ab' if is_right else b'').hexdigest()}"
+    files, received = site.nodes["n"].task_files, b""
+    task = replace(site.nodes["n"].task(A), spec=replace(SPEC, checksum=checksum))
+    outcome = nullcontext() if is_right else pytest.raises(Conflict, match="checksum")
+    with outcome:
+        async for block in files.verified(task, "first", 2, blocks()):
+            received += block
+    assert received == (b"ab" if is_right else b"a")
+    with outcome:
+        files.check_not_rejected(task, "first")
+    files.check_not_rejected(task, "second")
+
+
+async def test_reader_is_told_to_wait_between_two_attempts(site: FakeSite) -> None:
+    await site.commit(Withdraw(A, 1, "moved"))
+    node = site.nodes["m"]
+    with pytest.raises(NotReady):
+        node.task_files.nodes_to_ask(node.task(A), forwarded=False)
 
 
 async def test_archive_needs_completed_task(site: FakeSite) -> None:

@@ -14,6 +14,7 @@ from ariacluster_node.gateway.versions import (
     Verdict,
     Version,
     compare,
+    content_id_of,
     is_confirmed,
     judge,
     match,
@@ -168,3 +169,16 @@ async def test_last_whole_line_of_the_record_counts(tmp_path: Path) -> None:
     await asyncio.to_thread(record.load)
     assert record.versions == {"x": {"link": version('"3"')}}
     assert "x" in record.partial_files
+
+
+@pytest.mark.parametrize(
+    ("first", "is_kept"),
+    [
+        (Version(size=9, etag='"a"'), True),
+        (Version(size=9, etag='W/"a"'), False),
+        (Version(size=9, etag='"a"', has_checksum=True), False),
+    ],
+)
+def test_content_id_survives_a_new_start_only_for_a_proven_version(first: Version, is_kept: bool) -> None:
+    ids = {content_id_of(replace(first, generation=generation)) for generation in ("one", "two")}
+    assert len(ids) == (1 if is_kept else 2)
