@@ -52,8 +52,17 @@ The file server copyparty calls its keys `k`, and its password `pw`.
 _PASSKEY = re.compile(rf"(%2[Ff]|%3[Dd]|/|=)({_ENCRYPTED.pattern}|[A-Za-z0-9]{{16}}[A-Za-z0-9_-]*+)")
 """Matches the user's passkey in the URL of a private tracker. The groups are the `/` or `=` before it, and the passkey."""
 
-_HUB_VIEW = re.compile(r"/(?:resolve|tree)/")
-"""Matches the part of a link to Hugging Face that comes before the revision."""
+_HUB_VIEW = re.compile(r"/(?:resolve|tree)/(?:[0-9a-f]{40})?")
+"""Matches the part of a link to Hugging Face that comes before the revision, and a commit's hash after it."""
+
+_SHARE_PATH = re.compile(r"/(?:s|shares?|sharing|public\.php)/")
+"""Matches the start of a share's path at Nextcloud, Dropbox, Synology and others. Its token may be a word that a user chose."""
+
+_LONG_RUN = re.compile(r"[A-Za-z0-9]{8,}")
+"""Matches enough letters and digits in a row to be a token."""
+
+_WORDS = re.compile(r"(?:[A-Z]?[a-z]{3,14}(?![a-z])){1,3}[0-9]{0,4}|[A-Z]{1,14}[0-9]{0,4}|[0-9]{1,14}|SHA[0-9]+SUMS")
+"""Matches the runs that people write, such as `releases`, `LibreOffice7`, `README` or a date."""
 
 PUBLIC_HEADERS = frozenset(
     {"accept", "accept-language", "accept-encoding", "cache-control", "dnt", "pragma", "range", "referer", "user-agent"}
@@ -326,10 +335,19 @@ def is_public_request(spec: TaskSpec) -> bool:
 
 
 def _is_plain_link(url: str) -> bool:
-    """Return whether the link has no login, no query, and no path that nobody can guess, as that of a share has."""
-    # A hub's link has the hash of a commit, which opens nothing.
-    is_guessable = _HUB_VIEW.search(url) is not None or not has_token(split(url).path)
-    return is_guessable and "?" not in url and without_login(url) == url
+    """Return whether the link has no login, no query, and no part that may be the token of a share.
+
+    Tokens have many forms, so anything but words counts as one. A wrong guess only means that a file is downloaded again.
+    """
+    if "?" in url or without_login(url) != url:
+        return False
+    text = decoded(url)
+    if _SHARE_PATH.search(text):
+        return False
+    if _HUB_VIEW.search(text):
+        # The names of models are often no words, and the hash of a commit opens nothing.
+        return not has_token(_HUB_VIEW.sub("/", text))
+    return not has_token(text) and all(_WORDS.fullmatch(run) for run in _LONG_RUN.findall(text))
 
 
 def secrets_in_link(url: str) -> tuple[str, ...]:

@@ -188,13 +188,19 @@ def test_exactly_the_hidden_text_is_encrypted(url: str, value: str) -> None:
     ("spec", "is_public"),
     [
         (TaskSpec(urls=("https://host/a.iso",), headers=("User-Agent: me",)), True),
-        (TaskSpec(urls=(f"https://host/org/model/resolve/{'1a' * 20}/a.bin",)), True),
+        (TaskSpec(urls=(f"https://host/org/gpt4all7b/resolve/{'1a' * 20}/a.bin",)), True),
         (TaskSpec(urls=("https://host/a.iso",), headers=("Cookie: a=b",)), False),
         (TaskSpec(urls=("https://host/a.iso",), options={"http-user": "ada"}), False),
         (TaskSpec(urls=("https://host/a.iso",), options={"all-proxy": "http://office:3128"}), False),
         (TaskSpec(urls=("https://host/a.iso", "ftp://ada@host/a.iso")), False),
         (TaskSpec(urls=("https://host/a.iso?e=1&h=2",)), False),
         (TaskSpec(urls=("https://host/s/4fPq8Zr2Lm9Xw7Kd/a.iso",)), False),
+        (TaskSpec(urls=("https://download.host/LibreOffice/releases/20240131/My%20Documents_x86_64.iso",)), True),
+        (TaskSpec(urls=("https://host/4fPq8Zr2Lm9Xw7K/a.iso",)), False),
+        (TaskSpec(urls=("https://host/kTfPqZrLmXwKdaB/a.iso",)), False),
+        (TaskSpec(urls=("https://host/index.php/s/holiday/download",)), False),
+        (TaskSpec(urls=("https://host/4fPq8Zr2Lm9Xw7Kd/tree/a.iso",)), False),
+        (TaskSpec(urls=("https://4fpq8zr2lm.host/a.iso",)), False),
     ],
 )
 def test_request_is_public_only_if_anybody_could_make_it(spec: TaskSpec, is_public: bool) -> None:
