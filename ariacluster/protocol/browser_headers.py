@@ -4,6 +4,7 @@ The process that answers the browser sets them itself. Another node supplies byt
 suggests a file name.
 """
 
+import hmac
 import re
 from collections.abc import Mapping
 from pathlib import PurePosixPath
@@ -17,6 +18,9 @@ _BASE_POLICY = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; for
 
 PROXY_SECRET_HEADER = b"x-ariacluster-proxy-secret"
 """The header with which a node shows its web app that it has forwarded a request, if others can reach the web app, too."""
+
+PROXY_CHALLENGE_HEADER = b"x-ariacluster-proxy-challenge"
+"""The header with which a node first asks for a `proxy_proof`. The web app returns that in the same header."""
 
 SECURITY_HEADERS = {
     "X-Content-Type-Options": "nosniff",
@@ -62,6 +66,11 @@ _FORWARDED_HEADERS = {
     MODIFIED: re.compile("-?[0-9]{1,19}"),
 }
 """The headers of another node's response that are passed on to the client, each with its valid form."""
+
+
+def proxy_proof(secret: bytes, challenge: bytes) -> bytes:
+    """Return the answer to a node's challenge, which shows that the web app knows the secret without revealing it."""
+    return hmac.new(secret, challenge, "sha256").hexdigest().encode()
 
 
 def file_headers(name: str, *, inline: bool) -> dict[str, str]:

@@ -17,7 +17,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.file_names import MAX_NAME_BYTES
 from ariacluster.protocol import host_check
-from ariacluster.protocol.browser_headers import PROXY_SECRET_HEADER
+from ariacluster.protocol.browser_headers import PROXY_CHALLENGE_HEADER, PROXY_SECRET_HEADER, proxy_proof
 from ariacluster_ui import visitor_limits
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.plain_pages import refuse
@@ -61,7 +61,8 @@ class AccessPolicy:
 class ProxyCheck:
     """Refuse every request and WebSocket that lacks the secret with which the node forwards them.
 
-    Anybody else could claim any address in `X-Forwarded-For`, and would bypass the node's limits.
+    Anybody else could claim any address in `X-Forwarded-For`, and would bypass the node's limits. Only the node's challenge
+    needs no secret, because the node doesn't know yet who answers.
     """
 
     def __init__(self, app: ASGIApp, secret: str) -> None:
@@ -69,11 +70,15 @@ class ProxyCheck:
         self._secret = secret.encode()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        shown = dict(scope.get("headers", ())).get(PROXY_SECRET_HEADER, b"")
+        headers = dict(scope.get("headers", ()))
+        shown = headers.get(PROXY_SECRET_HEADER, b"")
         if scope["type"] == "lifespan" or hmac.compare_digest(shown, self._secret):
             await self._app(scope, receive, send)
         elif scope["type"] == "websocket":
             await send({"type": "websocket.close"})
+        elif challenge := headers.get(PROXY_CHALLENGE_HEADER):
+            proof = {PROXY_CHALLENGE_HEADER.decode(): proxy_proof(self._secret, challenge).decode()}
+            await Response(status_code=204, headers=proof)(scope, receive, send)
         else:
             await Response(status_code=403)(scope, receive, send)
 

@@ -4,11 +4,12 @@ import asyncio
 import socket
 import tempfile
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 
 import pytest
 
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.browser_headers import PROXY_CHALLENGE_HEADER, proxy_proof
 from ariacluster_node.api.server import webapp_proxy
 from ariacluster_node.api.server.client_limits import running_server
 from tests.support.waiting import guard
@@ -74,6 +75,25 @@ async def test_visitor_cannot_choose_the_address_but_a_reverse_proxy_keeps_its_h
     await site.visit(b"GET /a%%2f/../b?c HTTP/1.1\r\n%bX-FORWARDED-FOR: ::1\r\nx-forwarded-for: ::2\r\n\r\n" % kept)
     head, _ = await site.accept()
     assert head == b"GET /a%%2f/../b?c HTTP/1.1\r\n%bx-forwarded-for: 127.0.0.7\r\n\r\n" % kept
+
+
+@pytest.mark.parametrize("known_secret", [b"secret", b"guess"])
+async def test_port_that_others_can_take_gets_a_request_only_after_a_proof(
+    site: Site, monkeypatch: pytest.MonkeyPatch, known_secret: bytes
+) -> None:
+    async def connect_with_secret(path: str, limit: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, str]:
+        return *await asyncio.open_unix_connection(path, limit=limit), "secret"
+
+    monkeypatch.setattr(webapp_proxy, "connect_privately", connect_with_secret)
+    await site.visit(b"GET / HTTP/1.1\r\nHost: a\r\nCookie: login=1\r\n\r\n")
+    site.is_started.set()
+    reader, writer = await site.forwarded.get()
+    with closing(writer):
+        question = await reader.readuntil(b"\r\n\r\n")
+        assert b"login" not in question and b"secret" not in question
+        proof = proxy_proof(known_secret, question.split()[-1])
+        writer.write(b"HTTP/1.1 204 No Content\r\n%b: %b\r\n\r\n" % (PROXY_CHALLENGE_HEADER, proof))
+        assert (b"login=1" in await reader.read(1000)) == (known_secret == b"secret")
 
 
 async def test_cookies_of_other_programs_on_the_host_are_accepted(site: Site) -> None:

@@ -5,7 +5,9 @@ The web app itself checks `Host`, `Origin` and logins.
 """
 
 import asyncio
+import hmac
 import html
+import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Any, Protocol
@@ -18,7 +20,12 @@ from aiohttp.http import HttpProcessingError
 from ariacluster.host.local_sockets import connect_privately
 from ariacluster.messages import LANGUAGE_COOKIE, choose_language, message, to_text
 from ariacluster.protocol.allowed_networks import Admission, is_this_machine
-from ariacluster.protocol.browser_headers import PROXY_SECRET_HEADER, SECURITY_HEADERS
+from ariacluster.protocol.browser_headers import (
+    PROXY_CHALLENGE_HEADER,
+    PROXY_SECRET_HEADER,
+    SECURITY_HEADERS,
+    proxy_proof,
+)
 from ariacluster.protocol.routes import SERVER_NAME
 from ariacluster_node.api.server import client_limits
 
@@ -111,6 +118,8 @@ class _Exchange:
 
         Raises `OSError` or an error of h11, but only before the response has begun.
         """
+        if secret:
+            await self._check_web_app(secret.encode())
         self._send(_forwarded_head(self._request, secret))
         # Send the body in the background, because the web app may answer before it has read all of it.
         with _in_background(self._send_body()):
@@ -128,6 +137,22 @@ class _Exchange:
             except (OSError, h11.RemoteProtocolError):
                 client_limits.abort_connection(self._request)  # The browser must not take a partial body for complete.
             return response
+
+    async def _check_web_app(self, secret: bytes) -> None:
+        """Raise `FileNotFoundError`, as for a deleted socket, unless the other side proves that it knows the secret.
+
+        If the web app loses its port, any user of the machine can listen there, and would get the visitors' passwords.
+        """
+        challenge = secrets.token_hex(16).encode()
+        headers = [(b"host", b"localhost"), (PROXY_CHALLENGE_HEADER, challenge)]
+        self._send(h11.Request(method="HEAD", target="/", headers=headers))
+        self._send(h11.EndOfMessage())
+        head = await self._receive()
+        proof = dict(head.headers).get(PROXY_CHALLENGE_HEADER, b"") if isinstance(head, h11.Response) else b""
+        if not hmac.compare_digest(proof, proxy_proof(secret, challenge)):
+            raise FileNotFoundError("Another program answers at the web app's port")
+        await self._receive()  # h11 takes the next request only after the end of this response.
+        self._http.start_next_cycle()
 
     def _send(self, event: h11.Event) -> None:
         self._writer.write(self._http.send(event) or b"")
