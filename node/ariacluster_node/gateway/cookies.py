@@ -15,6 +15,7 @@ from yarl import URL
 from ariacluster.credential_detection import LOGIN_OPTIONS, ROUTE_OPTIONS
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.allowed_networks import ip_of
+from ariacluster_node.logins.remembered import Login
 
 MAX_COOKIES = 300
 """The most cookies that a download keeps, because each request looks at all of them. Browsers keep fewer than 200 for a
@@ -45,9 +46,19 @@ class Cookies:
     def __init__(self) -> None:
         self._cookies: dict[tuple[str, str, str], _Cookie] = {}
         """The cookies by name, domain and path."""
+        self._of_logins: dict[tuple[str, int], Cookies] = {}
+        """The jar of each remembered login, by its server and the time when it was saved."""
 
     def __bool__(self) -> bool:
         return bool(self._cookies)
+
+    def of_login(self, login: Login) -> "Cookies":
+        """Return the separate jar for the requests that have this remembered login.
+
+        A session cookie is as good as the login, and a common jar would send it to every port and scheme of the host. It would
+        also let a proxy plant a session of its own, which the login would then open.
+        """
+        return self._of_logins.setdefault((login.server, login.saved_at), Cookies())
 
     def store(self, url: URL, fields: Iterable[str], now: float) -> None:
         """Keep the cookies in the Set-Cookie `fields` of the response from `url` (sections 5.2 and 5.3)."""

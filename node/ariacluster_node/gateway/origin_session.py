@@ -323,7 +323,6 @@ class OriginSession:
         self._digests: dict[tuple[URL, bytes], aiohttp.DigestAuthMiddleware] = {}
         """The state of Digest authentication (RFC 7616), by the server that has asked for it and by login."""
         self._logins = network.logins if may_use_logins else None
-        self._links_by_server = {server_of(link): link for link in links} if self._logins else {}
         self._folder_link = folder_link
         self._detours: set[str] = set()
         """The addresses on the server of a remembered login to which another server has redirected."""
@@ -357,14 +356,24 @@ class OriginSession:
     def login_for(self, link: str) -> Login | None:
         """Return the remembered login that a request for this link gets, if any.
 
-        The link must be on the server of one of the download's own links, and no proxy of the download may see the request.
+        The user must have given the link, and no proxy of the download may see the request.
         """
         login = self._logins.find(link) if self._logins else None
-        if login is None or (own_link := self._links_by_server.get(login.server)) is None:
+        if login is None or (own_link := self._given_link_for(link)) is None:
             return None
         proxy = self.network.proxy_for(split(link), self.options, self.local_servers)
         is_suitable = all(login.suits(url, self._lines, self.options) for url in (link, own_link))
         return login if is_suitable and (proxy is None or proxy.of_node) else None
+
+    def _given_link_for(self, link: str) -> str | None:
+        """Return the user's link that stands for `link`: the link itself, or that of its folder. None if there is none.
+
+        A torrent or Metalink gets none even on its own server, because anybody may have written it.
+        """
+        if link in self.links:
+            return link
+        # A folder needs its whole server, because Nextcloud, S3 and Hugging Face list it at other paths.
+        return self._folder_link if server_of(link) == server_of(self._folder_link) else None
 
     async def take_turn(self, login: Login) -> None:
         """Wait until the remembered login may be sent. Raises `GatewayError` if it may not. See `RememberedLogins`."""
@@ -556,6 +565,8 @@ class OriginSession:
         if remembered and remembered.user:
             login = f"{remembered.user}:{remembered.password}".encode()
         cookies = self._own_cookies.get(link, self.cookies)
+        if remembered:
+            cookies = cookies.of_login(remembered)
         try:
             start, rest = _cut(url)
             server = self._server_at(start, self._referer(link, url))
@@ -656,9 +667,6 @@ class OriginSession:
         received = cookies.pairs_for(url, self.clock.now() / 1000) if cookies else []
         if remembered:
             headers.update(_parse_lines(remembered.headers))
-        elif self.sent_login:
-            # The server may have renewed a remembered cookie, and cookies also go to its other ports.
-            received = [pair for pair in received if pair.partition("=")[0] not in self.sent_login.cookie_names]
         if received:
             names = {pair.partition("=")[0] for pair in received}
             entered = (pair.strip() for value in headers.popall("Cookie", []) for pair in value.split(";"))

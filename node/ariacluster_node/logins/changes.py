@@ -81,9 +81,9 @@ def _lacks_login_of(task: Task, servers: set[str]) -> bool:
     spec = task.spec
     # A download with a wrong login of its own must not send that again.
     has_password_in_link = any(":" in (split(url).login or "") for url in spec.urls)
-    has_listed_secrets = any(part and part.has_secrets for part in (task.listing, spec.document))
+    has_listed_secrets = task.listing is not None and task.listing.has_secrets
     if not needs_login(task) or has_own_login(spec.headers, spec.options) or has_password_in_link or has_listed_secrets:
         return False
-    # The state doesn't know the servers of a named list or an uploaded Metalink, so those are retried for any server.
+    # The state doesn't know the servers of a named list, so that is retried for any server.
     own_servers = set(filter(None, map(server_of, spec.urls)))
     return not own_servers or not own_servers.isdisjoint(servers)

@@ -54,12 +54,6 @@ class Login(ServerLogin, frozen=True, kw_only=True):
         """The aria2 options that log in to an FTP or SFTP server."""
         return {"ftp-user": self.user, "ftp-passwd": self.password}
 
-    @property
-    def cookie_names(self) -> set[str]:
-        """The names of the cookies in `headers`."""
-        values = (line.partition(":")[2] for line in self.headers if has_cookie([line]))
-        return {pair.partition("=")[0].strip() for value in values for pair in value.split(";")}
-
     def suits(self, link: str, headers: Sequence[str], options: Mapping[str, str]) -> bool:
         """Return whether a request may get this login, because it brings no login of its own, and no key to trust."""
         names_other_user = decoded(split(link).login or "") not in ("", self.user)

@@ -90,9 +90,15 @@ def needs_review(task: Task, members: Container[str]) -> bool:
 
 
 def may_use_logins(task: Task, members: Container[str], *, is_locked: bool) -> bool:
-    """Return whether the task gets remembered logins. The hub mirror's groups don't, because it may serve strangers."""
+    """Return whether the task gets remembered logins.
+
+    The hub mirror's groups don't, because it may serve strangers. An uploaded torrent or Metalink doesn't, because its author
+    has chosen its links, and not the user.
+    """
+    if task.is_for_hub_mirror or task.spec.document:
+        return False
     is_from_members = all(node in members for node in owner_nodes(task))
-    return is_locked and is_from_members and not (is_unowned(task, members) or task.is_for_hub_mirror)
+    return is_locked and is_from_members and not is_unowned(task, members)
 
 
 def may_be_forged(group: Task, members: Container[str], *, is_locked: bool) -> bool:

@@ -18,6 +18,7 @@ from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.servers import ftp, sftp
 from tests.support.servers.scripted import Request, Response, file, redirect, scripted
+from tests.support.servers.torrent import make_torrent
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
@@ -172,3 +173,54 @@ async def test_checksum_opens_a_removed_file_only_if_it_needed_no_login(cluster:
         guess = await add(node, f"{empty.url}/guess{needs_login}", checksum=checksum)
         [ended] = await cluster.finished([guess["id"]])
     assert ended["status"] == ("failed" if needs_login else "completed")
+
+
+@pytest.mark.slow
+async def test_proxy_of_a_mirror_gets_no_session(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    async with (
+        scripted(lambda _: redirect(f"ftp://{server.address}/x", cookie="sid=secret")) as server,
+        scripted(lambda _: Response(404)) as proxy,
+    ):
+        await remember(node, server.url, {"user": "ada", "password": "right"})
+        links = [f"{server.url}/x", f"ftp://{server.address}/x"]
+        task = await ask(node, "POST", "/tasks", {"urls": links, "options": {"ftp-proxy": proxy.url}})
+        await cluster.finished([task["id"]])
+    assert "Authorization" in server.requests[0].headers
+    assert proxy.requests and not any(request.cookies for request in proxy.requests)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["upload", "rpc", "link", "redirect"])
+@pytest.mark.parametrize("kind", ["torrent", "metalink"])
+async def test_links_in_a_document_get_no_login(cluster: Cluster, tmp_path: Path, kind: str, way: str) -> None:
+    node, content = cluster.nodes[0], tmp_path / f"{kind}-{way}"
+    content.write_bytes(secrets.token_bytes(100))
+
+    def site(request: Request) -> Response:
+        if request.path == "/redirect":
+            return redirect(f"/link.{kind}")
+        return file(request, document) if request.path == f"/link.{kind}" else Response(401)
+
+    async with scripted(site) as server:
+        await remember(node, server.url, {"user": "ada", "password": "right"})
+        target = f"{server.url}/admin/delete"
+        entry = f'<file name="{content.name}"><url>{target}</url></file>'
+        document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{entry}</metalink>'.encode()
+        if kind == "torrent":
+            document = make_torrent(content, target).data
+        encoded = base64.b64encode(document).decode()
+        if way == "upload":
+            await ask(node, "POST", "/tasks", {kind: encoded})
+        elif way == "rpc":
+            call = {"jsonrpc": "2.0", "id": 1, "method": f"aria2.add{kind.title()}"}
+            await node.post("/jsonrpc", call | {"params": [f"token:{node.token}", encoded]})
+        else:
+            await add(node, f"{server.url}/link.{kind}" if way == "link" else f"{server.url}/redirect")
+        await until(
+            lambda: any(request.path == "/admin/delete" for request in server.requests), "the link is requested"
+        )
+        for task in (await node.get("/tasks"))[1]:
+            await ask(node, "DELETE", f"/tasks/{task['id']}")
+    for request in server.requests:
+        assert ("Authorization" in request.headers) == (request.path != "/admin/delete")

@@ -15,7 +15,7 @@ from ariacluster.domain.errors import Forbidden, InvalidInput
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.settings import ClusterSettings, RememberedLogin
 from ariacluster.domain.task import FailureKind, Provenance, Task, TaskState
-from ariacluster.domain.task_spec import GroupSpec, SyncSchedule, TaskSpec, spec_hash
+from ariacluster.domain.task_spec import Document, GroupSpec, SyncSchedule, TaskSpec, spec_hash
 from ariacluster.protocol.requests import ServerLogin, SettingsPatch
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
@@ -251,6 +251,25 @@ async def test_renewed_cookie_stays_on_its_port(home: Home) -> None:
     assert [request.cookies for request in home.other.requests] == [set()]
 
 
+async def test_session_is_sent_exactly_when_its_login_is(home: Home) -> None:
+    server, other = home.server.url, home.other.url
+    home.server.script = lambda _: Response(200, {"Set-Cookie": "sid=1"})
+    home.other.script = lambda _: redirect(f"{server}/detour", cookie="planted=1")
+    session = home.session(first := f"{server}/a", mirror := f"{other}/a")
+    for link in (first, mirror, first):
+        await home.cause(link, session)
+    assert home.other.requests[0].cookies == set()
+    with_login = [request.cookies for request in home.server.requests if "Authorization" in request.headers]
+    assert with_login == [set(), {"sid=1"}]
+    assert home.server.requests[1].cookies == {"planted=1"}
+
+
+async def test_only_a_folder_opens_other_links_of_its_server(home: Home) -> None:
+    given, other = f"{home.server.url}/given", f"{home.server.url}/other"
+    assert await home.cause(other, home.session(given)) is Cause.LOGIN_NEEDED
+    assert await home.cause(other, home.session(given, group=GroupSpec())) is None
+
+
 async def test_refusal_of_an_old_login_spares_its_successor(home: Home) -> None:
     old = home.node.replica.state.settings.logins[home.server.url]
     await home.change({home.server.url: ADA})
@@ -274,6 +293,7 @@ async def test_forgotten_login_is_not_sent_by_a_running_download_and_stays_a_sec
         ({"provenance": Provenance(is_anonymous=True, is_reviewed=True)}, False),
         ({"provenance": Provenance(owner_nodes=("removed",))}, False),
         ({"provenance": Provenance(plain_link_node="removed")}, False),
+        ({"spec": TaskSpec(urls=(), document=Document(kind="torrent", digest="d", name="a", size=1))}, False),
         ({"spec": TaskSpec(urls=("http://hub/model",), group=GroupSpec(is_for_hub_mirror=True))}, False),
     ],
 )
