@@ -18,7 +18,7 @@ import platformdirs
 
 from ariacluster.domain.aria2_options import PROXY, is_proxy
 from ariacluster.domain.errors import ConfigError, InvalidInput
-from ariacluster.domain.member import DEFAULT_FORGET_AFTER_S, DEFAULT_NODE_TIMEOUT_S, DEFAULT_SLOTS
+from ariacluster.domain.member import DEFAULT_FORGET_AFTER_S, DEFAULT_NODE_TIMEOUT_S, DEFAULT_SLOTS, is_name
 from ariacluster.domain.settings import MAX_FORGET_AFTER_S, MAX_SLOTS
 from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
@@ -32,6 +32,9 @@ Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
 
 ENVIRONMENT = "ARIACLUSTER_"
 """The prefix of the environment variables that hold settings."""
+
+NAME_ADVICE = "Use 1 to 63 letters, digits, dots, dashes or underscores, and no dash at the start."
+
 TYPE_NAMES = {
     "int": "a whole number",
     "float": "a number",
@@ -409,8 +412,8 @@ def _find_error(settings: Settings, file: Path) -> _Mistake | None:
         return _Mistake(
             "peer_port", "The API needs another port than the one between the nodes. Change port or peer_port."
         )
-    if not re.fullmatch(r"[\w.-]{1,63}", settings.cluster):
-        return _Mistake("cluster", "Use 1 to 63 letters, digits, dots, dashes or underscores.")
+    if not is_name(settings.cluster):
+        return _Mistake("cluster", NAME_ADVICE)
     if reason := _unsafe_download_folder(settings, file):
         return _Mistake("dir", reason)
     if settings.hf_cache not in ("", "on", "off") and not os.path.isabs(os.path.expanduser(settings.hf_cache)):
@@ -421,8 +424,8 @@ def _find_error(settings: Settings, file: Path) -> _Mistake | None:
         )
     if settings.only_joins and not (settings.join or settings.mdns):
         return _Mistake("join_secret", "Add a password to create a locked cluster, or --join to find one.")
-    if len(settings.name) > 63 or not settings.name.isprintable():
-        return _Mistake("name", "Use at most 63 printable characters.")
+    if settings.name and not is_name(settings.name):
+        return _Mistake("name", NAME_ADVICE)
     if settings.proxy and not is_proxy(settings.proxy):
         return _Mistake("proxy", f"Use {to_text(PROXY.expected)}.")
     for key in ("tls_cert", "tls_key", "tls_port"):

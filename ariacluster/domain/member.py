@@ -12,6 +12,25 @@ UNKNOWN_FREE = 2**52
 
 _ADDRESS = re.compile(r"(?:([0-9.]{7,15})|\[([0-9A-Fa-f:.]{2,45}(?:%[A-Za-z0-9_.-]{1,15})?)\]):([0-9]{1,5})")
 
+_BLANK_LETTERS = "\u115f\u1160\u3164\uffa0"
+"""The Hangul fillers, which count as letters but look like a space."""
+
+NAME_PATTERN = rf"\A(?!-)(?:(?![{_BLANK_LETTERS}])[\w.-]){{1,63}}\Z"
+"""Matches the name of a node or cluster. It is one word, so that a stranger's name can't pass for a part of our advice."""
+
+WORD_PATTERN = r"\A[0-9A-Za-z_.:%+-]{0,64}\Z"
+"""Matches the other texts that a node says about itself, such as an id, a version or an IP address."""
+
+
+def is_name(text: str) -> bool:
+    """Return whether a node or cluster may have this name."""
+    return re.match(NAME_PATTERN, text) is not None
+
+
+def is_word(text: str) -> bool:
+    """Return whether the text matches `WORD_PATTERN`."""
+    return re.match(WORD_PATTERN, text) is not None
+
 
 def host_port(address: str, port: int) -> str:
     """Return `host:port`, with IPv6 addresses in brackets."""
@@ -141,6 +160,13 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
             return self.own_tags
         merged = self.own_tags | self.limits.tags
         return {key: value for key, value in merged.items() if value is not None}
+
+    @property
+    def has_valid_texts(self) -> bool:
+        """Whether the id, names, version and addresses are single words, so that messages can quote them."""
+        names = self.name, *self.aliases
+        words = self.id, self.version, self.address, *self.addresses
+        return all(map(is_name, names)) and all(map(is_word, words))
 
     @property
     def is_drained_at_start(self) -> bool:

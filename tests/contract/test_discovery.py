@@ -59,7 +59,7 @@ async def test_node_does_not_discover_itself(make: Make) -> None:
 
 
 async def test_nodes_discover_each_other_in_any_start_order(make: Make) -> None:
-    nodes = [node(8000 + n, name) for n, name in enumerate(("früh", "spät", "später 🦀", "n"))]
+    nodes = [node(8000 + n, name) for n, name in enumerate(("früh", "spät", "später-蟹", "n"))]
     discoveries = [make() for _ in nodes]
     for own, discovery in zip(nodes, discoveries, strict=True):
         await discovery.start(own)

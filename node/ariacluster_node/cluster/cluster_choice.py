@@ -120,7 +120,8 @@ def join_advice(own: NodeInfo, other: NodeInfo) -> str:
     moving, staying = (own, other) if moves_into(own, other) else (other, own)
     if staying.standalone:
         return message("join.no_majority", node=staying.node_name)
-    if staying.cluster_id not in moving.unreachable:
+    # Anybody can announce a cluster and its ports, so a locked cluster leaves advice about firewalls to `ariacluster join`.
+    if own.locked or staying.cluster_id not in moving.unreachable:
         return _advise_move(moving, staying)
     if may_move_instead(staying, moving) and moving.cluster_id not in staying.unreachable:
         advice = _advise_move(staying, moving)

@@ -359,7 +359,8 @@ class LocalNode:
                 firewall=member.firewall,
             )
             for member in self._replica.state.members.values()
-            if member.id != self.member.id
+            # One invalid description would make the other node refuse the whole list.
+            if member.id != self.member.id and member.has_valid_texts
         ]
         return [self.announcement(), *known, *members]
 

@@ -45,6 +45,7 @@ from ariacluster_node.cluster.peer_messages import (
     decode_inventory,
     decode_overview,
     encode,
+    is_quotable,
 )
 from ariacluster_node.links.call_backs import CallBacks
 from ariacluster_node.links.connector import MemberConnector, WrongCertificate, certificate_of
@@ -707,7 +708,11 @@ class HttpPeerClient(PeerClient):
                 timeout=timeout,
             ) as response:
                 if response.status != 200:
-                    raise error_of_peer(response.status, await _read(response, MAX_ERROR_BYTES))
+                    refusal = error_of_peer(response.status, await _read(response, MAX_ERROR_BYTES))
+                    # Only mutual TLS proves that a member has answered.
+                    if security != "mutual" and not is_quotable(refusal.message):
+                        raise type(refusal)("peer.refused", address=response.url.host, status=response.status)
+                    raise refusal
                 assert isinstance(response, _Response)
                 return _Reply(await _read(response, max_bytes + 1), response.headers, response.source)
         except _NETWORK_ERRORS as error:

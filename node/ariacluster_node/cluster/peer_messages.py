@@ -8,6 +8,8 @@ from typing import TypeVar
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.member import is_name, is_word
+from ariacluster.messages import parse
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.storage.interface import Inventory
 
@@ -80,6 +82,14 @@ def decode_overview(data: bytes) -> Overview:
 def decode_inventory(data: bytes) -> Inventory:
     """Decode the list of files for a transfer. Raises `InvalidInput` if the data is malformed."""
     return _decode(_inventory_decoder, data)
+
+
+def is_quotable(text: str) -> bool:
+    """Return whether a stranger's error may be shown: it is one of our own sentences, filled in with single words."""
+    if (parsed := parse(text)) is None:
+        return False
+    _, values = parsed
+    return all(is_name(str(value)) or is_word(str(value)) for value in values.values())
 
 
 def _decode(decoder: "msgspec.msgpack.Decoder[Message]", data: bytes) -> Message:

@@ -21,7 +21,7 @@ from ariacluster.client.address import bearer_header
 from ariacluster.connection_errors import describe_failure
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Unauthorized, Unavailable
-from ariacluster.domain.member import is_address
+from ariacluster.domain.member import is_address, is_name, is_word
 from ariacluster.messages import to_text
 from ariacluster.protocol import routes
 from ariacluster.protocol.cluster_resources import NamedId, RouteResource
@@ -38,6 +38,8 @@ TIMEOUT_S = 2.0
 
 REFUSED = "refuses the connection"
 """The error text for a machine that answers, but has nothing listening on the port."""
+
+NOT_A_NODE = "is not an Aria Cluster node, or runs an incompatible version"
 
 _MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 
@@ -115,6 +117,9 @@ class NodeApi:
             access = _decode(body, AccessResource)
             cluster = ClusterFields(id=access.cluster_id)
             status = StatusFields(node=access.node, cluster=cluster, version=access.version, locked_out=True)
+        # Anybody can announce an address and answer there, and the findings quote these two.
+        if not (is_name(status.node.name) and is_word(status.version)):
+            raise Unavailable(NOT_A_NODE)
         clock_offset = measure_clock_offset(date, before, time.time())
         return NodeResponse(status=status, clock_offset=clock_offset)
 
@@ -149,7 +154,7 @@ def _decode(body: bytes, type: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=type)
     except (msgspec.MsgspecError, ValueError):
-        raise Unavailable("is not an Aria Cluster node, or runs an incompatible version") from None
+        raise Unavailable(NOT_A_NODE) from None
 
 
 async def check_connection(address: str) -> str:

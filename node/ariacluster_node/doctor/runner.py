@@ -90,6 +90,12 @@ class _OwnNode(NamedTuple):
     def id(self) -> str:
         return self.running_id or self.data.node_id
 
+    def may_advise_about(self, node_id: str) -> bool:
+        """Return whether an announced node gets advice about firewalls. In a locked cluster, only members do."""
+        if (membership := self.data.membership) and membership.access.lock:
+            return node_id in membership.access.certificates
+        return not (self.response and self.response.status.locked_out)
+
 
 class Doctor:
     """Run all checks once, with the settings that these flags and this settings file give."""
@@ -158,7 +164,8 @@ class Doctor:
     async def _check_nodes(self, api: NodeApi, own: _OwnNode, result: MulticastResult) -> list[Finding]:
         """Show the links of the running node to its members, and probe the other nodes that are known."""
         announced = multicast.other_nodes(result.announcements, own.id)
-        discovered = [node for node in announced if node.cluster_name == self.settings.cluster]
+        named = [node for node in announced if node.cluster_name == self.settings.cluster]
+        discovered = [node for node in named if own.may_advise_about(node.node_id)]
         if own.response and (cluster_id := own.response.status.cluster.id):
             members = await self._inspect(other_nodes.CHECK, api.members(own.api_address), [])
             outsiders = [node for node in discovered if node.cluster_id != cluster_id]

@@ -6,14 +6,18 @@ from typing import Annotated
 
 import msgspec
 
-from ariacluster.domain.member import Member, host_port
+from ariacluster.domain.member import NAME_PATTERN, WORD_PATTERN, Member, host_port
 from ariacluster_node.peers.access import Access
 
 _CLUSTER_ID = re.compile(r"[0-9A-Za-z_-]{1,64}")
 """Matches a valid cluster id. The ids become part of folder and file names on the nodes, so they must be safe for that."""
 
 ShortText = Annotated[str, msgspec.Meta(max_length=255)]
-"""A text of limited length. Anybody can send announcements, and nodes keep them and pass them on."""
+"""A text of limited length from another member."""
+
+# Anybody can send an announcement, and nodes keep it, pass it on and quote it to users. So decoding checks each text.
+Name = Annotated[str, msgspec.Meta(pattern=NAME_PATTERN)]
+Word = Annotated[str, msgspec.Meta(pattern=WORD_PATTERN)]
 
 MAX_UNREACHABLE = 8
 """The most clusters that a node announces as unreachable. Their ids must fit into one value of a TXT record."""
@@ -22,28 +26,28 @@ MAX_UNREACHABLE = 8
 class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """A node's announcement of itself and its cluster, as it is sent over mDNS."""
 
-    node_id: ShortText
-    node_name: ShortText
-    cluster_name: ShortText
-    cluster_id: ShortText = ""
+    node_id: Word
+    node_name: Name
+    cluster_name: Name
+    cluster_id: Word = ""
     """The id of the node's cluster; empty while it has none."""
-    address: ShortText
+    address: Word
     port: int
     """The port of the node's API at `address`."""
     raft_port: int = 0
     """The node's Raft port; 0 if unknown."""
-    version: ShortText = ""
+    version: Word = ""
     members: int = 0
     """The number of members of the node's cluster."""
     created_at: int = 0
     """When the node's cluster was created, in ms since the epoch; 0 if unknown."""
     single_node: bool = False
     """Whether the node's cluster joins another cluster without being asked; see `cluster_choice.joins_by_itself`."""
-    recovered_from: ShortText = ""
+    recovered_from: Word = ""
     """The id of the cluster from which the node's cluster was recovered, if any."""
     invited: bool = False
     """Whether the node has no cluster and creates none, because it was told which cluster to join."""
-    run_id: ShortText = ""
+    run_id: Word = ""
     """A value that distinguishes two runs of the same node. It is not announced over mDNS."""
     temporary: bool = False
     """Whether the node runs only for one command, such as the quick start."""
@@ -53,9 +57,9 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Whether the node has had no leader for a few seconds, and so admits no other nodes."""
     downloads_log2: int = 0
     """The `cluster_choice.amount_of_use` of an open cluster. Unlike a count, it rarely has to be announced again."""
-    unreachable: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_UNREACHABLE)] = ()
+    unreachable: Annotated[tuple[Word, ...], msgspec.Meta(max_length=MAX_UNREACHABLE)] = ()
     """The ids of the clusters that the node should join, but can't connect to. They may be able to join it instead."""
-    firewall: ShortText = "linux"
+    firewall: Word = "linux"
     """The node's `Member.firewall`."""
 
     @property

@@ -2,6 +2,7 @@
 
 import asyncio
 import ipaddress
+import re
 import socket
 import threading
 from collections.abc import Iterator, Sequence
@@ -11,7 +12,7 @@ from typing import Protocol
 import msgspec
 import psutil
 
-from ariacluster.domain.member import MachineKind
+from ariacluster.domain.member import MachineKind, is_name
 from ariacluster.host import clocks
 from ariacluster.host.networks import adapters, scope_of
 from ariacluster_node.system.disk_space import disk_space
@@ -123,7 +124,8 @@ def _interface_addresses(families: Sequence[int]) -> Iterator[tuple[int, int, st
 
 def host_name() -> str:
     """The machine's name without its domain; the default name of its node."""
-    return socket.gethostname().split(".")[0] or "node"
+    name = "-".join(re.findall(r"[\w-]+", socket.gethostname().split(".")[0]))
+    return name if is_name(name) else "node"
 
 
 def detect_kind(*, has_battery: bool) -> MachineKind:

@@ -57,6 +57,13 @@ def test_claim_of_a_firewall_does_not_move_a_node_with_something_to_lose(own: No
     assert not cluster_to_join_instead(own, [BLOCKED])
 
 
+@pytest.mark.parametrize("is_other_locked", [False, True])
+def test_locked_cluster_gives_no_firewall_advice_about_strangers(is_other_locked: bool) -> None:
+    own = replace(OLDER, locked=True, unreachable=(BLOCKED.cluster_id,))
+    advice = to_text(join_advice(own, replace(BLOCKED, locked=is_other_locked)))
+    assert "ariacluster cluster invite" in advice and "sudo" not in advice
+
+
 def test_advice_for_two_firewalls_names_machines_and_ports() -> None:
     older = replace(OLDER, unreachable=(GROWN,))
     advice = to_text(join_advice(older, BLOCKED))

@@ -7,7 +7,7 @@ import structlog
 from zeroconf.asyncio import AsyncServiceInfo
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.member import host_port
+from ariacluster.domain.member import host_port, is_name, is_word
 from ariacluster_node.cluster.mdns.address_choice import Interface, reachable
 from ariacluster_node.peers.node_info import MAX_UNREACHABLE, NodeInfo
 
@@ -32,8 +32,6 @@ _MAX_DUPLICATES = 16
 
 _NODE_ID = re.compile(r"[0-9a-f]{16}")
 _CLUSTER_ID = re.compile(r"[0-9a-f]{16}")
-_TOKEN = re.compile(r"[0-9A-Za-z._+-]{0,64}")
-"""Matches a cluster id or a version in a TXT record."""
 _NUMBER = re.compile(r"[1-9][0-9]{0,14}")
 """Matches a number in a TXT record: a port, a count, or a time in ms, which has 13 digits until the year 2286."""
 
@@ -120,7 +118,8 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
         return None
     if not node_name or not cluster_name or cluster_id is None or version is None:
         return None
-    if not _TOKEN.fullmatch(cluster_id) or not _TOKEN.fullmatch(version):
+    firewall = _text(txt, b"firewall") or "linux"
+    if not all(map(is_name, (node_name, cluster_name))) or not all(map(is_word, (cluster_id, version, firewall))):
         return None
     if not port or not 0 < port < 65536 or _text(txt, b"port") != str(port):
         return None
@@ -137,7 +136,7 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
     downloads_log2 = _number(txt, b"size", 64)
     if locked is None or standalone is None or temporary is None or downloads_log2 is None:
         return None
-    if recovered_from is None or not _TOKEN.fullmatch(recovered_from):
+    if recovered_from is None or not is_word(recovered_from):
         return None
     return NodeInfo(
         node_id=node_id,
@@ -158,7 +157,7 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
         standalone=standalone == 1,
         downloads_log2=downloads_log2,
         unreachable=tuple(_CLUSTER_ID.findall(_text(txt, b"unreachable") or "")[:MAX_UNREACHABLE]),
-        firewall=_text(txt, b"firewall") or "linux",
+        firewall=firewall,
     )
 
 

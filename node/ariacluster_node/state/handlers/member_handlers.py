@@ -32,6 +32,8 @@ LOCKED = Refusal("forbidden", "join.locked")
 
 def check_admission(state: ClusterState, command: Admit, at: int) -> Outcome:
     """Return the refusal that this `Admit` command would get at the time `at`; None if it would be accepted."""
+    if not all(member.has_valid_texts for member in (command.member, *command.companions)):
+        return Refusal("conflict", "join.invalid_texts")
     if command.invitation:
         if (invitation := state.invitations.get(command.invitation)) is None:
             return Refusal("forbidden", "join.wrong_code")

@@ -13,7 +13,7 @@ ID = "00000000000000aa"
 ENTRY = entry_name(ID)
 MINE = NodeInfo(
     node_id=ID,
-    node_name="Büro 🖥",
+    node_name="Büro-書斎",
     cluster_name="Zuhause",
     cluster_id="c0ffee",
     address="10.0.0.1",
@@ -45,7 +45,7 @@ def test_unreachable_clusters_are_announced_unless_their_ids_are_made_up() -> No
 def test_node_without_a_cluster_round_trip() -> None:
     fresh = NodeInfo(
         node_id=ID,
-        node_name="Büro 🖥",
+        node_name="Büro-書斎",
         cluster_name="Zuhause",
         address="10.0.0.1",
         port=8000,
@@ -140,8 +140,8 @@ def test_parser_never_raises(txt: dict[bytes, bytes | None], port: int | None) -
 
 
 def test_long_node_name_is_cut_between_characters() -> None:
-    txt = to_txt(NodeInfo(node_id=ID, node_name="é" * 150, cluster_name="c", address="10.0.0.1", port=1))
-    assert txt["name"].decode() == "é" * 100
+    txt = to_txt(NodeInfo(node_id=ID, node_name="a" + "𠀀" * 62, cluster_name="c", address="10.0.0.1", port=1))
+    assert txt["name"].decode() == "a" + "𠀀" * 49
 
 
 UNTELLABLE: list[dict[str, object]] = [
