@@ -414,6 +414,11 @@ async def _watch(invocation: Invocation, client: NodeClient, watch: Watch, docum
         if TEMPORARY_NODE not in os.environ:
             output.say(f"Downloads continue while their nodes are running. To follow them again: {again}")
         raise
+    if watch.is_stuck:
+        first = watch.unfinished[0]
+        output.say(f"{plain(first.name)} is not downloaded. {plain(first.reason)}")
+        if TEMPORARY_NODE not in os.environ:
+            output.say(f"The nodes keep trying. To stop that: ariacluster rm {first.id}")
     for task in watch.tasks.values():
         if task.id not in watch.gone and (missed := sorted(watch.missed_nodes(task))):
             copy = f"ariacluster copy {task.id} --to {quote(missed[0])}"

@@ -11,9 +11,9 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from ariacluster.client.client import NodeClient, node_urls
-from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.causes import Cause, cause_of, waits_after_suspect_answer
 from ariacluster.domain.errors import AriaClusterError, Unauthorized
-from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
+from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState, Trouble
 from ariacluster.messages import to_text
 from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import TaskFilter
@@ -145,9 +145,21 @@ class Watch:
         return [task for task in self.tasks.values() if task.id not in self.gone and not self.is_done(task)]
 
     @property
+    def is_stuck(self) -> bool:
+        """Whether all unfinished tasks wait for servers that have never worked and may be misconfigured. That may take days."""
+        unfinished = self.unfinished
+        # A task that hasn't been tried yet shows the error of another link to its server, and may itself work.
+        was_tried = any(task.failures for task in unfinished)
+        return was_tried and all(
+            task.attention == Trouble.NO_SERVER and waits_after_suspect_answer(task.reason_code) for task in unfinished
+        )
+
+    @property
     def failed(self) -> bool:
-        """Whether any task failed, was canceled or was removed, or can't get its copies or reach its target."""
-        return bool(self.gone) or any(_has_failed(task) or self.missed_nodes(task) for task in self.tasks.values())
+        """Whether any task failed, is stuck, was canceled or was removed, or can't get its copies or reach its target."""
+        if self.gone or self.is_stuck:
+            return True
+        return any(_has_failed(task) or self.missed_nodes(task) for task in self.tasks.values())
 
     def missed_nodes(self, task: TaskResource) -> set[str]:
         """Return the names of the nodes to which the user wanted a completed task delivered, if none of them has its files."""
@@ -269,7 +281,7 @@ class Watch:
 
 
 async def follow(client: NodeClient, watch: Watch, view: View) -> None:
-    """Update `view` until all tasks are finished.
+    """Update `view` until all tasks are finished or stuck.
 
     If the node fails, continue on another one. Raises the last error if the node never answered or none is reachable
     for `MAX_OUTAGE_S`, and 4xx errors at once.
@@ -302,7 +314,7 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
                     view.changed(task)
                 for task in removed:
                     view.gone(task)
-                if not watch.unfinished:
+                if not watch.unfinished or watch.is_stuck:
                     return
             finally:
                 refresh.cancel()

@@ -59,6 +59,8 @@ class Cause(Enum):
     """The link of a file leads to a folder."""
     UNKNOWN_HOST = auto()
     """A server's name was not found."""
+    SUSPECT_ANSWER = auto()
+    """Either the server is misconfigured, or the node's network or clock misleads the node. Only time can tell which."""
     TIMED_OUT = auto()
     CONNECTION_CLOSED = auto()
     MALFORMED_RESPONSE = auto()
@@ -133,6 +135,8 @@ class Cause(Enum):
     """A change of the lock is saved, but not all nodes have confirmed it."""
 
 
+_SUSPECT_WAIT = "waiting.suspect_answer"
+
 CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NO_ROOM: ("storage.no_room", "storage.no_room_beside_older"),
     Cause.DISK_FULL: ("health.disk", "health.folder_full", "cluster.min_free", "cluster.min_free_own_disk"),
@@ -168,6 +172,13 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NOT_FOUND: ("failure.not_found",),
     Cause.FOLDER_LINK: ("failure.folder_link",),
     Cause.UNKNOWN_HOST: ("failure.lookup", "failure.server_name"),
+    Cause.SUSPECT_ANSWER: (
+        "failure.certificate",
+        "failure.certificate_date",
+        "failure.tls",
+        "failure.portal",
+        "failure.blocked_name",
+    ),
     Cause.TIMED_OUT: ("detail.timeout",),
     Cause.CONNECTION_CLOSED: ("detail.closed",),
     Cause.MALFORMED_RESPONSE: ("detail.malformed",),
@@ -182,7 +193,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NOT_IN_REPOSITORY: ("failure.hub_path",),
     Cause.TOKEN_NOT_FOR_HUB_MIRROR: ("group.token_for_hub_mirror",),
     Cause.NODE_CHOSEN: ("placement.chosen", "placement.moved", "placement.by_user", "released.completed"),
-    Cause.SERVER_UNREACHABLE: ("waiting.unknown_host", "waiting.no_connection"),
+    Cause.SERVER_UNREACHABLE: ("waiting.unknown_host", "waiting.no_connection", _SUSPECT_WAIT),
     Cause.BACKING_OFF: ("waiting.retry", "waiting.throttled", "waiting.cause", "cluster.more_throttled"),
     Cause.NEEDS_REVIEW: ("auth.paused_for_review",),
     Cause.COPYING: ("copy.to", "copy.delivering", "copy.verifying"),
@@ -235,6 +246,11 @@ def causes_in(message: str) -> set[Cause]:
 def quoted_cause(value: object) -> Cause | None:
     """Return the cause of a message that is one of the values of another, in the API's form."""
     return cause_of(str(value.get("code"))) if isinstance(value, dict) else None
+
+
+def waits_after_suspect_answer(message: str) -> bool:
+    """Return whether a task's reason or its bare code says that the task waits because of a `Cause.SUSPECT_ANSWER`."""
+    return _code_of(message) == _SUSPECT_WAIT
 
 
 def blames_older_files(message: str) -> bool:

@@ -24,7 +24,7 @@ from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.gateway import connections as network_module
 from ariacluster_node.gateway import server as server_module
 from ariacluster_node.gateway.connections import OriginNetwork
-from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
+from ariacluster_node.state.retry import INTERCEPTED, LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 from tests.support import ports
 from tests.support.aria2_programs import NEXT, PACKAGED, program
 from tests.support.servers import ftp, serving
@@ -127,17 +127,17 @@ def got_secrets(origin: Origin) -> bool:
     return any("X-Token" in seen or "Authorization" in seen for requests in origin.seen.values() for seen in requests)
 
 
-@pytest.mark.parametrize("host", [LOCAL, "rebound.test"])
-async def test_local_server_is_refused(bench: Bench, host: str) -> None:
+@pytest.mark.parametrize(("host", "code"), [(LOCAL, LOCAL_SERVER), ("rebound.test", INTERCEPTED)])
+async def test_local_server_is_refused(bench: Bench, host: str, code: int) -> None:
     download = await bench.download(f"http://{host}:{bench.private_port}/key")
-    assert (download.status, download.error_code, bench.requests) == ("error", LOCAL_SERVER, [])
+    assert (download.status, download.error_code, bench.requests) == ("error", code, [])
 
 
-@pytest.mark.parametrize("host", [LOCAL, "rebound.test"])
-async def test_redirect_to_local_server_is_refused(bench: Bench, host: str) -> None:
+@pytest.mark.parametrize(("host", "code"), [(LOCAL, LOCAL_SERVER), ("rebound.test", INTERCEPTED)])
+async def test_redirect_to_local_server_is_refused(bench: Bench, host: str, code: int) -> None:
     bench.origin.expire("/moved", to=f"http://{host}:{bench.private_port}/key")
     download = await bench.download(bench.origin.url("/moved"))
-    assert (download.status, download.error_code, bench.requests) == ("error", LOCAL_SERVER, [])
+    assert (download.status, download.error_code, bench.requests) == ("error", code, [])
 
 
 async def test_mirror_of_a_metalink_on_local_server_is_refused(bench: Bench) -> None:
@@ -146,10 +146,13 @@ async def test_mirror_of_a_metalink_on_local_server_is_refused(bench: Bench) -> 
     assert (download.status, download.error_code, bench.requests) == ("error", LOCAL_SERVER, [])
 
 
-@pytest.mark.parametrize("proxy", ["http://{0}:{1}", "{0}:{1}", "http://rebound.test:{1}"])
-async def test_local_proxy_is_refused(bench: Bench, proxy: str) -> None:
+@pytest.mark.parametrize(
+    ("proxy", "code"),
+    [("http://{0}:{1}", LOCAL_SERVER), ("{0}:{1}", LOCAL_SERVER), ("http://rebound.test:{1}", INTERCEPTED)],
+)
+async def test_local_proxy_is_refused(bench: Bench, proxy: str, code: int) -> None:
     download = await bench.download("http://cdn.test/", http_proxy=proxy.format(LOCAL, bench.private_port))
-    assert (download.error_code, bench.requests) == (LOCAL_SERVER, [])
+    assert (download.error_code, bench.requests) == (code, [])
 
 
 async def test_proxy_options_open_no_way_around_the_gateway(bench: Bench) -> None:

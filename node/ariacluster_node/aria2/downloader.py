@@ -117,7 +117,6 @@ class _Running:
     fetched: FetchedDocument | None = None
     is_dry: bool = False
     """Whether the job is complete without any file, as in a dry run."""
-    obstacle: Obstacle | None = None
     last_detail: Detail | None = None
     login_check: asyncio.Task[str] | None = None
     """The question why an SFTP server has refused the login; see `explain_refused_login`."""
@@ -593,7 +592,7 @@ class Aria2Downloader(Downloader):
                 validator=file.validator,
                 page=file.page,
                 is_index=file.is_index,
-                obstacle=running.obstacle,
+                obstacle=file.obstacle,
             )
         has_no_answer = download.status == "error" and download.error_code in _NO_ANSWER
         if not running.files and (error := gateway.change or (gateway.error if has_no_answer else None)):
@@ -666,7 +665,7 @@ class Aria2Downloader(Downloader):
             files = verdict
             if files and running.plain_file and (file := running.gateway.files[0]).html_link:
                 path = running.job.folder / files[0].path
-                running.obstacle, file.page = await asyncio.to_thread(_inspect_page, file, path)
+                file.obstacle, file.page = await asyncio.to_thread(_inspect_page, file, path)
             running.files = tuple(file._replace(content_id=running.content_id) for file in files)
             running.is_dry = not files
         return self._folded(running.job.gid, family)
@@ -742,13 +741,13 @@ def _batches_of(startable: Sequence[_Running]) -> list[list[_Running]]:
 
 
 def _inspect_page(file: RemoteFile, path: Path) -> tuple[Obstacle | None, str]:
-    """Return the login or confirmation that a downloaded page asks for, if any, and the new value of `file.page`. Blocking."""
+    """Return the new `obstacle` and `page` of a file whose whole page may ask for a login or a confirmation. Blocking."""
     # A read error is ignored here, because it is reported when the file is published.
     with suppress(OSError), path.open("rb") as opened:
         data = opened.read(error_pages.PAGE_BYTES)
         if (page := error_pages.decode_page(data)) and (obstacle := find_obstacle(file.html_link, file.address, page)):
             return obstacle, error_pages.summary_of(data, "text/html")
-    return None, file.page
+    return file.obstacle, file.page
 
 
 async def _apply_limits(rpc: Rpc, limits: Aria2Limits) -> None:

@@ -58,7 +58,7 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     page: str = ""
     """The title of the error page that the file seems to be; else empty."""
     obstacle: Obstacle | None = None
-    """The login or confirmation that the downloaded page asks for, if the file is such a page."""
+    """The kind of that page, if it is known, such as a login page or a playlist."""
     is_index: bool = False
     """Whether the file is a server's generated index of a folder."""
     validator: str = ""

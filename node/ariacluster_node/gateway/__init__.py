@@ -12,5 +12,6 @@ Invariants:
 - Other nodes may fetch ranges of a download as relays, but their errors never reach aria2 (`uplinks.py`, `relay.py`).
 - Each hop of a redirect passes the address check (`connections.py`) and gets only the secrets that were entered for its server.
 - FTP and SFTP pass the same check in a tunnel. Only BitTorrent's peers, DHT and UDP trackers bypass the gateway.
+- An answer that may come from the node's network, such as a captive portal's certificate or page, counts as no answer.
 - Errors get their type and text where they happen (`errors.py`). `state/retry.py` decides whether to try again.
 """

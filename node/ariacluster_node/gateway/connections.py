@@ -44,7 +44,7 @@ from ariacluster_node.gateway.proxies import Proxy, ProxySettings
 from ariacluster_node.gateway.proxy_handshakes import TunnelRefused, request_tunnel
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.ssh.known_keys import KnownKeys
-from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
+from ariacluster_node.state.retry import INTERCEPTED, LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 
 log = structlog.get_logger()
 
@@ -248,6 +248,10 @@ class OriginNetwork:
                 self._lookups = {name: known for name, known in self._lookups.items() if not known.task.done()}
         if not (found := await asyncio.shield(lookup)):
             raise GatewayError(UNKNOWN_HOST, message("failure.lookup", host=host))
+        is_refused = reach is Reach.OTHER_MACHINES and not any(map(reach.allows, found))
+        if is_refused and not is_own_name(host) and all(map(_leads_nowhere, found)):
+            # Filters and captive portals answer with an address such as 0.0.0.0 for as long as they block a name.
+            raise GatewayError(INTERCEPTED, message("failure.blocked_name", host=host))
         return _within(reach, host, found)
 
     async def _look_up(self, host: str) -> list[str]:
@@ -365,6 +369,12 @@ def _within(reach: Reach, host: str, addresses: list[str]) -> list[str]:
         return allowed
     log.warning("download from this machine refused", host=host)
     raise GatewayError(LOCAL_SERVER, "failure.local_server")
+
+
+def _leads_nowhere(address: str) -> bool:
+    """Return whether the address is one that no other machine could use for this one, such as 127.0.0.1 or 0.0.0.0."""
+    ip = ip_of(address)
+    return ip is not None and (ip.is_loopback or ip.is_unspecified)
 
 
 def _family(address: str) -> socket.AddressFamily:

@@ -1,6 +1,6 @@
 """Detect web pages that servers send with status 200 instead of a file.
 
-Examples are login pages, captive portals, expired links, download limits and consent pages.
+Examples are login pages, captive portals, expired links, download limits, consent pages, share pages and playlists.
 """
 
 import html
@@ -8,8 +8,8 @@ import re
 from enum import Enum
 from urllib.parse import unquote
 
-from ariacluster.domain.file_types import SCRIPTS, extension_of, is_binary
-from ariacluster.domain.url_parser import Url, split
+from ariacluster.domain.file_types import SCRIPTS, extension_of, is_binary, type_of
+from ariacluster.domain.url_parser import Url, decoded, split
 
 PAGE_BYTES = 1_000_000
 """The size from which a response counts as an error page only if it is labeled as HTML and looks like HTML."""
@@ -150,6 +150,19 @@ def is_placeholder(name: str, expected_size: int, media_type: str, size: int, *,
     return has_shrunk and size < PAGE_BYTES and (media_type in OTHER_TEXT or not media_type or redirected)
 
 
+def replaces_listed(link: str, address: str, *, has_date: bool) -> bool:
+    """Return whether an HTML page stands in place of a folder's file, as a login or the index of a subfolder does.
+
+    `address` is the URL to which `link` has redirected. `has_date` says that the response has a modification date.
+    """
+    name, final = (decoded(split(url).path.rpartition("/")[2]) for url in (link, address))
+    # A redirect to another name leads to a page. Only dropping `.html` is harmless, as some servers hide that extension.
+    if final not in (name, name.removesuffix(".html")):
+        return True
+    # Only a modification date shows that the response is a real file: web frameworks give an ETag to every page.
+    return not names_page(name) and (is_binary(name) or not has_date)
+
+
 def summary_of(head: bytes, media_type: str) -> str:
     """Return the title or the first sentence of a page; its media type if it has no text."""
     head = _as_utf8(head, media_type)
@@ -189,11 +202,15 @@ form in its sidebar."""
 
 
 class Obstacle(Enum):
-    """The action that a web page demands from a person before its server sends the file."""
+    """The thing that stands between a link and its file. Each value is the code of the message for users."""
 
-    LOGIN = "login"
-    CONFIRMATION = "confirmation"
+    LOGIN = "failure.login_page"
+    CONFIRMATION = "failure.confirmation_page"
     """A captcha, terms to accept, or another button to press."""
+    SHARE_PAGE = "failure.share_page"
+    """A file host's page about the file, which has a button to download it."""
+    STREAM = "failure.stream"
+    """The playlist or the player of a video that comes in many segments."""
 
 
 _LOGIN_WORDS = (
@@ -311,3 +328,105 @@ def _place_of(url: Url) -> str:
 
 def _title_of(page: str) -> str:
     return summary_of(page.encode(errors="replace"), "")
+
+
+# -- streams and file hosts ---------------------------------------------------------------------------------------
+
+_PLAYLIST = re.compile(
+    rb"(?:\xef\xbb\xbf)?\s*+(?:\#EXTM3U|(?:<[?!][^>]*+>\s*+)*+<(?:(?:\w++:)?MPD|SmoothStreamingMedia)\b)"
+)
+"""The start of a playlist of HLS (RFC 8216, section 4.3.1.1), DASH or Smooth Streaming."""
+
+_PLAYER_LINK = re.compile(r"(?:www\.|m\.)?(?:youtube\.com/(?:watch|shorts/|live/)|youtu\.be/.|vimeo\.com/\d)")
+
+_FILE_HOSTS = (
+    "1drv.ms", "1fichier.com", "app.box.com", "disk.yandex.com", "disk.yandex.ru", "drive.google.com", "drive.proton.me",
+    "dropbox.com", "gofile.io", "icloud.com", "mediafire.com", "mega.nz", "onedrive.live.com", "pan.baidu.com", "pcloud.link",
+    "pixeldrain.com", "sendspace.com", "swisstransfer.com", "terabox.com", "we.tl", "wetransfer.com",
+)  # fmt: skip
+"""Sites whose links lead to a page about a file. Their subdomains count, too."""
+
+_SHARE_PATH = re.compile(
+    r"""/(?:file|document|spreadsheets|presentation)/(?:u/\d/)?d/[\w-]++(?:/(?:view|edit|preview))?/?$  # Google
+    | ^/drive/(?:u/\d/)?folders/
+    | ^/scl/f[io]/  # Dropbox
+    | ^/:[a-z]:/  # SharePoint
+    | /s/[A-Za-z0-9]{15}(?:/?$|/(?!download))  # Nextcloud, ownCloud and Dropbox
+    | ^/[^/]++/[^/]++/(?:-/)?blob/[^/]++/.  # GitHub and GitLab""",
+    re.X,
+)
+"""The paths of share pages, on any host: many of these services also run under their customers' names."""
+
+
+def is_playlist(name: str, head: bytes) -> bool:
+    """Return whether a response that starts with `head` is a stream's playlist, although the name is not that of one."""
+    if not _PLAYLIST.match(head[:INDEX_BYTES]):
+        return False
+    if is_binary(name) or type_of(name) in ("video", "audio"):
+        return True
+    # A name such as `play.php` says nothing. A list of radio stations is then a file, and only a list of segments is not.
+    has_segments = b"#EXT-X-" in head or b"#EXTM3U" not in head
+    return has_segments and extension_of(name) in _PAGE_EXTENSIONS
+
+
+def obstacle_of_host(link: str, address: str, head: bytes) -> Obstacle | None:
+    """Return whether an HTML response is a file host's share page or a video site's player; else None.
+
+    `address` is the URL to which `link` has redirected, and `head` is the start of the response.
+    """
+    if not decode_page(head[:MESSAGE_BYTES]):
+        return None
+    for url in map(split, (link, address)):
+        if _PLAYER_LINK.match(url.host + url.path):
+            return Obstacle.STREAM
+        is_file_host = any(f".{url.host}".endswith(f".{host}") for host in _FILE_HOSTS)
+        is_home_page = not (url.path.strip("/") or url.query)
+        if (is_file_host and not is_home_page) or _SHARE_PATH.search(url.path):
+            return Obstacle.SHARE_PAGE
+    return None
+
+
+# -- captive portals ----------------------------------------------------------------------------------------------
+
+_PORTAL_WORDS = re.compile(
+    r"\b(?:wi-?fi|wlan|wireless|hot-?spot|captive|hotel|guest.?(?:net|portal|access)|network.(?:login|access|authentication)"
+    r"|internet.?(?:access|zugang)|(?:access|connect to|use) (?:the|this|our) (?:internet|network))",
+    re.I,
+)
+
+
+def is_portal(link: str, address: str, head: bytes, *, has_date: bool) -> bool:
+    """Return whether the HTML page that starts with `head` seems to be a network's login page, as in a hotel.
+
+    `address` is the URL to which `link` has redirected. `has_date` says that the response has a modification date.
+    """
+    if not (page := decode_page(head)):
+        return False
+    asked, reached = split(link), split(address)
+    is_other_site = _site_of(asked) != _site_of(reached) and not _SINGLE_SIGN_ON.search(reached.query)
+    text = text_of(page)
+    has_little_text = len(text) <= MAX_FORM_TEXT_CHARS
+    heading = f"{address} {_title_of(page)}"
+    if not (is_other_site or _speaks_of_network(link, f"{heading} {text}" if has_little_text else heading)):
+        return False
+    # Such a page is not the wanted one if it replaces a file, demands something, or promises to lead back to the link.
+    name = unquote(asked.path.rpartition("/")[2])
+    leads_back = f"//{asked.host}" in unquote(reached.query)
+    if is_page(name, "text/html", len(head), head) or find_obstacle(link, address, page) or leads_back:
+        return True
+    # The user may want a page, but hardly a short, generated one whose title or address is about the network.
+    is_stored = has_date and link == address
+    return has_little_text and not is_stored and _speaks_of_network(link, heading)
+
+
+def _speaks_of_network(link: str, text: str) -> bool:
+    """Return whether a text has a word of captive portals that the link lacks. A page may well repeat the words of its link."""
+    own_words = unquote(link).lower()
+    return any(word.lower() not in own_words for word in _PORTAL_WORDS.findall(text))
+
+
+def _site_of(url: Url) -> tuple[str, int]:
+    """Return the domain without its subdomains, or else the IP address, and the port; 0 for that of HTTP or HTTPS."""
+    is_address = url.host[-1:].isdigit()
+    domain = url.host if is_address else ".".join(url.host.split(".")[-2:])
+    return domain, 0 if url.port in (80, 443) else url.port

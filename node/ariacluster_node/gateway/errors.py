@@ -8,6 +8,7 @@ import aiohttp
 from ariacluster.domain.task import FailureKind
 from ariacluster.host import sockets
 from ariacluster.messages import message
+from ariacluster_node.gateway.error_pages import Obstacle
 from ariacluster_node.gateway.proxies import Proxy
 from ariacluster_node.gateway.proxy_handshakes import TunnelRefused
 from ariacluster_node.state import retry
@@ -43,6 +44,7 @@ _BY_STATUS = {
     502: _Meaning(retry.OVERLOADED, _BUSY, "failure.gateway"),
     503: _Meaning(retry.OVERLOADED, _BUSY, "failure.overloaded"),
     504: _Meaning(retry.OVERLOADED, _BUSY, "failure.gateway"),
+    511: _Meaning(retry.INTERCEPTED, FailureKind.UNREACHABLE, "failure.portal"),
 } | dict.fromkeys((521, 522, 523, 524), _GATEWAY_FAILED)
 """The failure for each HTTP status. The error codes are those that aria2 uses, because aria2's clients know them."""
 
@@ -63,6 +65,9 @@ _CLOSED = (ConnectionResetError, ConnectionAbortedError, BrokenPipeError, ssl.SS
 
 _SERVER_FAULT = "TLSV1_ALERT_INTERNAL_ERROR"
 """The one TLS alert that is unrelated to the client (RFC 8446, section 6.2). Overloaded servers send it."""
+
+_WRONG_DATE = (9, 10)
+"""OpenSSL's codes for a certificate that is not yet valid, and for one that has expired."""
 
 LIBRARY_ERRORS = (aiohttp.ClientError, OSError, ValueError, EOFError)
 """The errors that a link, a server or a proxy can cause in the libraries."""
@@ -117,6 +122,11 @@ def status_error(status: int, host: str, retry_after: int, hub_code: str = "") -
     return GatewayError(code, text, kind=kind, status=status if status >= 400 else GIVE_UP, retry_after=retry_after)
 
 
+def page_reason(name: str, title: str, obstacle: Obstacle | None) -> str:
+    """Return the message that a server has sent the page with this title instead of the file `name`."""
+    return message(obstacle.value if obstacle else "failure.web_page", name=name, text=title)
+
+
 def proxy_error(proxy: Proxy, code: int, reason: str) -> GatewayError:
     """Return an error that names the proxy and where it is set. `reason` is a message."""
     return GatewayError(code, message("failure.proxy", proxy=_name_of(proxy), reason=reason, source=proxy.source))
@@ -169,7 +179,9 @@ def translate(error: BaseException, host: str, proxy: Proxy | None = None) -> Ga
 
 def host_error(code: int, host: str, cause: BaseException, *, status: int = GIVE_UP) -> GatewayError:
     """Return a `GatewayError` with the standard message of `code`, the server's name, and the system's reason for `cause`."""
-    text = message("failure.at_host", error=retry.MEANINGS[code].message, host=host, detail=_detail(cause))
+    has_wrong_date = getattr(cause, "verify_code", 0) in _WRONG_DATE
+    reason = "failure.certificate_date" if has_wrong_date else retry.MEANINGS[code].message
+    text = message("failure.at_host", error=reason, host=host, detail=_detail(cause))
     return GatewayError(code, text, status=status)
 
 

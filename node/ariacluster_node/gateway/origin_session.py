@@ -28,7 +28,16 @@ from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
 from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES, Egress, OriginNetwork
 from ariacluster_node.gateway.cookies import Cookies
-from ariacluster_node.gateway.error_pages import HTML, PAGE_BYTES, Obstacle, decode_page, find_obstacle
+from ariacluster_node.gateway.error_pages import (
+    HTML,
+    INDEX_BYTES,
+    PAGE_BYTES,
+    Obstacle,
+    decode_page,
+    find_obstacle,
+    is_portal,
+    summary_of,
+)
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
     GatewayError,
@@ -177,6 +186,12 @@ class Response:
             self.close()
             raise
         return len(self._first) >= length
+
+    async def read_page(self) -> bytes:
+        """Return the start of a web page, which stays a part of the body. Raises `GatewayError`."""
+        await self.read_head()
+        await self.read_ahead(INDEX_BYTES)
+        return self._first[:INDEX_BYTES]
 
     def extend(self, reopen: Reopen, stop: int | None, known_size: int) -> None:
         """Let the body continue up to `stop`, or to the end of the file, by requesting any missing ranges with `reopen`.
@@ -448,6 +463,7 @@ class OriginSession:
         """Do the work of `get`, from `url` on. The remembered `login` is sent until a redirect leaves its server."""
         targets: list[str] = []
         login_server = login and login.server
+        exposed = ""  # The first address that the network could have answered in place of its server.
         try:
             for redirects in range(MAX_REDIRECTS + 1):
                 if server_of(url) != login_server:
@@ -455,9 +471,16 @@ class OriginSession:
                 elif login is None:
                     self._detours.add(url)
                 raw = await self._send(method, link, url, headers if redirects >= plain_hops else {}, remembered=login)
+                if not (exposed or self.network.is_protected(url)):
+                    exposed = url
                 try:
                     if raw.status in SUCCESSES or (method, raw.status) == ("PROPFIND", 207):
-                        return Response(raw, url, targets)
+                        response = Response(raw, url, targets)
+                        await self._check_portal(method, exposed, response)
+                        return response
+                    if raw.status == 403:
+                        # A redirect that ends in 403 is usually an expired signature, so only the page itself counts here.
+                        await self._check_portal(method, exposed and url, Response(raw, url, targets))
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
                         raise self._refusal(link, url, raw, is_logged_in=login is not None)
                 except BaseException:
@@ -473,6 +496,18 @@ class OriginSession:
             if name_of_server(url) != name_of_server(link):
                 error.message = message("failure.redirected", error=error.message, host=name_of_server(link))
             raise
+
+    async def _check_portal(self, method: str, exposed: str, response: Response) -> None:
+        """Raise `GatewayError` if a captive portal seems to have answered the request for the address `exposed`, if any."""
+        headers = response.headers
+        is_page = method == "GET" and media_type_of(headers) in HTML and response.status != 206
+        if not (exposed and is_page) or "Content-Disposition" in headers or self.options.get(KEEP_PAGE) == "true":
+            return
+        page = await response.read_page()
+        if is_portal(exposed, response.url, page, has_date="Last-Modified" in headers):
+            host, title = name_of_server(response.url), summary_of(page, "text/html")
+            reason = message("failure.foreign_page", host=host, text=title, error="failure.portal")
+            raise GatewayError(retry.INTERCEPTED, reason)
 
     async def _check_login(self, login: Login, link: str, *, is_refused: bool) -> None:
         """Raise `GatewayError` if the remembered login has stopped working, as the response for `link` suggests.

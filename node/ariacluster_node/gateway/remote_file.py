@@ -23,11 +23,11 @@ from ariacluster.domain.file_types import is_binary, is_compressed
 from ariacluster.domain.task import FailureKind, name_of_url
 from ariacluster.domain.task_spec import Listed
 from ariacluster.domain.task_validation import METALINKS
-from ariacluster.domain.url_parser import decoded, has_token, split
+from ariacluster.domain.url_parser import has_token, split
 from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.gateway import error_pages
-from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, UnconfirmedMirror
+from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, UnconfirmedMirror, page_reason
 from ariacluster_node.gateway.origin_session import HEAD_BYTES, OriginSession, Response, name_of_server
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
 from ariacluster_node.gateway.version_record import VersionRecord, key_of, line_of
@@ -197,6 +197,8 @@ class RemoteFile:
         """The name for the finished file, if the server has chosen it or it can't be used during the download; else empty."""
         self.page = ""
         """The title of the error page that the file seems to be; else empty."""
+        self.obstacle: error_pages.Obstacle | None = None
+        """The kind of that page, if it is known."""
         self.validator = ""
         """The strong ETag and date that the first link has sent, as in `Version.validator`."""
         self.address = ""
@@ -216,6 +218,8 @@ class RemoteFile:
         self._session = session
         self._record = record
         self._spec = spec
+        self._is_named_as_page = spec.listed is None and error_pages.names_page(spec.name)
+        """Whether the user has chosen a name such as `page.html`, and so wants a page."""
         self._has_several_links = len(links) > 1
         self._on_change = on_change
         self._versions: Versions = {}
@@ -603,7 +607,17 @@ class RemoteFile:
             return
         else:
             if self._spec.listed:
-                is_page = _replaces_listed(mirror.link, response, seen, is_page=is_page)
+                # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
+                has_html = seen.media_type in error_pages.HTML and (
+                    is_page or error_pages.begins_with_tag(response.head)
+                )
+                has_date = bool(seen.last_modified)
+                is_page = has_html and error_pages.replaces_listed(mirror.link, response.url, has_date=has_date)
+            if error_pages.is_playlist(name, response.head):
+                self.obstacle = error_pages.Obstacle.STREAM
+            elif seen.media_type in error_pages.HTML and not (is_named or self._is_named_as_page):
+                self.obstacle = error_pages.obstacle_of_host(mirror.link, response.url, response.head)
+            is_page = is_page or self.obstacle is not None
             if is_page and self._spec.in_metalink:
                 # In a Metalink, an error page fails this mirror, because another mirror may have the real file.
                 raise self._page_error(response, seen)
@@ -617,7 +631,7 @@ class RemoteFile:
 
     def _page_error(self, response: Response, seen: Version) -> GatewayError:
         text = error_pages.summary_of(response.head, seen.media_type)
-        return GatewayError(retry.WEB_PAGE, message("failure.web_page", name=self.name, text=text))
+        return GatewayError(retry.WEB_PAGE, page_reason(self.name, text, self.obstacle))
 
     # -- one version -------------------------------------------------------------------------------------------------
 
@@ -768,16 +782,3 @@ def _ways_to(mirror: Mirror) -> Iterator[tuple[str, int]]:
         yield mirror.address, 0
     usual = 0 if mirror.signs_ranges else mirror.redirects
     yield from (("", usual), ("", usual), ("", 0), ("", 0))
-
-
-def _replaces_listed(link: str, response: Response, seen: Version, *, is_page: bool) -> bool:
-    """Return whether a response is a page in place of a folder's file, such as a login or the index of a subfolder."""
-    # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
-    if seen.media_type not in error_pages.HTML or not (is_page or error_pages.begins_with_tag(response.head)):
-        return False
-    name, final = (decoded(split(url).path.rpartition("/")[2]) for url in (link, response.url))
-    # A redirect to another name leads to a page. Only dropping `.html` is harmless, as some servers hide that extension.
-    if final not in (name, name.removesuffix(".html")):
-        return True
-    # Only a modification date shows that the response is a real file: web frameworks give an ETag to every page.
-    return not error_pages.names_page(name) and (is_binary(name) or not seen.last_modified)

@@ -27,7 +27,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.gateway.connections import OriginNetwork
-from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected
+from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, page_reason
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.relay import FileRequest
@@ -112,7 +112,7 @@ async def fetch_file(session: OriginSession, entry: Entry, admit: Admit) -> Smal
         return None
     with closing(response):
         if remote.page:
-            raise GatewayError(retry.WHOLE_PAGE, message("failure.web_page", name=name, text=remote.page))
+            raise GatewayError(retry.WHOLE_PAGE, page_reason(name, remote.page, remote.obstacle))
         data = await _read(response, MAX_SMALL_BYTES, admit)
     if data is None:
         return None

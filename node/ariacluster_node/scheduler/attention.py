@@ -32,6 +32,7 @@ from ariacluster_node.state.retry import (
     login_host,
     needs_login,
     refusal_message,
+    unreached_origins,
 )
 
 UNKNOWN_HOST_MS = 30_000
@@ -63,7 +64,7 @@ class Concern(NamedTuple):
     server_due: int = 0
     """When the task will have waited too long for an unreachable server, in ms since the epoch; 0 if it doesn't wait.
 
-    This is set only for a Metalink or a list of links, for whose servers the cluster tracks no outages.
+    This is set only if the cluster tracks no outage for the task's error; see `retry.unreached_origins`.
     """
     is_outdated: bool = False
     """For a completed group: whether its last scheduled check of the source has found a problem."""
@@ -151,17 +152,22 @@ def _was_moved_on_purpose(task: Task) -> bool:
 
 
 def _server_due(task: Task) -> int:
-    """Return when a Metalink or list of links will have waited too long for its servers; 0 for other tasks."""
+    """Return when the task will have waited too long for its servers; 0 if their outages tell that, or it doesn't wait."""
     failure = connection_failure(task) if task.state in _WAITING else None
-    if failure is None or origins_of(task.spec):
+    if failure is None or unreached_origins(task, failure.code, failure.message):
         return 0
-    due = failure.since + _patience_ms(failure.message, has_answered=failure.fetched > 0)
+    due = failure.since + _patience_ms(failure.message, has_answered=bool(failure.fetched or answered_origin(task)))
     return (due + DUE_STEP_MS - 1) // DUE_STEP_MS * DUE_STEP_MS
 
 
 def _patience_ms(error: str, *, has_answered: bool) -> int:
     """Return how long a server may be unreachable with this error before its tasks need attention."""
-    return UNKNOWN_HOST_MS if not has_answered and Cause.UNKNOWN_HOST in causes_in(error) else LONG_OUTAGE_MS
+    if has_answered:
+        return LONG_OUTAGE_MS
+    causes = causes_in(error)
+    if Cause.SUSPECT_ANSWER in causes:
+        return 0  # The server has never worked, so it may well be misconfigured, and waiting would not help.
+    return UNKNOWN_HOST_MS if Cause.UNKNOWN_HOST in causes else LONG_OUTAGE_MS
 
 
 def awaited_origins(task: Task) -> tuple[str, ...]:

@@ -26,6 +26,7 @@ from ariacluster_node.state.retry import (
     connection_failure,
     counts_tries,
     refusal_message,
+    unreached_origins,
 )
 
 PREFETCH_TASKS = 2
@@ -626,8 +627,8 @@ def server_wait_reason(state: ClusterState, task: Task, now: int) -> str:
     if own is None:
         return _no_server_reason(outage.cause) if outage else ""
     is_testing = task.assigned_to is not None and state.probes(task.assigned_to, origins)
-    # Outages are not tracked for the servers of a Metalink or a list of links. They count as down until the next attempt.
-    is_still_down = outage is not None or not origins
+    # Outages are not tracked for some errors, nor for a Metalink or a list of links. These last until the next attempt.
+    is_still_down = outage is not None or not unreached_origins(task, own.code, own.message)
     return _no_server_reason(own.message) if is_still_down or is_testing or task.not_before > now else ""
 
 
@@ -636,5 +637,7 @@ def _no_server_reason(error: str) -> str:
     if cause_of(error) is Cause.GROUP_FILE_FAILED:
         # The file's name is left out, because it may differ with each attempt, and the reason should stay the same.
         error = quoted_error(error)
+    if Cause.SUSPECT_ANSWER in causes_in(error):
+        return message("waiting.suspect_answer", error=error)
     code = "waiting.unknown_host" if Cause.UNKNOWN_HOST in causes_in(error) else "waiting.no_connection"
     return message(code, error=error or "failure.unreachable")

@@ -114,6 +114,8 @@ SSH_REFUSED = 113
 """The error code for an SFTP server that has the wrong key, or takes no passwords."""
 LOGIN_WITHHELD = 114
 """The error code for a request that needs a remembered login which may not be sent now. The task waits, and doesn't fail."""
+INTERCEPTED = 115
+"""The error code for an answer that seems to come from the node's network instead of the server, as from a captive portal."""
 
 
 class ErrorMeaning(NamedTuple):
@@ -171,8 +173,9 @@ MEANINGS: dict[int, ErrorMeaning] = {
     RANGE_MISMATCH: ErrorMeaning(FailureKind.ORIGIN, True, "failure.range_mismatch", restart=True),
     FILE_CHANGED: ErrorMeaning(FailureKind.ORIGIN, True, "failure.partial_mismatch", restart=True),
     LOCAL_SERVER: ErrorMeaning(FailureKind.LINK, False, "failure.local_server"),
-    UNTRUSTED_CERTIFICATE: ErrorMeaning(FailureKind.ORIGIN, False, "failure.certificate"),
-    TLS_MISMATCH: ErrorMeaning(FailureKind.ORIGIN, True, "failure.tls"),
+    UNTRUSTED_CERTIFICATE: ErrorMeaning(FailureKind.UNREACHABLE, True, "failure.certificate"),
+    TLS_MISMATCH: ErrorMeaning(FailureKind.UNREACHABLE, True, "failure.tls"),
+    INTERCEPTED: ErrorMeaning(FailureKind.UNREACHABLE, True, "failure.portal"),
     NEEDS_FTPS: ErrorMeaning(FailureKind.LINK, False, "failure.ftps"),
     SSH_REFUSED: ErrorMeaning(FailureKind.LINK, False, "failure.unknown"),
     WEB_PAGE: ErrorMeaning(FailureKind.LINK, False, "failure.refused_link"),
@@ -181,6 +184,9 @@ MEANINGS: dict[int, ErrorMeaning] = {
     LOGIN_WITHHELD: ErrorMeaning(FailureKind.LINK, False, "failure.login"),
     NO_CONNECTION: ErrorMeaning(FailureKind.UNREACHABLE, True, "failure.unreachable"),
 }
+
+_CONNECTION_ERRORS = (UNKNOWN_HOST, NO_CONNECTION, UNTRUSTED_CERTIFICATE, TLS_MISMATCH, INTERCEPTED)
+"""The codes of a server that was not reached. That includes TLS errors, because anybody on the way to it may have answered."""
 
 UNKNOWN = ErrorMeaning(FailureKind.ORIGIN, True, "failure.unknown")
 
@@ -268,7 +274,16 @@ def connection_failure(task: Task) -> Failure | None:
     if not task.failures or task.torrent or counts_tries(task):
         return None
     last = task.failures[-1]
-    return last if last.kind is FailureKind.UNREACHABLE and last.code in (UNKNOWN_HOST, NO_CONNECTION) else None
+    return last if last.kind is FailureKind.UNREACHABLE and last.code in _CONNECTION_ERRORS else None
+
+
+def unreached_origins(task: Task, code: int, error: str) -> tuple[str, ...]:
+    """Return the servers that get an `Outage` after this connection error. Without any, the task has a backoff of its own.
+
+    A suspect page or redirect may concern only this link, which must not hold up the other downloads from its server.
+    """
+    is_suspect_redirect = {Cause.SUSPECT_ANSWER, Cause.REDIRECT_FAILED} <= causes_in(error)
+    return () if code == INTERCEPTED or is_suspect_redirect else origins_of(task.spec)
 
 
 def max_attempts(task: Task, settings: ClusterSettings) -> int:
@@ -472,7 +487,7 @@ def _backoff_level(task: Task, failure: Failure, *, counts: bool) -> int:
     if _advanced(task, failure):
         return 1
     failures = (*task.failures, failure)
-    if failure.kind is FailureKind.UNREACHABLE and origins_of(task.spec):
+    if failure.kind is FailureKind.UNREACHABLE and unreached_origins(task, failure.code, failure.message):
         # The server's `Outage` has a growing delay for all its tasks, so the task usually needs none of its own. But each
         # answer ends that outage, even "busy". So if the server is busy and unreachable in turn, the task's delay must grow.
         problems = [f.kind for f in failures if f.kind in SERVER_PROBLEMS and 0 < failure.since <= f.at]

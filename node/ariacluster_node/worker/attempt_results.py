@@ -13,6 +13,7 @@ from ariacluster.messages import message, parse
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.error_pages import Obstacle
+from ariacluster_node.gateway.errors import page_reason
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo, Withdraw
 from ariacluster_node.state.file_locations import differing_paths
@@ -72,7 +73,7 @@ def page_message(task: Task, title: str, is_index: bool, obstacle: Obstacle | No
     Args:
         title: The title of the error page that the download seems to be; empty if it doesn't look like one.
         is_index: Whether the download is a server's index page of a folder.
-        obstacle: Set if the page asks for a login or a confirmation.
+        obstacle: The kind of that page, if it is known.
     """
     spec = task.spec
     if spec.options.get(KEEP_PAGE) == "true":
@@ -82,11 +83,7 @@ def page_message(task: Task, title: str, is_index: bool, obstacle: Obstacle | No
     names_page = any(split(url).path.endswith((".htm", ".html")) for url in spec.urls)
     if is_index and not (spec.out or spec.checksum or spec.from_rpc or names_page):
         return "failure.folder_link"
-    if obstacle is Obstacle.LOGIN:
-        return message("failure.login_page", name=name_of(task), text=title)
-    if obstacle is Obstacle.CONFIRMATION:
-        return message("failure.confirmation_page", name=name_of(task), text=title)
-    return title and message("failure.web_page", name=name_of(task), text=title)
+    return title and page_reason(name_of(task), title, obstacle)
 
 
 def got_web_page(task: Task, reason: str) -> Fail:

@@ -468,7 +468,7 @@ class GroupOrigin:
         if download.status != "complete":
             failure = download_failed(task, download)
             raise _Interrupted(failure.code, failure.message, failure.kind, failure.retry_after, download.completed)
-        if objection := page_message(task, download.page, is_index=False):
+        if objection := page_message(task, download.page, is_index=False, obstacle=download.obstacle):
             raise GatewayError(retry.WHOLE_PAGE, objection)
         if not download.files or not (kept := await storage.finish_file(task.id, name, download.files[0].path)):
             raise GatewayError(retry.BAD_OPTION, "storage.no_file")

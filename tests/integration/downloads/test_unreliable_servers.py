@@ -12,10 +12,10 @@ import psutil
 import pytest
 import pytest_asyncio
 
-from ariacluster.messages import to_text
 from ariacluster_node.aria2.crash_isolation import ISOLATE_AFTER
 from tests.integration.files.steps import small_disk, task_when
 from tests.support import nodes, ports
+from tests.support.cli import ariacluster
 from tests.support.nodes import Node
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.origin import Origin, serving
@@ -263,28 +263,30 @@ async def test_dead_magnets_and_trickling_servers_make_room(tmp_path: Path) -> N
         assert [task["failures"] for task in left] == [[], []]
 
 
-async def test_own_certificate_is_refused_once_and_accepted_if_the_node_knows_it(tmp_path: Path) -> None:
+async def test_own_certificate_is_reported_at_once_and_accepted_if_the_node_knows_it(tmp_path: Path) -> None:
     tls = own_certificate(tmp_path / "ca.pem")
     async with serving(tls) as origin, nodes.cluster(tmp_path, 1) as cluster:
         [node] = cluster.nodes
         url = origin.url("/bytes/100000/disk.bin")
-        [failed] = await cluster.finished([await submit(node, url)])
-        assert (failed["status"], failed["attempt"], failed["needs_link"]) == ("failed", 1, False), failed
-        assert "certificate is not trusted" in to_text(failed["error_message"])
+        ran = await ariacluster("add", "--watch", url, url=f"http://{node.address}")
+        assert (ran.code, "certificate is not trusted" in ran.err) == (1, True), ran
+        [waiting] = (await node.get("/tasks"))[1]
+        assert (waiting["status"], waiting["attention"], origin.served.total()) == ("pending", "no_server", 0), waiting
         for flags in (["--ca-certificate", str(tmp_path / "ca.pem")], ["--no-check-certificate"]):
             await node.stop()
             await node.start("--no-mdns", *flags)
             await cluster.whole()
-            [done] = await cluster.finished([await submit(node, url + flags[0])])
-            assert done["status"] == "completed", done
+            done = await cluster.finished([waiting["id"], await submit(node, url + flags[0])])
+            assert {task["status"] for task in done} == {"completed"}, done
 
 
-async def test_https_link_to_a_server_without_tls_fails_once(cluster: nodes.Cluster) -> None:
+async def test_https_link_to_a_server_without_tls_says_so(cluster: nodes.Cluster) -> None:
     async with serving() as origin:
         url = origin.url("/bytes/1000/disk.bin").replace("http:", "https:")
-        [failed] = await cluster.finished([await submit(cluster.nodes[0], url)])
-        assert (failed["status"], failed["attempt"]) == ("failed", 1), failed
-        assert "TLS handshake with the server failed" in to_text(failed["error_message"])
+        node = cluster.nodes[0]
+        task = await submit(node, url)
+        await wait_for_reason(node, task, "TLS handshake with the server failed")
+        await node.call("DELETE", f"/tasks/{task}")
 
 
 async def test_only_mirror_with_the_right_file_is_found(tmp_path: Path) -> None:

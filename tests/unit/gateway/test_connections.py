@@ -161,7 +161,7 @@ async def test_socks_proxy_gets_a_checked_address(secure: str, tmp_path: Path, s
             look_up, proxies=ProxySettings(f"{scheme}://{proxy.address}"), ca_file=tmp_path / "ca.pem"
         )
         assert await fetch(network, f"https://files.test:{port}/") == b"file"
-        codes = {"own": retry.LOCAL_SERVER, "unknown": retry.UNKNOWN_HOST, "other": retry.UNTRUSTED_CERTIFICATE}
+        codes = {"own": retry.INTERCEPTED, "unknown": retry.UNKNOWN_HOST, "other": retry.UNTRUSTED_CERTIFICATE}
         for name, code in codes.items():
             with pytest.raises(GatewayError) as caught:
                 await fetch(network, f"https://{name}.test:{port}/")

@@ -51,8 +51,8 @@ def test_status_that_is_no_error_does_not_reach_aria2() -> None:
 @pytest.mark.parametrize(
     ("error", "code", "kind", "status"),
     [
-        (ssl.SSLError(), retry.TLS_MISMATCH, ORIGIN, GIVE_UP),
-        (ssl.SSLCertVerificationError(), retry.UNTRUSTED_CERTIFICATE, ORIGIN, GIVE_UP),
+        (ssl.SSLError(), retry.TLS_MISMATCH, FailureKind.UNREACHABLE, GIVE_UP),
+        (ssl.SSLCertVerificationError(), retry.UNTRUSTED_CERTIFICATE, FailureKind.UNREACHABLE, GIVE_UP),
         (ConnectionResetError(), retry.UNKNOWN_ERROR, ORIGIN, TRY_AGAIN),
         (aiohttp.ServerDisconnectedError("secret"), retry.UNKNOWN_ERROR, ORIGIN, TRY_AGAIN),
         (aiohttp.SocketTimeoutError("secret"), retry.TIMEOUT, ORIGIN, TRY_AGAIN),

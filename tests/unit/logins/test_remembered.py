@@ -232,7 +232,8 @@ async def test_new_login_restarts_a_failed_list_and_a_failed_schedule(home: Home
 
 async def test_login_page_of_another_server_spares_a_password(home: Home) -> None:
     home.other.script = lambda _: Response(200, {"Content-Type": "text/html"}, LOGIN_PAGE)
-    assert await home.cause(f"{home.server.url}/to?{home.other.url}/login") is None
+    assert await home.cause(f"{home.server.url}/to?{home.other.url}/login") is Cause.SUSPECT_ANSWER
+    assert await home.cause(f"{home.server.url}/file") is None
 
 
 async def test_address_behind_a_detour_gets_no_login_later(home: Home) -> None:

@@ -30,7 +30,15 @@ from ariacluster_node.state.commands import (
     WantCopy,
 )
 from ariacluster_node.state.file_locations import copy_hash
-from ariacluster_node.state.retry import LOGIN_FAILED, NO_CONNECTION, NOT_FOUND, UNKNOWN_HOST
+from ariacluster_node.state.retry import (
+    INTERCEPTED,
+    LOGIN_FAILED,
+    MAX_UNREACHABLE_MS,
+    NO_CONNECTION,
+    NOT_FOUND,
+    UNKNOWN_HOST,
+    UNTRUSTED_CERTIFICATE,
+)
 from ariacluster_node.tasks import attention_index
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from tests.support.fakes.site import ROOM, FakeSite
@@ -223,6 +231,36 @@ async def test_misspelled_host_counts_soon_and_outage_of_a_known_one_late(home: 
     attempt = await home.assign("typo")
     await home.commit(Start("typo", attempt), Start("typo", attempt))
     assert (await home.troubles()).keys() == {"outage", "refused"}
+
+
+async def test_untrusted_certificate_waits_and_needs_attention_at_once(home: Home) -> None:
+    await home.add("own")
+    error = message("failure.at_host", error="failure.certificate", host="h", detail="self-signed certificate")
+    await home.fail("own", FailureKind.UNREACHABLE, UNTRUSTED_CERTIFICATE, error)
+    waiting = home.services.task_actions.show("own")
+    assert (waiting.status, waiting.reason_code) == ("pending", "waiting.suspect_answer")
+    assert (await home.troubles()).keys() == {"own"}
+
+
+@pytest.mark.parametrize(
+    ("code", "error"),
+    [
+        (INTERCEPTED, "failure.portal"),
+        (UNTRUSTED_CERTIFICATE, message("failure.redirected", error="failure.certificate", host="a.example")),
+    ],
+    ids=["page", "redirect"],
+)
+async def test_suspect_answer_to_one_link_does_not_hold_up_its_server(home: Home, code: int, error: str) -> None:
+    await home.add("odd")
+    home.site.clock.advance(
+        MAX_UNREACHABLE_MS / 1000
+    )  # The time in the queue doesn't count as time without the server.
+    await home.fail("odd", FailureKind.UNREACHABLE, code, error)
+    waiting = home.services.task_actions.show("odd")
+    assert (waiting.status, waiting.reason_code) == ("pending", "waiting.suspect_answer")
+    home.site.clock.advance(attention.DUE_STEP_MS / 1000)
+    assert (await home.troubles()).keys() == {"odd"}
+    assert not home.node.replica.state.outages
 
 
 async def test_tests_of_a_misspelled_host_add_no_events_and_keep_the_reason(home: Home) -> None:

@@ -68,9 +68,6 @@ def _is_retryable(task: Task, command: Fail, meaning: retry.ErrorMeaning) -> boo
     """Return whether another attempt could succeed after this kind of error, however many attempts are left."""
     if command.code == retry.NOT_FOUND and retry.counts_tries(task) and (retry.not_found_left(task) or 0) > 1:
         return True  # An aria2 client has asked for such retries with `max-file-not-found`.
-    is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
-    if is_first_contact and command.code == retry.TLS_MISMATCH:
-        return False
     return meaning.retryable and command.kind is not FailureKind.LINK and not command.permanent
 
 
@@ -88,9 +85,11 @@ def _back_off(state: ClusterState, task: Task, command: Fail, at: int) -> tuple[
     if command.kind is FailureKind.THROTTLED:
         counts = [_next_count(_known_hold(state, origin, at), task, command, at) for origin in origins_of(task.spec)]
     elif command.kind is FailureKind.UNREACHABLE:
-        outages = [_next_outage(state, origin, task, at) for origin in origins_of(task.spec)]
+        origins = retry.unreached_origins(task, command.code, command.message)
+        outages = [_next_outage(state, origin, task, at) for origin in origins]
         counts = [outage.consecutive_failures for outage in outages]
-        since = min(since, max([task.created_at, *(outage.since for outage in outages)]))
+        if outages:
+            since = min(since, max([task.created_at, *(outage.since for outage in outages)]))
     return since, [retry.backoff(count, command.jitter, state.settings) for count in counts]
 
 

@@ -1,0 +1,97 @@
+"""Captive portals, playlists and share pages are told from the pages and files that a user wants."""
+
+import pytest
+
+from ariacluster_node.gateway.connections import OriginNetwork
+from ariacluster_node.gateway.error_pages import Obstacle, is_playlist, is_portal, obstacle_of_host
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.state import retry
+from tests.support.servers.scripted import Response, redirect, scripted
+from tests.unit.gateway.test_login_pages import ARTICLE, BUTTON, PASSWORD, page
+from tests.unit.gateway.test_origin_session import fetch
+
+SITE = "http://files.example"
+HLS = b"#EXTM3U\n#EXT-X-VERSION:3\n#EXTINF:4,\na.ts\n"
+DASH = b'<?xml version="1.0"?>\n<!-- packaged -->\n<MPD type="static">'
+
+
+@pytest.mark.parametrize(
+    ("path", "address", "source", "expected"),
+    [
+        ("/a.iso", "", page("Hotel WiFi", ARTICLE), True),
+        ("/a.iso", "", page("Welcome", "Accept the terms to use the internet." + BUTTON), True),
+        ("/get?id=3", "", page("Gast-WLAN"), True),
+        ("/folder/", "", page("Hotspot"), True),
+        ("/a.iso", "http://10.0.0.1/", page("Welcome"), True),
+        ("/get?id=3", "https://gate.example/", page("Welcome", PASSWORD), True),
+        ("/a.html", "http://10.0.0.1/?to=http%3A%2F%2Ffiles.example", page("Welcome", ARTICLE), True),
+        ("/a.iso", "", page("Link expired"), False),
+        ("/a.iso", "", page("Not found", ARTICLE + "WiFi drivers"), False),
+        ("/wifi.zip", "", page("wifi.zip is gone"), False),
+        ("/a.iso", "https://www.files.example/login", page("Sign in", PASSWORD), False),
+        ("/a.iso", "https://id.example/?SAMLRequest=1", page("Sign in", PASSWORD), False),
+        ("/x7", "https://news.example/story", page("The best hotels", ARTICLE), False),
+        ("/folder/", "", page("Index of /folder", "hotel.jpg"), False),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_portal_is_told_by_its_words_or_its_site(path: str, address: str, source: str, expected: bool) -> None:
+    assert is_portal(SITE + path, address or SITE + path, source.encode(), has_date=False) is expected
+
+
+def test_stored_page_about_a_network_is_no_portal() -> None:
+    assert not is_portal(f"{SITE}/a.html", f"{SITE}/a.html", page("Our WiFi").encode(), has_date=True)
+
+
+@pytest.mark.parametrize("status", [200, 403, 511])
+@pytest.mark.parametrize("path", ["/a.iso", "/redirected.iso"])
+async def test_portal_counts_as_an_unreachable_server(network: OriginNetwork, status: int, path: str) -> None:
+    portal = Response(status, {"Content-Type": "text/html"}, page("Hotel WiFi").encode())
+    async with scripted(lambda request: redirect("/a") if "redirected" in request.path else portal) as server:
+        with pytest.raises(GatewayError) as caught:
+            await fetch(network, server.url + path)
+    assert caught.value.code == retry.INTERCEPTED
+
+
+@pytest.mark.parametrize(
+    ("name", "head", "expected"),
+    [
+        ("a.mp4", HLS, True),
+        ("a.ts", b"\xef\xbb\xbf" + HLS, True),
+        ("a.m4a", DASH, True),
+        ("manifest", DASH, True),
+        ("play.php", HLS, True),
+        ("a.mp3", b"#EXTM3U\nhttp://radio.example/\n", True),
+        ("stations.php", b"#EXTM3U\nhttp://radio.example/\n", False),
+        ("a.m3u8", HLS, False),
+        ("a.mpd", DASH, False),
+        ("a.txt", HLS, False),
+        ("a.mp4", b"\0\0\0 ftypisom#EXTM3U", False),
+    ],
+)
+def test_playlist_is_wanted_only_under_a_fitting_name(name: str, head: bytes, expected: bool) -> None:
+    assert is_playlist(name, head) is expected
+
+
+@pytest.mark.parametrize(
+    ("link", "expected"),
+    [
+        ("drive.google.com/open?id=1", Obstacle.SHARE_PAGE),
+        ("files.example/file/d/1Ab-C/view?usp=sharing", Obstacle.SHARE_PAGE),
+        ("docs.google.com/document/d/1AbC/edit", Obstacle.SHARE_PAGE),
+        ("www.dropbox.com/s/abc/report.html?dl=0", Obstacle.SHARE_PAGE),
+        ("acme.sharepoint.com/:u:/g/abc", Obstacle.SHARE_PAGE),
+        ("cloud.example/index.php/s/AbCdEfGhIjKlMn0", Obstacle.SHARE_PAGE),
+        ("github.com/a/b/blob/main/Makefile", Obstacle.SHARE_PAGE),
+        ("www.youtube.com/watch?v=1", Obstacle.STREAM),
+        ("www.dropbox.com/", None),
+        ("notdropbox.com/about", None),
+        ("docs.google.com/document/d/1AbC/export?format=html", None),
+        ("news.example/s/sports", None),
+    ],
+)
+def test_share_page_is_told_by_its_link_or_its_redirect(link: str, expected: Obstacle | None) -> None:
+    link, source = f"https://{link}", page("report.pdf").encode()
+    assert obstacle_of_host(link, link, source) is expected
+    assert obstacle_of_host("https://short.example/x", link, source) is expected
+    assert obstacle_of_host(link, link, b"%PDF-1.7") is None
