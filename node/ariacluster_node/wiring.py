@@ -309,7 +309,7 @@ class Wiring:
         replica, adapters, storage = self.replica, self.adapters, self.adapters.storage
         local_servers, now = self.localhost_permits.servers_of, asyncio.get_running_loop().time
         origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
-        space = DownloadSpace(replica, adapters.stored_files)
+        space, account = DownloadSpace(replica, adapters.stored_files), adapters.stored_files.account
         errors = TaskErrors(replica, fails=replica.is_assigned_here)
         wake = WakeEvent()
         search = ContentSearch(
@@ -335,7 +335,12 @@ class Wiring:
             ),
             space=space,
             staging=StagingIndex(storage, self.check_schedule),
-            health=HealthMonitor(storage, adapters.create_machine(self.settings.download_folder), self.check_schedule),
+            health=HealthMonitor(
+                storage,
+                adapters.create_machine(self.settings.download_folder),
+                self.check_schedule,
+                lambda: account.evictable.get("", 0),
+            ),
             check_schedule=self.check_schedule,
             checks=BackgroundChecks(origin_probe, storage, local_servers, wake, self.logins.spec_of),
             transfers=IncomingTransfers(

@@ -18,6 +18,7 @@ from ariacluster_node.storage.interface import (
     PublishRequest,
     Receipt,
 )
+from ariacluster_node.storage.partial_downloads import BACKUP_PREFIX
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.transfer import Transfer
 from tests.support.control_file import control_file
@@ -80,7 +81,8 @@ class RealBench:
 
     def staged_files(self, task_id: str) -> set[str]:
         data = self._folder(task_id)
-        return {str(path.relative_to(data)) for path in data.rglob("*") if path.is_file()}
+        files = (path for path in data.rglob("*") if path.is_file() and not path.name.startswith(BACKUP_PREFIX))
+        return {str(path.relative_to(data)) for path in files}
 
     def bytes_of(self, task_id: str, path: str) -> bytes:
         return (self._folder(task_id) / path).read_bytes()

@@ -52,6 +52,9 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
         # Automatic renaming only matters if one Metalink lists two files of the same name.
         "--auto-file-renaming=true",
         "--auto-save-interval=1",
+        # aria2 may overlook that it has failed to write its cache, and list those bytes in the control file. A download
+        # that is resumed would then complete with zeros in their place.
+        "--disk-cache=0",
         "--file-allocation=none",  # preallocating would write every file twice
         # With reused FTP connections, a task with a wrong password could use another task's login.
         "--ftp-reuse-connection=false",

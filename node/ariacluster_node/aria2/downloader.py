@@ -17,6 +17,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFaile
 from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
+from ariacluster_node.aria2.control_backups import BackupTimer
 from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
 from ariacluster_node.aria2.file_lists import adapt_to_disk, content_id_for, prepare_seeding, running_files
 from ariacluster_node.aria2.ftp_logins import judge_ftp_login
@@ -191,6 +192,7 @@ class Aria2Downloader(Downloader):
         self._throttle = Throttle(lambda: self._limits.download_limit if self._limits else 0)
         self._running: dict[str, _Running] = {}
         self._hashing_turn = asyncio.Lock()
+        self._backups = BackupTimer()
         self._broken: dict[str, Download] = {}
         """Downloads that count as failed because reading their state has raised an error."""
         self._known_gids: set[str] = set()
@@ -422,6 +424,8 @@ class Aria2Downloader(Downloader):
             with self._guard(root):
                 downloads[root] = self._folded(root, family)
         await self._adjust_connections(downloads.values())
+        writing = {gid for gid, download in downloads.items() if download.status == "active" and not download.seeding}
+        await self._backups.back_up_if_due([self._running[gid].job for gid in writing & self._running.keys()])
         self._broken = {gid: failed for gid, failed in self._broken.items() if gid in found}
         downloads = await self._checked(downloads | self._broken, found)
         for gid, download in downloads.items():

@@ -25,6 +25,7 @@ from ariacluster.domain.task_validation import METALINKS
 from ariacluster.domain.torrent import read_torrent, with_sources
 from ariacluster.domain.url_parser import fields, info_hash_of, split
 from ariacluster.messages import message
+from ariacluster_node.aria2.control_backups import remove_backups
 from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of, may_be_torrent
 from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.aria2.file_lists import complete_files
@@ -91,6 +92,7 @@ def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None, ad
     if job.is_set("dry-run"):
         return ()
     try:
+        remove_backups(job)
         if job.is_magnet:
             return _follow_magnet(job)
         found = {entry.name: entry.is_file(follow_symlinks=False) for entry in os.scandir(job.folder)}

@@ -133,8 +133,9 @@ class GroupSpace:
         self._overlap_returned.set()
 
     async def check_write(self, length: int) -> None:
-        """Raise `NoRoom` unless `length` bytes can be written to the disk now."""
+        """Make room for `length` bytes, and raise `NoRoom` unless they can be written to the disk now."""
         await self.reservation.grow_to(length)
+        await self.reservation.account.make_room(self.reservation.folders[0], length)
         await asyncio.to_thread(self.reservation.account.check_write, self.reservation.folders[0], length)
 
     def close(self) -> None:

@@ -254,7 +254,7 @@ class GatewayDownload:
             raise mirror.error.with_traceback(None)
         body, extent, headers = await self._open(file, mirror, wanted)
         try:
-            await self._make_room(file, extent.size or 0, is_announced=True)
+            await self._make_room(file, extent.size or 0, 0, is_announced=True)
         except BaseException:
             body.close()
             raise
@@ -266,9 +266,10 @@ class GatewayDownload:
                     async for block in self._within_limits(body):
                         self._allows_retries = True
                         end += len(block)
-                        if end > self._reserved.get(file, 0):
-                            step = min(max(MIN_RESERVED_STEP, end // 16), MAX_RESERVED_STEP)
-                            await self._make_room(file, end + step, is_announced=False)
+                        size = self._reserved.get(file, 0)
+                        if end > size:
+                            size = end + min(max(MIN_RESERVED_STEP, end // 16), MAX_RESERVED_STEP)
+                        await self._make_room(file, size, len(block), is_announced=size == extent.size)
                         yield block
                         await self.reader_priority.pace(stream, len(block))
             except GatewayError as error:
@@ -281,17 +282,17 @@ class GatewayDownload:
         file.is_chunked |= reply.length is None
         return reply._replace(length=None) if file.is_chunked else reply
 
-    async def _make_room(self, file: RemoteFile, size: int, *, is_announced: bool) -> None:
-        """Reserve disk space for `size` bytes of the file.
+    async def _make_room(self, file: RemoteFile, size: int, length: int, *, is_announced: bool) -> None:
+        """Reserve disk space for `size` bytes of the file, of which aria2 is about to get `length`.
 
         If the disk is too full, end the download and raise `GatewayError`.
         """
         if (growth := size - self._reserved.get(file, 0)) > 0:
             self._reserved[file] = size
             self._reserved_total += growth
+        if self._reserve and not self._no_room:
             try:
-                if self._reserve:
-                    await self._reserve(self._reserved_total, is_announced)
+                await self._reserve(self._reserved_total, is_announced, length)
             except Unavailable as error:
                 self._no_room = GatewayError(retry.DISK_FULL, error.message)
                 self._on_change()

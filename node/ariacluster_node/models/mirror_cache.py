@@ -186,7 +186,7 @@ class MirrorCache:
             await self._delete(dropped_id, dropped_rows)
 
     async def _keep_min_free(self) -> None:
-        """Make room on a disk that another program has filled. Such a disk gets no task, so no reservation would do that."""
+        """Make room on a disk that another program has filled. Such a disk gets no task, so no write would do that."""
         account = self._files.account
         while True:
             await asyncio.sleep(until_next(MIN_FREE_INTERVAL_S))

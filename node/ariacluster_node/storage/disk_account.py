@@ -2,7 +2,8 @@
 
 A reservation is granted if the disk keeps `min_free` when all reservations on it have been written. The disk itself tells how
 much of each has arrived, so resumed, sparse and preallocated files need no special care, and a restart loses nothing.
-Before a reservation is refused, the hub mirror's cache may make room for it.
+The hub mirror's cache counts as free space. It is evicted only just ahead of the writes (`make_room`), so that a reservation
+that is never used costs nothing.
 """
 
 import asyncio
@@ -28,7 +29,16 @@ from ariacluster_node.system.disk_space import DiskSpace, disk_space
 T = TypeVar("T")
 
 MAX_EVICTIONS = 2
-"""How often room is made for one reservation. On a disk with snapshots, deleting frees nothing, and must not go on."""
+"""How often room is made for one write. On a disk with snapshots, deleting frees nothing, and must not go on."""
+
+LEAD_S = 3.0
+"""Room is made for the bytes that aria2 will write within so many seconds, because it writes some time after it gets them."""
+
+CHECK_STEP_BYTES = 1 << 20
+"""The bytes that aria2 gets between two looks at the free space."""
+
+OPEN_ENDED_SHARE = 0.25
+"""The share of the cache that a download of unknown size may take. It may never fit, and would then empty the cache in vain."""
 
 RECOVERY_FACTOR = 1.25
 """A disk that was low on space counts as recovered once this multiple of the setting `min_free` is free.
@@ -58,6 +68,8 @@ class NoRoom(Unavailable):
         """The folder into which the bytes were to be written."""
         self.is_main_disk = is_main_disk
         """False for a further disk below the download folder, which the leader may not know the task to be on."""
+        self.withheld = 0
+        """The evictable bytes that the download may not take, because its size is unknown."""
 
     def advise_replacing(self, group_id: str) -> None:
         """Add to the message that the group needs less room if it replaces the files of an earlier download."""
@@ -93,10 +105,19 @@ class DiskAccount:
         self._locks: defaultdict[int, threading.Lock] = defaultdict(threading.Lock)
         """One lock per device, so that a network share that hangs delays no other disk."""
 
-    def grow(self, reservation: "Reservation", at_least: int = 0, more: int = 0, *, is_optional: bool = False) -> int:
+    def grow(
+        self,
+        reservation: "Reservation",
+        at_least: int = 0,
+        more: int = 0,
+        *,
+        is_optional: bool = False,
+        is_open_ended: bool = False,
+    ) -> int:
         """Grow a reservation to `at_least` bytes and then by `more`, and return by how much it has grown. Blocking.
 
-        Raises `NoRoom` if that doesn't fit. If the growth `is_optional`, the reservation gets as much as there is instead.
+        Raises `NoRoom` if that doesn't fit. If the growth `is_optional`, the reservation gets as much as there is without
+        the cache instead. A growth `is_open_ended` if it is for a file whose size is unknown.
         """
         folder = reservation.folders[0]
         device = _device_of(folder)
@@ -110,42 +131,59 @@ class DiskAccount:
                 for counted in (reservation, *self._others(reservation, device)):
                     counted.count_arrived()
                 needed, available = self._balance(reservation, device, growth)
+            cache = 0
             if needed > max(0, available):
-                if not is_optional:
-                    raise self._no_room(folder, needed, available)
-                growth = max(0, growth - needed + available)
+                if is_optional:
+                    growth = max(0, growth - needed + available)
+                else:
+                    cache = self._evictable_for(folder)
+                    if is_open_ended and not reservation.fits_share_of(cache, growth):
+                        raise self._no_room(folder, needed, available, withheld=cache)
+                    if needed > available + cache:
+                        raise self._no_room(folder, needed, available + cache)
+                    reservation.counts_on_cache = True
             reservation.granted += growth
             self._devices[reservation] = device
             if self.ledger and reservation.missing >= MIN_SHARED_BYTES:
                 # Another node may reserve space right now. Each writes the ledger before it reads it, so one sees the other.
                 self._publish(device)
                 needed, available = self._balance(reservation, device, 0)
-                if needed > available and self._has_neighbors and not is_optional:
+                if needed > available + cache and self._has_neighbors and not is_optional:
                     reservation.granted -= growth
                     self._publish(device)
-                    raise self._no_room(folder, needed, available)
+                    raise self._no_room(folder, needed, available + cache)
             if reservation.is_closed:  # The reservation was closed while this thread was running.
                 self.forget(reservation)
             return growth
 
-    async def with_room(self, grow: Callable[[], T]) -> T:
-        """Run a blocking function that grows a reservation. If it raises `NoRoom`, try to make room, and run it again."""
-        try:
+    async def run_growth(self, grow: Callable[[], T]) -> T:
+        """Run a blocking function that grows a reservation. Raises `NoRoom`."""
+        with suppress(NoRoom):
             return await in_thread("storage.cannot_write", grow)
-        except NoRoom:
-            if not self.evictable:
-                raise
-        # Each try asks the disk again, because the eviction for another reservation may have left enough.
+        # An eviction may be under way. Its files no longer count as evictable, and their space is not free yet.
+        async with self._evicting:
+            return await in_thread("storage.cannot_write", grow)
+
+    async def make_room(self, folder: Path, length: int, reservation: "Reservation | None" = None) -> None:
+        """Evict files if that lets `length` bytes be written into the folder now, or all that `reservation` lacks."""
+
+        def find_shortage() -> tuple[str, int]:
+            wanted = length
+            if reservation and wanted > self._usable_bytes(folder):
+                reservation.count_arrived()
+                wanted = min(length, reservation.missing)
+            return self._place_of(folder), (wanted - self._usable_bytes(folder) if wanted else 0)
+
+        if not (self.evict and (self.evictable or self._evicting.locked())):
+            return
+        # A write that has room doesn't wait for the evictions of others.
+        if (await in_thread("storage.cannot_write", find_shortage))[1] <= 0:
+            return
         async with self._evicting:
             for _ in range(MAX_EVICTIONS):
-                try:
-                    return await in_thread("storage.cannot_write", grow)
-                except NoRoom as refusal:
-                    if not (
-                        self.evict and await self.evict(self._place_of(refusal), refusal.needed - refusal.available)
-                    ):
-                        raise
-            return await in_thread("storage.cannot_write", grow)
+                place, shortage = await in_thread("storage.cannot_write", find_shortage)
+                if shortage <= 0 or not await self.evict(place, shortage):
+                    return
 
     def shortage_on(self, place: str) -> int:
         """Return the bytes that a disk with less than `min_free` needs to recover; else 0. This starts no disk. Blocking."""
@@ -172,15 +210,18 @@ class DiskAccount:
 
     def still_lacks(self, refusal: NoRoom) -> bool:
         """Return whether the free space is still too small for the refused bytes. This starts no disk. Blocking."""
-        free = self.measure(refusal.folder).free + self.evictable.get(self._place_of(refusal), 0)
+        free = self.measure(refusal.folder).free + self._evictable_for(refusal.folder)
         return free - refusal.min_free < refusal.needed
 
-    def _place_of(self, refusal: NoRoom) -> str:
-        """Return the key of `evictable` for the disk that has refused a reservation."""
-        if refusal.is_main_disk:
+    def _evictable_for(self, folder: Path) -> int:
+        return self.evictable.get(self._place_of(folder), 0)
+
+    def _place_of(self, folder: Path) -> str:
+        """Return the key of `evictable` for the folder's disk. Blocking."""
+        if self._is_on_main_disk(folder):
             return ""
-        folder = refusal.folder.relative_to(self._root).as_posix()
-        return disk_for(folder, self.further_places()) or folder
+        path = folder.relative_to(self._root).as_posix()
+        return disk_for(path, self.further_places()) or path
 
     def forget(self, reservation: "Reservation") -> None:
         """Stop counting a reservation, which frees its space for others."""
@@ -248,9 +289,11 @@ class DiskAccount:
     def _is_on_main_disk(self, folder: Path) -> bool:
         return _device_of(folder) == _device_of(self._root)
 
-    def _no_room(self, folder: Path, needed: int, available: int) -> NoRoom:
+    def _no_room(self, folder: Path, needed: int, available: int, withheld: int = 0) -> NoRoom:
         min_free = self._min_free_on(folder, self.measure(folder))
-        return NoRoom(needed, available, min_free, folder, is_main_disk=self._is_on_main_disk(folder))
+        refusal = NoRoom(needed, available, min_free, folder, is_main_disk=self._is_on_main_disk(folder))
+        refusal.withheld = withheld
+        return refusal
 
 
 class Reservation:
@@ -270,7 +313,16 @@ class Reservation:
         self.arrived = 0
         """The bytes that `folders` took on the disk at `counted_at` (monotonic seconds)."""
         self.counted_at = time.monotonic()
+        self.counts_on_cache = False
+        """Whether the reservation fits only if files are evicted."""
         self._released = 0
+        self._open_ended_limit: float | None = None
+        """The most that `granted` may become for a file of unknown size. It is set when that first needs the cache."""
+        self._recent_bytes = 0.0
+        """The bytes that aria2 has got within about `LEAD_S` before `_written_at` (monotonic seconds)."""
+        self._written_at = 0.0
+        self._unchecked_bytes = CHECK_STEP_BYTES
+        """The bytes that aria2 has got since the last look at the free space. The first bytes get a look, too."""
 
     @property
     def size(self) -> int:
@@ -285,16 +337,36 @@ class Reservation:
     async def grow_to(self, size: int) -> None:
         """Grow the reservation to `size` bytes, if it is smaller. Raises `NoRoom`."""
         if size > self.size:
-            await self.account.with_room(lambda: self.account.grow(self, size))
+            await self.account.run_growth(lambda: self.account.grow(self, size))
 
-    async def add(self, length: int) -> None:
-        """Grow the reservation by `length` bytes. Raises `NoRoom`."""
+    async def add(self, length: int, *, is_open_ended: bool = False) -> None:
+        """Grow the reservation by `length` bytes; see `DiskAccount.grow`. Raises `NoRoom`."""
         if length > 0:
-            await self.account.with_room(lambda: self.account.grow(self, more=length))
+            await self.account.run_growth(lambda: self.account.grow(self, more=length, is_open_ended=is_open_ended))
 
     async def add_up_to(self, length: int) -> int:
         """Grow the reservation by as many of `length` bytes as fit, and return their number."""
         return await in_thread("storage.cannot_write", lambda: self.account.grow(self, more=length, is_optional=True))
+
+    def fits_share_of(self, cache: int, growth: int) -> bool:
+        """Return whether a file of unknown size stays within its share of `cache` evictable bytes if it grows."""
+        if self._open_ended_limit is None:
+            self._open_ended_limit = self.granted + OPEN_ENDED_SHARE * cache
+        return self.granted + growth <= self._open_ended_limit
+
+    async def before_write(self, length: int) -> None:
+        """Make room for `length` reserved bytes that aria2 is about to get, and for those that soon follow. Raises `NoRoom`."""
+        now = time.monotonic()
+        self._recent_bytes = self._recent_bytes * math.exp((self._written_at - now) / LEAD_S) + length
+        self._written_at = now
+        self._unchecked_bytes += length
+        if not (length and self.folders) or self._unchecked_bytes < CHECK_STEP_BYTES:
+            return
+        await self.account.make_room(self.folders[0], CHECK_STEP_BYTES + int(self._recent_bytes), self)
+        # The files that the reservation has counted on may be in use by now.
+        if self.counts_on_cache:
+            await in_thread("storage.cannot_write", self.account.check_write, self.folders[0], length)
+        self._unchecked_bytes = 0
 
     def release(self, length: int) -> None:
         """Shrink the reservation, because files with `length` bytes have left `folders`."""

@@ -13,10 +13,11 @@ from ariacluster.domain.name_conflicts import Naming
 from ariacluster.domain.task import Result, Task
 from ariacluster_node.system.byte_ranges import Ranges
 
-Reserve = Callable[[int, bool], Awaitable[None]]
+Reserve = Callable[[int, bool, int], Awaitable[None]]
 """A function that reserves disk space for a download, and raises `Unavailable` if there is too little.
 
-Its arguments are the bytes that the files take at least, and whether the server has announced that size.
+Its arguments are the bytes that the files take at least, whether the server has announced that size, and the bytes that are
+about to be written.
 """
 
 BLOCK_BYTES = 4 << 20

@@ -1,9 +1,11 @@
 """Partial downloads on the disk: aria2's control files (.aria2), and the files that belong to them."""
 
+import hashlib
 import os
 import posixpath
 import struct
 from collections.abc import Iterable
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
@@ -13,7 +15,7 @@ import structlog
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import fit, numbered, split_path
-from ariacluster.host.files import data_ranges, replace, sync_path
+from ariacluster.host.files import data_ranges, open_no_link, replace, sync_path
 from ariacluster.host.paths import local_path, stored_path
 from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_SEGMENTS, Inventory, InventoryFile, StagedFile
 from ariacluster_node.storage.safe_paths import list_tree, open_regular
@@ -29,6 +31,9 @@ VERSIONS = f"[METADATA]versions{SUFFIX}"
 
 It moves to other nodes with the partial files. Like aria2's own files, it is never published.
 """
+
+BACKUP_PREFIX = "[METADATA]backup-"
+"""The start of the name of a control file's backup. The name ends in `SUFFIX`, so that the backup is never published."""
 
 MAX_CONTROL_BYTES = 64 << 20
 """The most bytes that are read of another node's control file. That is enough for half a billion pieces."""
@@ -165,6 +170,50 @@ def _last_set_bit(field: bytes, count: int) -> int:
                 raise ValueError("it lists pieces that don't exist")
             return last
     return -1
+
+
+# -- backups of control files --------------------------------------------------------------------------------------------
+
+
+def back_up_control_files(paths: Iterable[Path]) -> None:
+    """Renew the backups of the valid control files among these paths. Raises `OSError`.
+
+    aria2 doesn't notice if the disk has no room for a new control file, and replaces the old one by an empty file. An older
+    control file is still true, because aria2 never takes back a piece that it has written.
+    """
+    for control in filter(_is_control_file, paths):
+        content, backup = _read_valid(control), _backup_of(control)
+        if content and content != _read_valid(backup):
+            # The backup is not synced, because `restore_control_files` checks it.
+            temporary = control.with_name(f"{BACKUP_PREFIX}new{SUFFIX}")
+            temporary.write_bytes(content)
+            replace(temporary, backup)
+
+
+def restore_control_files(data: Path) -> None:
+    """Replace the invalid control files below `data` by their backups. This works on a full disk, too."""
+    for control in filter(_is_control_file, list(map(Path, list_tree(data)))):
+        if not _read_valid(control) and _read_valid(backup := _backup_of(control)):
+            replace(backup, control)
+
+
+def _is_control_file(path: Path) -> bool:
+    return path.name.endswith(SUFFIX) and not path.name.startswith(BACKUP_PREFIX) and path.is_file()
+
+
+def _backup_of(control: Path) -> Path:
+    """Return the path of a control file's backup. It has a hash of the name, which may be too long for an addition."""
+    name_hash = hashlib.blake2b(os.fsencode(control.name), digest_size=8).hexdigest()
+    return control.with_name(f"{BACKUP_PREFIX}{name_hash}{SUFFIX}")
+
+
+def _read_valid(path: Path) -> bytes | None:
+    """Return the content of a control file or a backup; None if it is missing or invalid."""
+    with suppress(FileNotFoundError, Unavailable), open(path, "rb", opener=open_no_link) as file:
+        content = file.read(MAX_CONTROL_BYTES)
+        read_lengths(content)
+        return content
+    return None
 
 
 # -- sending ---------------------------------------------------------------------------------------------------------

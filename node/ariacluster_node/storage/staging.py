@@ -121,7 +121,9 @@ class LocalDownloadStorage(DownloadStorage):
 
     async def partial_source(self, task_id: str) -> Source | None:
         def describe() -> Source | None:
-            inventory = partial_downloads.describe(data) if (data := self._folder.data_of(task_id)) else None
+            if data := self._folder.data_of(task_id):
+                partial_downloads.restore_control_files(data)
+            inventory = partial_downloads.describe(data) if data else None
             notes = followed_files.notes_in(self.files.incoming_folders(task_id))
             own_bytes = partial_downloads.completed_bytes(data) if data and notes else 0
             if sum(note.resumable_bytes for note in notes.values()) > own_bytes:
@@ -156,7 +158,7 @@ class LocalDownloadStorage(DownloadStorage):
             if discard_existing:
                 remove(folder)
             folder.mkdir(exist_ok=True)
-            _remove_unresumable_files(folder)
+            _prepare_resuming(folder)
             return folder
 
         return await in_thread("storage.cannot_prepare", open_folder)
@@ -177,9 +179,12 @@ class LocalDownloadStorage(DownloadStorage):
         return await in_thread("storage.cannot_write", keep)
 
     async def completed_bytes(self, task_id: str) -> int:
-        return await in_thread(
-            "storage.cannot_read", lambda: partial_downloads.completed_bytes(self._existing_data(task_id))
-        )
+        def count() -> int:
+            data = self._existing_data(task_id)
+            partial_downloads.restore_control_files(data)
+            return partial_downloads.completed_bytes(data)
+
+        return await in_thread("storage.cannot_read", count)
 
     async def current_file_name(self, task_id: str) -> str | None:
         return await in_thread(
@@ -189,7 +194,7 @@ class LocalDownloadStorage(DownloadStorage):
     async def begin_receiving(self, task_id: str, dir: str = "") -> Incoming:
         incoming = (await self.open(task_id, discard_existing=True, dir=dir)).with_name(_ARRIVING)
         await in_thread("storage.cannot_prepare", incoming.mkdir)
-        return IncomingFiles(incoming)
+        return IncomingFiles(incoming, account=self.files.account)
 
     async def finish_receiving(self, task_id: str, inventory: Inventory, checksum: str | None = None) -> None:
         def arrange() -> None:
@@ -302,7 +307,7 @@ class LocalDownloadStorage(DownloadStorage):
             if data and not (request.discard_existing or self._finished.has_lost_data(task_id)):
                 # Delete the files that an unfinished transfer from another node may have left.
                 remove(data.with_name(_ARRIVING))
-                _remove_unresumable_files(data)
+                _prepare_resuming(data)
                 self._finished.remove_mark(task_id)
                 self._finished.forget(task_id)
                 return data
@@ -368,12 +373,12 @@ def _create_staging_folder(folder: Path) -> None:
     (folder / DATA).mkdir(exist_ok=True)
 
 
-def _remove_unresumable_files(data: Path) -> None:
-    """Remove files without a valid control file.
+def _prepare_resuming(data: Path) -> None:
+    """Leave only files with a valid control file, because aria2 would treat the holes of others as data.
 
-    aria2 would treat holes as data and complete a corrupt file, or fail on a control file that a full disk has
-    truncated.
+    Raises `OSError` if the control files can't be backed up. aria2 must not start then, because it would empty them.
     """
+    partial_downloads.restore_control_files(data)
     found = list(list_tree(data))
     partial = partial_downloads.describe(data) if found else None
     kept = {data / file.path for file in partial.files} if partial else set()
@@ -381,3 +386,4 @@ def _remove_unresumable_files(data: Path) -> None:
         path = Path(entry.path)
         if path not in kept and not (path.is_dir() and any(path.iterdir())):
             remove(path)
+    partial_downloads.back_up_control_files(kept)

@@ -380,7 +380,7 @@ class StoredFiles(CheckedFiles):
             return NewFile(row, path)
         await read_in_thread(lambda: (incoming / path.name).mkdir(exist_ok=True))
         source = FolderSource(path.parent, Inventory(files=(whole_file(path.name, row.size, row.modified),)))
-        inventory = await Transfer(source, IncomingFiles(incoming / path.name)).run()
+        inventory = await Transfer(source, IncomingFiles(incoming / path.name, account=self.account)).run()
         # Delete the source at once. Otherwise the whole group would pile up on the first disk.
         await in_thread("storage.cannot_delete", delete, path)
         return NewFile(replace(row, digests=inventory.files[0].digests), incoming / path.name / "1")

@@ -31,7 +31,7 @@ from ariacluster.host.files import (
 )
 from ariacluster.timing import loop_time
 from ariacluster_node.storage import followed_files
-from ariacluster_node.storage.disk_account import Reservation
+from ariacluster_node.storage.disk_account import DiskAccount, Reservation
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.followed_files import is_same_generation
 from ariacluster_node.storage.interface import (
@@ -480,12 +480,15 @@ class IncomingFiles(Incoming):
     """Stores the files of a transfer under their numbers in `folder`, which must exist.
 
     It grows the `reservation` as needed, and raises `NoRoom` if that fails. Without one, the caller must have reserved the
-    space.
+    space in `account`.
     """
 
-    def __init__(self, folder: Path, reservation: Reservation | None = None) -> None:
+    def __init__(
+        self, folder: Path, reservation: Reservation | None = None, account: DiskAccount | None = None
+    ) -> None:
         self._folder = folder
         self._reservation = reservation
+        self._account = reservation.account if reservation else account
 
     async def prepare(self, files: Mapping[int, InventoryFile]) -> dict[int, Arrived]:
         def work() -> dict[int, Arrived]:
@@ -503,7 +506,7 @@ class IncomingFiles(Incoming):
             return arrived
 
         if self._reservation:
-            return await self._reservation.account.with_room(work)
+            return await self._reservation.account.run_growth(work)
         return await in_thread("storage.cannot_write", work)
 
     async def write(self, number: int, offset: int, data: bytes) -> None:
@@ -514,6 +517,8 @@ class IncomingFiles(Incoming):
                 file.seek(offset)
                 file.write(data)
 
+        if self._account:
+            await self._account.make_room(self._folder, len(data))
         await in_thread("storage.cannot_write", work)
 
     async def read(self, number: int, offset: int, length: int) -> bytes:

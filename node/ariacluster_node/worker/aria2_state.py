@@ -58,7 +58,7 @@ class Aria2State:
         documents: Documents,
         local_servers: Callable[[Task], tuple[str, ...]],
         bandwidth: Bandwidth,
-        reserve: Callable[[Task, int, bool], Awaitable[None]],
+        reserve: Callable[[Task, int, bool, int], Awaitable[None]],
     ) -> None:
         """Start without any known downloads.
 

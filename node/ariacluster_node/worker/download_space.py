@@ -9,7 +9,7 @@ from ariacluster_node.aria2.interface import Download
 from ariacluster_node.peers.status_report import disk_problem
 from ariacluster_node.state.commands import Command, Withdraw
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.disk_account import NoRoom, Reservation
+from ariacluster_node.storage.disk_account import LEAD_S, NoRoom, Reservation
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.worker.attempt_results import NO_ROOM_DELAY_MS, file_info_command, filled_disk, waits_for_room
 
@@ -55,10 +55,14 @@ class DownloadSpace:
         for task in writing.values():
             if task.id not in self._reservations:
                 self._reservations[task.id] = Reservation(self._files.account, [])
-            size, is_known = self._size_of(task, downloads.get(task.id))
-            if size > self._reservations[task.id].size and task.id not in self._refusals:
+            reservation, download = self._reservations[task.id], downloads.get(task.id)
+            size, is_known = self._size_of(task, download)
+            if size > reservation.size and task.id not in self._refusals:
                 with suppress(NoRoom):
                     await self.reserve(task, size, is_known)
+            # The gateway makes room only for files from HTTP. Torrents and FTP get theirs here.
+            if download and download.speed and reservation.folders:
+                await reservation.account.make_room(reservation.folders[0], int(LEAD_S * download.speed), reservation)
         refused = list(self._refusals.items())
         commands = {
             task_id: self._commands(writing[task_id], refusal) for task_id, refusal in refused if task_id in writing
@@ -69,13 +73,13 @@ class DownloadSpace:
                 commands[task.id] = [Withdraw(task.id, task.attempt, problem, NO_ROOM_DELAY_MS)]
         return commands
 
-    async def reserve(self, task: Task, size: int, is_known: bool) -> None:
+    async def reserve(self, task: Task, size: int, is_known: bool, length: int = 0) -> None:
         """Grow the task's reservation to `size` bytes, or raise `NoRoom`. This implements `Job.reserve`.
 
-        `is_known` tells whether `size` is the final size, and not just a lower bound.
+        `is_known` tells whether `size` is the final size, and not just a lower bound. `length` bytes are about to be written.
         """
         reservation = self._reservations.get(task.id)
-        if reservation is None or size <= reservation.size:
+        if reservation is None:
             return
         has_changed_disk = False
 
@@ -85,10 +89,12 @@ class DownloadSpace:
             has_changed_disk = current != wanted
             # The bytes that this node has followed need no room again, because they become the partial file.
             reservation.folders = [current, *self._files.incoming_folders(task.id)]
-            reservation.account.grow(reservation, size)
+            reservation.account.grow(reservation, size, is_open_ended=not is_known)
 
         try:
-            await reservation.account.with_room(grow)
+            if size > reservation.size:
+                await reservation.account.run_growth(grow)
+            await reservation.before_write(length)
         except NoRoom as error:
             self._refusals[task.id] = _Refusal(task.attempt, error, size if is_known else 0, has_changed_disk)
             raise
@@ -122,11 +128,12 @@ class DownloadSpace:
             return [waits_for_room(task, error, error.needed)]
         # The size is unknown. The task fails only if its bytes explain the lack of space, and no other task has reserved more.
         arrived = self._reservations[task.id].arrived
-        is_to_blame = arrived > -error.available and arrived > 0
+        # A task's own bytes are refused at `min_free`, so a disk far below that has been filled by another program.
+        is_to_blame = arrived > 0 and -error.available <= min(arrived, error.min_free // 2)
         is_largest = all(arrived >= other.size for task_id, other in self._reservations.items() if task_id != task.id)
         if is_to_blame and is_largest:
             return [filled_disk(task, arrived)]
-        return [waits_for_room(task, error, 2 * (arrived + error.needed), discard=True)]
+        return [waits_for_room(task, error, 2 * (arrived + error.needed) + error.withheld, discard=True)]
 
 
 def _writes(task: Task, download: Download | None) -> bool:

@@ -143,7 +143,9 @@ class _LargeFile:
 class GroupOrigin:
     """Downloads the files of a group from their servers, for one attempt of the group."""
 
-    def __init__(self, context: OriginContext, job: Job, reserve: Callable[[int, int, bool], Awaitable[None]]) -> None:
+    def __init__(
+        self, context: OriginContext, job: Job, reserve: Callable[[int, int, bool, int], Awaitable[None]]
+    ) -> None:
         """`reserve` claims disk space for a large file. It gets the file's number, then the arguments of `Job.reserve`."""
         assert job.group is not None
         self.large_files: dict[str, _LargeFile] = {}

@@ -484,16 +484,18 @@ class GroupRun:
                 await self._wake_publisher.wait(PART_S)
             await self._publish_part()
 
-    async def _reserve_file(self, number: int, size: int, _is_announced: bool) -> None:
-        """Reserve disk space for a large file that turns out to have `size` bytes. Raises `NoRoom`, which ends the attempt."""
+    async def _reserve_file(self, number: int, size: int, is_announced: bool, length: int) -> None:
+        """Implement `Job.reserve` for a large file. Raises `NoRoom`, which ends the attempt."""
         share = self._shares[number]
+        growth = max(0, size - share.size)
+        share.size += growth  # This comes first, because the file's other connections call this method meanwhile.
         try:
-            await self._space.reservation.add(size - share.size)
+            await self._space.reservation.add(growth, is_open_ended=not is_announced)
+            await self._space.reservation.before_write(length)
         except NoRoom as refusal:
             self._refusal = refusal
             self._wake_publisher()
             raise
-        share.size = max(share.size, size)
 
     async def _fitting(self, part: dict[int, NewFile]) -> dict[int, NewFile]:
         """Return the files of a batch that the disk has room for, and reserve the space of those whose size wasn't listed."""

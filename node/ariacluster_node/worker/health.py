@@ -1,5 +1,6 @@
 """Decide whether disk space, download folder and aria2 let this node download."""
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 import structlog
@@ -46,7 +47,7 @@ class NodeHealth(NamedTuple):
         """Whether aria2 or the download folder has a fault, so that no task is to blame for a failure."""
         return self.since is not None
 
-    def update(self, fault: str, free: int | None, min_free: int, now: float) -> "NodeHealth":
+    def update(self, fault: str, free: int | None, min_free: int, now: float, evictable: int = 0) -> "NodeHealth":
         """Return the health that follows from this one and a new measurement.
 
         Args:
@@ -54,10 +55,11 @@ class NodeHealth(NamedTuple):
             free: The free disk space in bytes; None if it is unknown.
             min_free: The bytes that should stay free.
             now: The time in monotonic seconds.
+            evictable: The bytes of the hub mirror's cache. The disk is not low on space while they can make room.
         """
         low, full = self.low, self.full
         if free is not None:
-            low = free < (RECOVERY_FACTOR * min_free if low else min_free)
+            low = free + evictable < (RECOVERY_FACTOR * min_free if low else min_free)
             full = free <= min_free // FULL_DIVISOR or (full and free < min_free)
         problem = fault
         if full and not fault:
@@ -72,7 +74,9 @@ class NodeHealth(NamedTuple):
 class HealthMonitor:
     """Checks the download folder and the disk, and keeps the result in `health`."""
 
-    def __init__(self, storage: DownloadStorage, machine: Machine, schedule: CheckSchedule) -> None:
+    def __init__(
+        self, storage: DownloadStorage, machine: Machine, schedule: CheckSchedule, evictable: Callable[[], int]
+    ) -> None:
         self.health = NodeHealth()
         self._storage = storage
         self._machine = machine
@@ -80,6 +84,7 @@ class HealthMonitor:
         self._problem = ""
         self._free: int | None = None
         self._schedule = schedule
+        self._evictable = evictable
 
     @property
     def writable(self) -> bool:
@@ -119,7 +124,7 @@ class HealthMonitor:
             if self._problem and stats.disk_free:
                 self._schedule.note_activity()
         before = self.health
-        self.health = before.update(fault or self._problem, self._free, settings.min_free, now)
+        self.health = before.update(fault or self._problem, self._free, settings.min_free, now, self._evictable())
         if self.health.full != before.full:
             event = "disk full" if self.health.full else "disk has free space again"
             log.warning(event, free=self._free, min_free=settings.min_free)

@@ -16,7 +16,7 @@ from ariacluster_node.aria2.interface import ForbiddenName
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, HandoffDone, RecordDocument, Start, UseOrigin, Withdraw
 from ariacluster_node.state.handlers.file_handlers import files_hash
-from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, FILE_SYSTEM_LIMIT, IO_ERROR
+from ariacluster_node.state.retry import BAD_OPTION, FILE_SYSTEM_LIMIT, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.disk_account import NoRoom
 from ariacluster_node.storage.interface import OpenRequest, StagingFolder
@@ -25,7 +25,6 @@ from ariacluster_node.worker.attempt_results import (
     Outcome,
     download_failed,
     file_info_command,
-    filled_disk,
     waits_for_login,
     waits_for_room,
 )
@@ -358,11 +357,9 @@ class ActionRunner:
     def _failure_commands(self, action: ReportFailed) -> list[Command]:
         task, download = action
         if isinstance(download.refusal, NoRoom):
-            return [waits_for_room(task, download.refusal, download.refusal.needed)]
+            return [waits_for_room(task, download.refusal, download.refusal.needed + download.refusal.withheld)]
         if download.error_code == retry.LOGIN_WITHHELD:
             return [waits_for_login(task, download)]
-        if download.error_code == DISK_FULL and not (task.size or download.total):
-            return [filled_disk(task, download.completed)]
         if download.error_code == retry.FILE_CHANGED and task.id in self._resumed:
             # The file has changed at the server, so the task starts over in a new attempt. That also stops the clients and
             # nodes that are reading the old version while it downloads.

@@ -1,8 +1,9 @@
-"""Another program fills the disk that has both the data folder and the downloads."""
+"""Another program fills the disk of the downloads, which may have the data folder, too."""
 
 import asyncio
 import errno
 import itertools
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -10,7 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.integration.files.steps import ask, delete, download, gone, mounted, read
+from tests.integration.files.steps import add, ask, completed, delete, download, gone, mounted, read, small_disk
+from tests.support import nodes
+from tests.support.folders import content_of
 from tests.support.nodes import Node
 from tests.support.servers.origin import serving
 from tests.support.waiting import until
@@ -113,3 +116,40 @@ async def test_node_without_its_reserve_refuses_changes_and_goes_on_later(tmp_pa
         await node.start("--no-mdns")
         await node.ready()
         assert (await ask(node, "GET", f"/tasks/{second['id']}"))["status"] == "completed"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["file", "folder"])
+async def test_download_continues_after_the_disk_was_full(tmp_path: Path, kind: str) -> None:
+    content, path = os.urandom(16_000_000), "/show/large.bin"
+    async with (
+        serving() as origin,
+        small_disk(tmp_path / "disk", 30) as disk,
+        nodes.cluster(tmp_path, 1, downloads=disk) as cluster,
+    ):
+        [node] = cluster.nodes
+        (disk / "other").mkdir()
+        await ask(node, "PATCH", "/settings", {"min_free": 1_000_000})
+        folder = origin.put_folder("/show/", {"large.bin": content})
+        origin.throttle(path, 400_000)
+        if kind == "file":
+            task = await add(node, origin.url(path))
+        else:
+            task = (await ask(node, "POST", "/groups", {"url": folder}))["task"]
+
+        await until(lambda: origin.served[path] > 12_000_000, "most of the file has arrived")
+
+        def has_empty_control_file() -> bool:
+            fill(disk, "bytes")
+            return any(content_of(control) == b"" for control in disk.rglob("large.bin.aria2"))
+
+        await until(has_empty_control_file, "aria2 has lost its control file")
+        await node.kill()
+        await asyncio.to_thread(empty, disk)
+        origin.served.clear()
+        origin.throttle(path, None)
+        await node.start("--no-mdns")
+        await node.ready()
+        await completed(node, task)
+        assert [file.read_bytes() == content for file in disk.rglob("large.bin")] == [True]
+        assert origin.served[path] < 0.8 * len(content)

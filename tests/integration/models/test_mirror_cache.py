@@ -7,10 +7,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 
-from tests.integration.files.steps import ask, copy, download, edit, guest, mounted, verify
+from tests.integration.files.steps import add, ask, completed, copy, download, edit, guest, mounted, task_when, verify
 from tests.integration.models.hub_mirror_steps import (
     MB,
     add_model,
@@ -26,6 +27,7 @@ from tests.integration.models.hub_mirror_steps import (
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.hub import Hub
+from tests.support.servers.origin import serving
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access]
@@ -115,6 +117,31 @@ async def test_download_of_a_user_evicts_the_cache_and_the_empty_row_goes(tmp_pa
         added = await add_model(cluster, served, include=["c", "d"])
         assert stored(disk) == ["c", "d"]
         assert await has_only(node, added)
+
+
+@pytest.mark.slow
+async def test_cache_is_evicted_for_bytes_and_not_for_a_reservation(tmp_path: Path) -> None:
+    async with small_node(tmp_path) as (cluster, disk), upstream(cluster, shards("ab")) as served, serving() as origin:
+        [node] = cluster.nodes
+        await read_all(cluster, served, "ab")
+        url = origin.url(f"/bytes/{2 * SHARD}/large")
+        origin.throttle(url, 10_000)
+        task = await add(node, url)
+        await task_when(node, task, lambda _: origin.served[urlsplit(url).path] > 50_000, "the download runs")
+        assert stored(disk) == ["a", "b"]
+        origin.throttle(url, None)
+        await completed(node, task)
+        assert stored(disk) == ["large"]
+
+
+@pytest.mark.slow
+async def test_endless_download_takes_only_a_share_of_the_cache(tmp_path: Path) -> None:
+    async with small_node(tmp_path) as (cluster, disk), upstream(cluster, shards("ab")) as served, serving() as origin:
+        [node] = cluster.nodes
+        await read_all(cluster, served, "ab")
+        task = await add(node, origin.url("/bytes/9000000000/endless.tar", chunked=1, ranges=0))
+        await task_when(node, task, lambda found: found["status"] == "failed", "the download has failed")
+        assert stored(disk) == ["b"]
 
 
 @pytest.mark.slow

@@ -28,6 +28,9 @@ from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
+from ariacluster_node.state.retry import DISK_FULL
+from ariacluster_node.storage.partial_downloads import BACKUP_PREFIX, read_lengths, restore_control_files
+from tests.integration.files.steps import mounted
 from tests.support.aria2_programs import INSTALLED, PACKAGED, SYSTEM_PATH
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin, serving
@@ -407,6 +410,32 @@ async def test_download_stays_complete_after_its_files_are_moved(
     (folder / "x").rename(tmp_path / "x")
     folder.rmdir()
     assert (await downloader.poll())[A].status == "complete"
+
+
+async def test_download_ends_at_the_first_write_that_fails(
+    downloader: Aria2Downloader, origin: Origin, tmp_path: Path
+) -> None:
+    """If aria2 went on, its control file would list bytes that the disk doesn't have."""
+    async with mounted(tmp_path / "disk", "-t", "tmpfs", "-o", "size=16k", "tmpfs") as disk:
+        await add(downloader, Job(gid=A, urls=(origin.url("/bytes/9000000/x", link=20_000),), folder=disk))
+        assert (await ended(downloader, A)).error_code == DISK_FULL
+        await remove(downloader, A)
+
+
+async def test_control_file_of_running_download_is_backed_up(
+    downloader: Aria2Downloader, origin: Origin, folder: Path
+) -> None:
+    await add(downloader, Job(gid=A, urls=(origin.url("/bytes/9000000/x", link=20_000),), folder=folder))
+
+    async def has_backup() -> bool:
+        await downloader.poll()
+        return any(name.startswith(BACKUP_PREFIX) for name in os.listdir(folder))
+
+    await until(has_backup, "there is a backup")
+    await remove(downloader, A)
+    (folder / "x.aria2").write_bytes(b"")
+    restore_control_files(folder)
+    assert read_lengths((folder / "x.aria2").read_bytes()).total == 9_000_000
 
 
 async def test_torrent_and_magnet(downloader: Aria2Downloader, folder: Path, tmp_path: Path) -> None:

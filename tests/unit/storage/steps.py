@@ -11,9 +11,11 @@ import pytest
 from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.interface import Inventory
 from ariacluster_node.storage.manifests import Manifest
+from ariacluster_node.storage.partial_downloads import BACKUP_PREFIX
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 from tests.support.fakes.download_storage import MemorySource
+from tests.support.folders import files_in
 from tests.support.single_calls import discard, publish
 
 A, B, C = "00000000000000aa", "00000000000000bb", "00000000000000cc"
@@ -22,6 +24,11 @@ FILES = {"album/1": b"1", "album/2": b"22", "film.mkv": b"12345"}
 
 COPY = "c" * 16
 """The manifest of the files that `receive` adds."""
+
+
+def without_backups(data: Path) -> dict[str, bytes]:
+    """Return the files of a data folder by relative path, except for the backups of its control files."""
+    return {path: content for path, content in files_in(data).items() if BACKUP_PREFIX not in path}
 
 
 class Nodes:

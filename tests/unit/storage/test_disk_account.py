@@ -58,3 +58,60 @@ async def test_other_nodes_count_while_they_run(account: DiskAccount, tmp_path: 
     await reservation.grow_to(3 * MB)
     assert (tmp_path / f"{device}.{os.getpid()}").read_text() == str(3 * MB)
     assert await account.reserved_besides_tasks() == 8 * MB
+
+
+@pytest.fixture
+def cache(account: DiskAccount, tmp_path: Path) -> list[Path]:
+    """Eight evictable files of 1 MB, which leave nothing but `min_free`."""
+    files = [tmp_path / f"cached{number}.bin" for number in range(8)]
+    for file in files:
+        file.write_bytes(bytes(MB))
+
+    async def evict(_place: str, size: int) -> bool:
+        if size > account.evictable.get("", 0):
+            return False
+        for _ in range(-(-size // MB)):
+            files.pop().unlink()
+        account.evictable = {"": len(files) * MB}
+        return True
+
+    account.evictable, account.evict = {"": 8 * MB}, evict
+    return files
+
+
+async def test_cache_is_promised_once_and_stays(account: DiskAccount, cache: list[Path], tmp_path: Path) -> None:
+    await Reservation(account, [tmp_path / "first"]).grow_to(6 * MB)
+    with pytest.raises(NoRoom) as refusal:
+        await Reservation(account, [tmp_path / "second"]).grow_to(3 * MB)
+    assert (refusal.value.available, len(cache)) == (2 * MB, 8)
+
+
+async def test_cache_is_evicted_ahead_of_the_writes(account: DiskAccount, cache: list[Path], tmp_path: Path) -> None:
+    (folder := tmp_path / "download").mkdir()
+    reservation, left = Reservation(account, [folder]), []
+    await reservation.grow_to(6 * MB)
+    for number in range(6):
+        await reservation.before_write(MB)
+        (folder / f"{number}.bin").write_bytes(os.urandom(MB))
+        assert account.measure(folder).free >= 2 * MB
+        left.append(len(cache))
+    assert (left[0], left[-1]) == (6, 2)
+
+
+async def test_write_is_refused_if_the_cache_is_in_use_by_then(
+    account: DiskAccount, cache: list[Path], tmp_path: Path
+) -> None:
+    reservation = Reservation(account, [tmp_path / "download"])
+    await reservation.grow_to(6 * MB)
+    account.evictable = {}
+    with pytest.raises(NoRoom):
+        await reservation.before_write(MB)
+
+
+async def test_unknown_size_gets_a_share_of_the_cache(account: DiskAccount, cache: list[Path], tmp_path: Path) -> None:
+    reservation = Reservation(account, [tmp_path / "download"])
+    for _ in range(2):
+        await reservation.add(MB, is_open_ended=True)
+    with pytest.raises(NoRoom):
+        await reservation.add(MB, is_open_ended=True)
+    await reservation.add(MB)

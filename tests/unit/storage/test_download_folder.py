@@ -15,7 +15,7 @@ from ariacluster_node.system.machine import LocalMachine
 from tests.support.control_file import control_file
 from tests.support.single_calls import discard, publish
 
-from .steps import NODE, OTHER, A, Nodes, below, download, faults, receive, refuse, write
+from .steps import NODE, OTHER, A, Nodes, below, download, faults, receive, refuse, without_backups, write
 
 HALF = {"film.mkv": b"12345", "film.mkv.aria2": control_file(5, have=(0,))}
 
@@ -85,7 +85,7 @@ async def test_nothing_is_created_or_lost_while_the_disk_is_unmounted(
     assert await folders.problem() == ""
     assert await faults(folders, manifest) == {}
     data = await folders.open(A, discard_existing=False)
-    assert {path.name: path.read_bytes() for path in data.iterdir()} == HALF
+    assert without_backups(data) == HALF
 
 
 async def test_different_disk_is_detected(machine: Machine) -> None:

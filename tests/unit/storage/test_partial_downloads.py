@@ -22,7 +22,7 @@ from tests.support.control_file import control_file
 from tests.support.fakes.download_storage import MemorySource
 from tests.support.folders import files_in
 
-from .steps import OTHER, A, Nodes, power_cuts, write
+from .steps import OTHER, A, Nodes, power_cuts, without_backups, write
 
 MIB = 1 << 20
 CONTROL = control_file(4 * MIB, have=(0,), under_way={1: 3})
@@ -183,7 +183,7 @@ async def test_crash_at_any_moment_leaves_complete_data_or_nothing(nodes: Nodes,
         with cut.armed():
             await take_over(folders, MemorySource(held))
         data = await nodes.start(cut.root).open(A, discard_existing=False)
-        found = files_in(data)
+        found = without_backups(data)
         assert found.items() <= held.items() and (cut.happened or found == held)
         assert all((name in found) == (f"{name}.aria2" in found) for name in ("x", "t/y"))
         assert os.listdir(data.parent) == ["data"]
@@ -270,5 +270,48 @@ async def test_version_record_moves_with_the_partial_file(
     source, target = await folders.partial_source(A), nodes.start(tmp_path / "target", OTHER)
     assert source
     await take_over(target, source)
-    assert files_in(await target.open(A, discard_existing=False)) == files_in(data)
+    assert without_backups(await target.open(A, discard_existing=False)) == files_in(data)
     assert await target.current_file_name(A) == "x"
+
+
+# --- a full disk -------------------------------------------------------------------------------------------------
+
+
+async def emptied_by_full_disk(folders: LocalDownloadStorage, subfolder: str = "") -> Path:
+    """Resume a download, and let aria2 replace its control file by an empty one."""
+    write(await folders.open(A, discard_existing=True) / subfolder, PAIR)
+    data = await folders.open(A, discard_existing=False) / subfolder
+    (data / "x.aria2").write_bytes(b"")
+    return data
+
+
+@pytest.mark.parametrize("subfolder", ["", "1-0"])
+async def test_emptied_control_file_is_restored_each_time(folders: LocalDownloadStorage, subfolder: str) -> None:
+    data = await emptied_by_full_disk(folders, subfolder)
+    for _ in range(2):
+        await folders.open(A, discard_existing=False)
+        assert without_backups(data) == PAIR
+        (data / "x.aria2").write_bytes(b"")
+
+
+async def test_full_disk_hands_off_its_download_and_does_not_resume_it(
+    folders: LocalDownloadStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    data = await emptied_by_full_disk(folders)
+    monkeypatch.setattr(Path, "write_bytes", refuse)
+    offered = await describe(folders)
+    assert offered and [file.path for file in offered.files] == ["x", "x.aria2"]
+    with pytest.raises(Unavailable):
+        await folders.open(A, discard_existing=False)
+    assert without_backups(data) == PAIR
+
+
+async def test_deleted_control_file_is_not_restored(folders: LocalDownloadStorage) -> None:
+    """The node deletes it if the file has failed its checksum."""
+    data = await emptied_by_full_disk(folders)
+    (data / "x.aria2").unlink()
+    await folders.open(A, discard_existing=False)
+    assert files_in(data) == {}
