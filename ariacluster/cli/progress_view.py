@@ -29,7 +29,15 @@ from ariacluster.cli.tables_and_bars import (
 from ariacluster.cli.task_options import describe_filter
 from ariacluster.cli.task_watch import View, Watch, follow, is_finished
 from ariacluster.cli.typer_setup import Invocation
-from ariacluster.cli.views.task_view import kept_notes, known_size, locations, next_steps, obstacles, reason_text, title
+from ariacluster.cli.views.task_view import (
+    known_size,
+    locations,
+    next_steps,
+    obstacles,
+    reason_text,
+    result_notes,
+    title,
+)
 from ariacluster.client.client import NodeClient
 from ariacluster.host.terminal import quote
 from ariacluster.node_settings import TEMPORARY_NODE
@@ -124,7 +132,7 @@ class LinesView(RecordsView):
         for step in (*notes, *next_steps(task)):
             self._output.note(plain(step))
         if places:
-            for note in kept_notes(task):
+            for note in result_notes(task):
                 self._output.sentence(Text(plain(f"! {note}"), style="yellow"))
 
     def gone(self, task: TaskResource) -> None:
@@ -174,7 +182,7 @@ class LiveView(View):
             self._output.lines(finished_lines(task, self._output.width))
             for line in (*locations(task), *self._printed_notes.take_new(obstacles(task)), *next_steps(task)):
                 self._output.sentence(Text(f"  {plain(line)}"))
-            for note in kept_notes(task):
+            for note in result_notes(task):
                 self._output.sentence(Text(plain(f"! {note}"), style="yellow"))
         else:
             # Obstacles get lines of their own, because the task's row has no room for the whole reason.

@@ -84,6 +84,8 @@ class Cause(Enum):
     # The reasons of tasks
     NODE_CHOSEN = auto()
     """Nothing is wrong: the message only says why the task has its node."""
+    TAKEN_FROM_HOME = auto()
+    """Files at home have stood in for links, because they have the checksums that the user has given."""
     SERVER_UNREACHABLE = auto()
     """A task waits for a server that can't be reached."""
     BACKING_OFF = auto()
@@ -194,6 +196,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.TOKEN_NOT_FOR_HUB_MIRROR: ("group.token_for_hub_mirror",),
     Cause.NODE_CHOSEN: ("placement.chosen", "placement.moved", "placement.by_user", "released.completed"),
     Cause.SERVER_UNREACHABLE: ("waiting.unknown_host", "waiting.no_connection", _SUSPECT_WAIT),
+    Cause.TAKEN_FROM_HOME: ("home.taken",),
     Cause.BACKING_OFF: ("waiting.retry", "waiting.throttled", "waiting.cause", "cluster.more_throttled"),
     Cause.NEEDS_REVIEW: ("auth.paused_for_review",),
     Cause.COPYING: ("copy.to", "copy.delivering", "copy.verifying"),

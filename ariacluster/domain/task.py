@@ -196,6 +196,10 @@ MAX_KEPT_PATHS = 8
 """The most paths that `KeptFiles` lists, because a command must stay below 32 KB."""
 
 
+MAX_HOME_NOTES = 5
+"""The most `Result.home_notes`. They are shown as one sentence."""
+
+
 class KeptFiles(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The files in a group's folder that differ from its download, and stay: the user has edited them or put them there."""
 
@@ -227,6 +231,8 @@ class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     """The id of the download folder in which the attempt has run."""
     home_bytes: int = 0
     """The size of the files that came from a disk at home, and that no attempt of this task has fetched from a server."""
+    home_notes: tuple[str, ...] = ()
+    """For the first few of these files that may not be what their links have: messages that name the file at home."""
 
 
 class CopyState(StrEnum):

@@ -63,6 +63,7 @@ from ariacluster_node.files.cached_blobs import CachedBlobs
 from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.leader_loop import CopyLeaderLoop
+from ariacluster_node.files.link_check import LinkCheck
 from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
@@ -317,7 +318,8 @@ class Wiring:
             storage,
             self.content_lookup,
             self.bandwidth,
-            lambda task: origin_probe.probe(self.logins.spec_of(task), local_servers=local_servers(task)),
+            lambda task: LinkCheck(self.content_lookup, origin_probe, local_servers(task)),
+            self.logins.spec_of,
         )
         context = WorkerContext(
             replica=replica,
@@ -513,6 +515,7 @@ class Wiring:
         self.group_downloads: GroupDownloads = GroupDownloads(
             adapters.downloader,
             adapters.small_files,
+            adapters.origin_probe,
             adapters.storage,
             self.folder_reconciler.fetcher.context,
             self.listings,

@@ -57,6 +57,7 @@ async def fake(_: Path) -> AsyncIterator[Bench]:
     links = {name: f"http://origin/{name}" for name in ("sized", "missing", "silent", "nobody")}
     answers = {
         links["sized"]: Probe(size=SIZE, validator='etag:"1"'),
+        links["missing"]: Probe(is_missing=True),
     }
     yield Links(FakeOriginProbe(dict(answers)), **links)
 
@@ -126,7 +127,7 @@ async def test_first_supported_link_is_probed(bench: Bench) -> None:
 
 
 async def test_missing_file_has_no_size(bench: Bench) -> None:
-    assert await bench.origins.probe(spec(bench.missing)) is None
+    assert await bench.origins.probe(spec(bench.missing)) == Probe(is_missing=True)
 
 
 async def test_unresponsive_origin_gives_an_empty_result(bench: Bench) -> None:

@@ -12,6 +12,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.file_simulation import mutations as files
+from tests.file_simulation.checksums import mutations as checksums
+from tests.file_simulation.checksums.rounds import ChecksumRound
 from tests.file_simulation.followers import mutations as followers
 from tests.file_simulation.followers.rounds import FollowerRound
 from tests.file_simulation.groups import mutations as groups
@@ -34,6 +36,7 @@ SIMULATIONS = {
     "files": Simulation(FileRound, files.MUTATIONS),
     "groups": Simulation(GroupRound, groups.MUTATIONS),
     "followers": Simulation(FollowerRound, followers.MUTATIONS),
+    "checksums": Simulation(ChecksumRound, checksums.MUTATIONS),
     "homes": Simulation(HomeRound, homes.MUTATIONS),
     "years": Simulation(Year, years.MUTATIONS),
 }

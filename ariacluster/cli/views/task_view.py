@@ -314,9 +314,10 @@ def obstacles(task: TaskResource) -> list[str]:
     return [to_text(message("copy.waiting", node=transfer.node.name, reason=transfer.reason)) for transfer in blocked]
 
 
-def kept_notes(task: TaskResource) -> list[str]:
-    """Return a sentence for each node that has kept its own version of some files of a completed group."""
-    return [place.reason for place in task.locations if place.kept_files and task.status == "completed"]
+def result_notes(task: TaskResource) -> list[str]:
+    """Return a sentence for each way in which the files of a completed task may differ from those of its servers."""
+    notes = [place.reason for place in task.locations if place.kept_files and task.status == "completed"]
+    return [*notes, task.reason] if cause_of(task.reason_code) is Cause.TAKEN_FROM_HOME else notes
 
 
 def next_steps(task: TaskResource) -> list[str]:

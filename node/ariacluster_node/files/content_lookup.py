@@ -6,6 +6,7 @@ own file at a path that the request names: the asking node decides whether its d
 """
 
 import asyncio
+import posixpath
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from contextlib import aclosing, closing, suppress
 from typing import NamedTuple
@@ -65,6 +66,9 @@ GONE_S = 2.0
 MAX_HOLDINGS = 3
 """The most files that a node offers from its download folder for one checksum."""
 
+MAX_NAME_CHARS = 255
+"""The length at which the name of an offered file is cut, because another node has sent it."""
+
 MAX_VERDICTS = 10_000
 """The most files of which a node remembers whether they have their checksum."""
 
@@ -79,6 +83,12 @@ class Holder(NamedTuple):
     def size(self) -> int:
         """The size of the file in bytes."""
         return self.holding.size
+
+    @property
+    def name(self) -> str:
+        """The name under which users know the file. A blob has only that of its repository."""
+        name = self.holding.name or posixpath.basename(self.holding.path) or self.holding.repository
+        return name[:MAX_NAME_CHARS]
 
 
 class Found(NamedTuple):
@@ -272,6 +282,7 @@ class ContentLookup:
                     is_proved=is_proved,
                     is_public=file.is_public,
                     changed_at=file.changed_at,
+                    name=posixpath.basename(file.name),
                 )
                 by_checksum.setdefault(file.checksum, []).append(holding)
         return [holding for holdings in by_checksum.values() for holding in holdings[:MAX_HOLDINGS]]
@@ -334,18 +345,20 @@ class Turn:
     """Decides, from one search after the other, whether a task waits for another download of the same content.
 
     It waits for those that already use their server, and for those that were added before it. So no two wait for each other.
+    It never waits if it has a server that the other download lacks, because that one may be much faster.
     """
 
-    def __init__(self, task: Task) -> None:
+    def __init__(self, task: Task, servers: Iterable[str]) -> None:
         self.waits_for = ""
         """The id of the task that is waited for; empty for none."""
         self._task = task
+        self._servers = set(servers)
         self._ahead: set[Arriving] = set()
         self._deadline = 0.0
 
     def must_wait(self, arriving: Iterable[Arriving]) -> bool:
         """Note the downloads of the content that a search has found, and return whether the task goes on waiting."""
-        others = (other for other in arriving if other.task != self._task.id)
+        others = (other for other in arriving if other.task != self._task.id and self._servers.issubset(other.servers))
         ahead = {other for other in others if other.uses_origin or other.seq < self._task.seq}
         if not ahead:
             self._deadline = min(self._deadline, loop_time() + GONE_S)

@@ -1,6 +1,9 @@
 """Ask origin servers about a task without downloading it."""
 
 import asyncio
+import base64
+import re
+from collections.abc import Mapping
 from typing import Protocol
 from weakref import WeakValueDictionary
 
@@ -11,6 +14,7 @@ from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect, nam
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
 from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_session import OriginSession, Response, name_of_server
@@ -31,6 +35,9 @@ DOCUMENT_TYPES = ("application/x-bittorrent", "application/metalink4+xml", "appl
 TRY_GET = frozenset({403, 404, 405, 501})
 """Statuses that some servers return for HEAD although GET would work."""
 
+_SHA_256 = re.compile(r"\bsha-256=:?([a-z0-9+/]{43}=)", re.I)
+"""Matches a digest in the header `Repr-Digest` (RFC 9530) or `Digest` (RFC 3230)."""
+
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True):
     """The facts that an origin server gives about a file, without sending it."""
@@ -41,6 +48,12 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
     """The strong ETag and date, as in `Version.validator`; empty if the server sends neither."""
     name: str = DEFAULT_NAME
     """The file name that a download would get."""
+    checksum: str = ""
+    """The file's SHA-256 as `sha-256=HEX`; empty if the server sends none."""
+    is_page: bool = False
+    """Whether a web page has answered in place of the file, such as that of a login or a hotel's portal."""
+    is_missing: bool = False
+    """Whether the server says that it has no such file. The other fields are unknown then."""
 
 
 class OriginProbe(Protocol):
@@ -71,8 +84,8 @@ class HttpOriginProbe(OriginProbe):
         self._slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
     async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
-        link = next((url for url in spec.urls if split(url).scheme in ("http", "https")), None)
-        if link is None or not is_one_file(spec) or _is_document(spec, spec.out or ""):
+        link = probed_link(spec)
+        if not link or not is_one_file(spec) or _is_document(spec, spec.out or ""):
             return None
         session = OriginSession.of(self._network, self._clock, spec, local_servers)
         slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
@@ -82,13 +95,22 @@ class HttpOriginProbe(OriginProbe):
                 response.close()
         except (GatewayError, TimeoutError) as error:
             log.debug("origin check failed", servers=origins_of(spec), reason=type(error).__name__)
-            return None
+            is_missing = isinstance(error, GatewayError) and error.status in (404, 410)
+            return Probe(is_missing=True) if is_missing else None
         version = version_of(response.headers, response.extent.size, "", self._clock.now())
         name = name_from_header(response.headers.get("Content-Disposition", "").encode(errors="surrogateescape"))
         if _is_document(spec, name or split(response.url).path, version.media_type):
             return None  # A torrent's or Metalink's size and version are not those of the files that it lists.
-        name = name or name_after_redirect(link, response.url) or DEFAULT_NAME
-        return Probe(size=0 if version.encoding else version.size, validator=version.validator, name=name)
+        expects_page = bool(name) or error_pages.names_page(name_after_redirect(link, link) or "")
+        return Probe(
+            size=0 if version.encoding else version.size,
+            validator=version.validator,
+            name=name or name_after_redirect(link, response.url) or DEFAULT_NAME,
+            checksum="" if version.encoding else _checksum_in(response.headers),
+            is_page=version.media_type in error_pages.HTML
+            and version.size < error_pages.PAGE_BYTES
+            and not expects_page,
+        )
 
     async def connection_error(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> str:
         servers = [target for target in map(split, spec.urls) if target.port]
@@ -105,6 +127,16 @@ class HttpOriginProbe(OriginProbe):
                 writer.transport.abort()
                 return ""
         return reason
+
+
+def probed_link(spec: TaskSpec) -> str:
+    """Return the link about which `OriginProbe.probe` asks; empty if the task has no HTTP link."""
+    return next((url for url in spec.urls if split(url).scheme in ("http", "https")), "")
+
+
+def _checksum_in(headers: Mapping[str, str]) -> str:
+    found = _SHA_256.search(headers.get("Repr-Digest", "")) or _SHA_256.search(headers.get("Digest", ""))
+    return f"sha-256={base64.b64decode(found[1]).hex()}" if found else ""
 
 
 def _is_document(spec: TaskSpec, name: str, media_type: str = "") -> bool:

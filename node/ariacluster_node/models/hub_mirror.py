@@ -30,6 +30,7 @@ from ariacluster_node.models.hub_ranges import FileAtHub, HubRanges
 from ariacluster_node.models.known_models import Commit, KnownModels, Place
 from ariacluster_node.models.provenance import is_file_of_commit
 from ariacluster_node.scheduler import decisions, placement
+from ariacluster_node.state.origin_servers import origin_of, origins_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import NO_FILE, Arriving, FileRow
 from ariacluster_node.system.clock import Clock
@@ -285,7 +286,9 @@ class _Reading:
         if not (checksum and request.may_download and request.size > END_BYTES):
             return False
         running = (task for node in state.members for task in state.assigned_to(node))
-        singles = {task.id for task in running if task.spec.checksum == checksum}
+        # A download from another server may be much slower than the hub.
+        hub = origin_of(request.at_hub.link)
+        singles = {task.id for task in running if task.spec.checksum == checksum and hub in origins_of(task.spec)}
         if not singles:
             return False
         seen: set[Arriving] = set()

@@ -117,6 +117,8 @@ class FinishedDownloads:
         self._syncs: dict[str, _Sync] = {}
         self._copied: dict[str, _Copied] = {}
         """The downloads that `copy_to_disk` has copied and that are not published yet, by task id."""
+        self.identical: dict[str, str] = {}
+        """By task id: the result of `StoredFiles.find_identical` for the download's destination. Such a file is borrowed."""
 
     def receipt_of(self, task_id: str) -> Manifest | None:
         """Return the manifest that was made from the task's staging folder, whether that still exists or not."""
@@ -135,6 +137,7 @@ class FinishedDownloads:
         """Forget that the task's download was synced or copied, because its data is about to change."""
         self._syncs.pop(task_id, None)
         self._copied.pop(task_id, None)
+        self.identical.pop(task_id, None)
 
     def remove_mark(self, task_id: str) -> None:
         """Remove the mark that says that the download is complete."""
@@ -195,6 +198,14 @@ class FinishedDownloads:
     def names_of(self, request: PublishRequest) -> list[str]:
         """Return the paths that the files are to get below their `dir`."""
         return _names_of(request, self._files_of(request))
+
+    def only_file_of(self, request: PublishRequest) -> FileEntry | None:
+        """Return the path below `dir` and the size of a download that is one file; None for any other."""
+        files = self._files_of(request)
+        if len(files) != 1:
+            return None
+        size = _size_of(self._folder.work_folder(request.task_id) / DATA / files[0].path)
+        return FileEntry(_names_of(request, files)[0], size)
 
     async def copy_to_disk(self, request: PublishRequest) -> None:
         """Copy a download's files if publishing can't just rename or link them. Raises `Unavailable`.
@@ -280,6 +291,7 @@ class FinishedDownloads:
                 is_public=request.is_public,
                 is_from_home=file.is_from_home,
                 content_id=file.content_id,
+                home_note=file.home_note,
             )
             for file, name, size, hashed in zip(staged, names, sizes, digests, strict=True)
         )
@@ -302,7 +314,8 @@ class FinishedDownloads:
         folder = self._folder.work_folder(request.task_id)
         staged = {number: folder / DATA / file.path for number, file in enumerate(files, 1)}
         copied = self._copied.pop(request.task_id, None)
-        if files[0].original and (borrowing := self._publisher.plan_borrowing(manifest, files[0].original, folder)):
+        identical = self.identical.pop(request.task_id, "")
+        if identical and (borrowing := self._publisher.plan_borrowing(manifest, identical, folder, reserved)):
             return borrowing
         if copied and copied.folder.is_relative_to(self._folder.staging_for(request.dir)):
             folder = copied.folder
@@ -322,6 +335,7 @@ class FinishedDownloads:
             manifest=manifest.id,
             attempt=manifest.attempt,
             home_bytes=sum(file.size for file in manifest.files if file.is_from_home),
+            home_notes=tuple(file.home_note for file in listed if file.home_note),
         )
         paths = tuple(file.path for file in listed)
         return Receipt(

@@ -390,6 +390,7 @@ def with_version(row: ManifestFile, other: ManifestFile) -> ManifestFile:
         is_public=row.is_public or other.is_public,
         is_from_home=other.is_from_home,
         content_id=other.content_id,
+        home_note=other.home_note,
         error="",
     )
 

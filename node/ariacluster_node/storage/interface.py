@@ -180,6 +180,8 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     """Whether the task has found the content on a disk at home, instead of downloading it."""
     content_id: str = ""
     """The `Detail.content_id` of the file's download, so that its readers can go on with the finished file. May be empty."""
+    home_note: str = ""
+    """For such content: a message that names the file at home, unless the link has the same name and size."""
     path: str = ""
     """The actual path below the download folder."""
     claim: int = 0
@@ -342,6 +344,8 @@ class Holding(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """See `ManifestFile.changed_at`."""
     path: str = ""
     """For the user's own file, which no manifest knows: its path below the download folder."""
+    name: str = ""
+    """For a row of a manifest: the name that the file is meant to have, without its folder."""
 
 
 class Arriving(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -353,6 +357,8 @@ class Arriving(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """See `Task.seq`."""
     uses_origin: bool
     """Whether the download has turned to its server for this content, and so waits for no other download."""
+    servers: tuple[str, ...]
+    """The servers of the download's links, as `origins_of` returns them."""
     progress: int
     """A number that changes while the task gets on."""
 
@@ -426,10 +432,10 @@ class StagedFile(NamedTuple):
     """The relative path that the file is meant to have once it is published."""
     is_from_home: bool = False
     """See `ManifestFile.is_from_home`."""
-    original: str = ""
-    """For a copy of the user's own file: that file's fingerprint. If it is at the destination, it is borrowed instead."""
     content_id: str = ""
     """See `ManifestFile.content_id`."""
+    home_note: str = ""
+    """See `ManifestFile.home_note`."""
 
 
 class PublishRequest(NamedTuple):

@@ -115,6 +115,7 @@ class Publisher:
                     path=target + rest,
                     claim=claim,
                     fingerprint="",
+                    is_borrowed=False,
                 )
             sources = {number: stored_path(staged[number], self._root) for number in rests}
             moves.append(Move(target, sources, wanted, stored_path(tree, self._root) if tree else "", replaces))
@@ -127,17 +128,27 @@ class Publisher:
             ignores_case=self.ignores_case(scratch),
         )
 
-    def plan_borrowing(self, manifest: Manifest, fingerprint: str, scratch: Path) -> Manifest | None:
-        """Return the manifest with the user's file in place of its only one, if that has the same path and this fingerprint."""
+    def plan_borrowing(
+        self, manifest: Manifest, fingerprint: str, scratch: Path, reserved: set[str]
+    ) -> Manifest | None:
+        """Return the manifest with the file at the destination in place of its only one, if that still has this fingerprint.
+
+        The file must be the user's, or have been left by a removed task. See `plan` for the other arguments.
+        """
         [file] = manifest.files
         path = "/".join((*parts_of(manifest.dir), file.name))
         try:
             status = lstat(self._root / checked(path))
         except (OSError, Unavailable):
             return None
-        if fingerprint_of(status) != fingerprint or self._manifests.owner_of(path):
+        owners = self._manifests.owners_of(path)
+        is_taken = path in reserved or any(owner.fate is not Fate.GONE for owner in owners)
+        if is_taken or fingerprint_of(status) != fingerprint:
             return None
-        claim = self._manifests.next_stamp()
+        reserved.add(path)
+        # The row of a removed task keeps its claim, because it knows whether the file may be offered to others.
+        is_as_left = bool(owners) and is_unchanged(status, owners[0].file.size, owners[0].file.modified)
+        claim = owners[0].file.claim if is_as_left else self._manifests.next_stamp()
         file = replace(
             file, path=path, modified=status.st_mtime_ns, claim=claim, fingerprint=fingerprint, is_borrowed=True
         )

@@ -206,9 +206,19 @@ class LocalDownloadStorage(DownloadStorage):
     async def sync(self, request: PublishRequest) -> None:
         if not await self._sync(request):
             return
+        await self._look_at_destination(request)
         if request.naming.overwrites:
             names = await in_thread("storage.cannot_read", self._finished.names_of, request)
             await self.files.check_in_the_way(request.dir, names)
+
+    async def _look_at_destination(self, request: PublishRequest) -> None:
+        """Find out, once, whether a file with the download's checksum is where the download is to go."""
+        if not request.checksum or request.seeding or request.task_id in self._finished.identical:
+            return
+        with suppress(AriaClusterError):  # Publishing reports a download whose file can't be read.
+            if file := await in_thread("storage.cannot_read", self._finished.only_file_of, request):
+                identical = await self.files.find_identical(request.dir, file.path, file.length, request.checksum)
+                self._finished.identical[request.task_id] = identical
 
     async def _sync(self, request: PublishRequest) -> bool:
         has_files = await in_thread("storage.cannot_write", self._finished.sync, request)
@@ -226,6 +236,8 @@ class LocalDownloadStorage(DownloadStorage):
             except AriaClusterError as error:
                 results[request.task_id] = Unavailable(error.message)
         ready = [request for request in requests if request.task_id not in results]
+        for request in ready:
+            await self._look_at_destination(request)
         task_ids = [request.task_id for request in ready]
         published = await self._batch(task_ids, "storage.cannot_publish", lambda: self._finished.publish_all(ready))
         results |= {request.task_id: result for request, result in zip(ready, published, strict=True)}

@@ -51,6 +51,7 @@ from ariacluster_node.storage.safe_paths import (
 )
 from ariacluster_node.storage.superseded_files import SupersededFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
+from ariacluster_node.system.check_meter import checking
 from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.concurrency import until_next
 
@@ -235,11 +236,33 @@ class StoredFiles(CheckedFiles):
             for number in staged:
                 files[number - 1] = replace(files[number - 1], digests=inventory.files[number - 1].digests, mismatch="")
             arrived = replace(known, files=tuple(files), downloader="", naming=manifest.naming)
-            return self._publisher.finish(self._publisher.plan(arrived, staged, incoming, set()))
+            borrowing = self._publisher.plan_borrowing(arrived, identical, incoming, set()) if identical else None
+            return self._publisher.finish(borrowing or self._publisher.plan(arrived, staged, incoming, set()))
 
+        identical = ""
+        if numbers is None and len(inventory.files) == 1:
+            [file] = inventory.files
+            identical = await self.find_identical(manifest.dir, file.path, file.size, file.checksum)
         if numbers is None and manifest.naming.overwrites:
             await self.check_in_the_way(manifest.dir, [file.path for file in inventory.files])
         return await in_thread("storage.cannot_publish", publish)
+
+    async def find_identical(self, dir: str, name: str, size: int, checksum: str) -> str:
+        """Return the fingerprint of the file `name` in `dir` if it has this size and checksum; else an empty string."""
+        if not checksum:
+            return ""
+        wanted = ManifestFile(name=name, size=size, modified=0, checksum=checksum, path=posixpath.join(dir, name))
+
+        def open_file() -> StoredFile:
+            split_path(
+                wanted.path
+            )  # This refuses a path that leaves the download folder, or leads to its hidden folders.
+            return StoredFile(open_regular(self._root, wanted.path), wanted, lambda: self._changed(wanted))
+
+        with suppress(OSError, AriaClusterError), checking(), closing(await read_in_thread(open_file)) as file:
+            if file.status.st_size == size and await self._has_checksum(file):
+                return file.fingerprint
+        return ""
 
     def incoming_folders(self, task_id: str) -> list[Path]:
         """Return the task's existing folders for files from other nodes, on all disks. Blocking."""

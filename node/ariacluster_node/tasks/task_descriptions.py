@@ -158,6 +158,8 @@ class TaskResources:
             code = "seeding.active" if progress else "seeding.waiting"
             uploaded = format_size(max(task.uploaded, progress.uploaded if progress else 0))
             return message(code if task.seeder else "seeding.paused", size=uploaded)
+        if task.state is TaskState.COMPLETED and task.result and task.result.home_notes:
+            return message("home.taken", files=task.result.home_notes)
         if task.assigned_to and progress and (other := self._state.tasks.get(progress.waits_for)):
             return message("waiting.same_content", name=name_of(other), id=other.id)
         if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:

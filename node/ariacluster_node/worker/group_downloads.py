@@ -11,6 +11,7 @@ from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, D
 from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.group_transfer import TransferContext
 from ariacluster_node.gateway.interface import SmallFileClients
+from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.models.hub_access import HubAccess
 from ariacluster_node.storage.interface import Arriving, DownloadStorage
@@ -29,6 +30,7 @@ class GroupDownloads(Downloader):
         self,
         aria2: Downloader,
         small_files: SmallFileClients,
+        origin_probe: OriginProbe,
         storage: DownloadStorage,
         transfers: TransferContext,
         listings: Listings,
@@ -44,6 +46,7 @@ class GroupDownloads(Downloader):
         self._origins = OriginContext(
             aria2,
             small_files,
+            origin_probe,
             storage,
             lambda: transfers.replica.state.settings,
             self._notify,

@@ -34,6 +34,7 @@ from ariacluster_node.aria2.interface import Detail, Download, Downloader, Job
 from ariacluster_node.files.running_files import MAX_OPEN_FILES, next_gap, pieces_of, segments_of
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFileClient, SmallFileClients
+from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.models.hub_access import HubAccess
 from ariacluster_node.state import retry
@@ -108,6 +109,7 @@ class OriginContext:
 
     aria2: Downloader
     small_files: SmallFileClients
+    origin_probe: OriginProbe
     storage: DownloadStorage
     settings: Callable[[], ClusterSettings]
     on_change: Callable[[], None]

@@ -30,9 +30,12 @@ from ariacluster_node.files.group_transfer import (
     TransferContext,
     batches,
 )
+from ariacluster_node.files.link_check import Choice, LinkCheck
+from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.state import trust
 from ariacluster_node.state.file_locations import folders_of, senders_of
+from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
@@ -162,7 +165,11 @@ class GroupContent:
         transfer: GroupTransfer,
         group: Task,
         origins: OriginContext,
+        local_servers: tuple[str, ...],
     ) -> None:
+        self.refusals: dict[int, GatewayError] = {}
+        """The errors of the files whose servers have another file than the one with their checksum, by number."""
+        self._link_check = LinkCheck(lookup, origins.origin_probe, local_servers)
         self._context = context
         self._lookup = lookup
         self._transfer = transfer
@@ -175,6 +182,8 @@ class GroupContent:
         self._question_lock = asyncio.Lock()
         self._wanted: dict[str, bool] = {}
         """The checksums of the files in progress, each with whether it is left to the server."""
+        self._servers: dict[str, tuple[str, ...]] = {}
+        """The servers of the files in progress, by checksum."""
         self._turns: dict[int, Turn] = {}
         """The turns of the files that wait for other downloads, by number."""
         self._failed: set[Holding] = set()
@@ -189,11 +198,13 @@ class GroupContent:
     def arriving(self, checksums: Collection[str], progress: int) -> Iterator[Arriving]:
         """Yield those of the checksums whose files are in progress."""
         for checksum in self._wanted.keys() & checksums:
-            yield Arriving(checksum, self._group.id, self._group.seq, self._wanted[checksum], progress)
+            uses_origin, servers = self._wanted[checksum], self._servers.get(checksum, ())
+            yield Arriving(checksum, self._group.id, self._group.seq, uses_origin, servers, progress)
 
     def release(self, checksum: str | None) -> None:
         """Note that a file has been published or given up, so that no other download waits for it any more."""
         self._wanted.pop(checksum or "", None)
+        self._servers.pop(checksum or "", None)
 
     def _repository(self) -> HubFolder | None:
         """Return the group's repository, if a trusted hub has listed its files."""
@@ -240,8 +251,9 @@ class GroupContent:
         """
         entries = await _identified(lacking)
         checksums = {number: entry.checksum or "" for number, entry in entries.items()}
-        for checksum in checksums.values():
+        async for number, checksum in in_turns(checksums.items()):
             self._wanted.setdefault(checksum, False)
+            self._servers.setdefault(checksum, _servers_of(entries[number]))
         paths = {checksums[number]: f"{self._group.spec.path}/{entry.path}" for number, entry in entries.items()}
         found = await self._lookup.find(checksums.values(), sum(entry.size or 0 for entry in entries.values()), paths)
         holders = {}
@@ -252,7 +264,7 @@ class GroupContent:
             else:
                 # This is decided at once, because the result of the search is outdated after a long copy.
                 self._choose_turn(number, entries[number], found)
-        copied = await self._copy_all(entries, holders)
+        copied = await self._copy_all(entries, await self._choose(entries, holders))
         for number in holders.keys() - copied:
             self._choose_turn(number, entries[number], found)
         for number in copied:
@@ -260,9 +272,24 @@ class GroupContent:
             self.release(lacking.pop(number).checksum)
         return {number: lacking.pop(number) for number in entries if number in self._turns}
 
+    async def _choose(self, entries: Mapping[int, Entry], holders: Mapping[int, list[Holder]]) -> dict[int, Choice]:
+        """Return the holders that may stand in for each file, and note the `refusals`."""
+        # The server of a folder or model has listed the checksums itself. In a named list, a user has entered them.
+        if self._group.spec.urls:
+            return {number: Choice("", found) for number, found in holders.items()}
+        choices = {}
+        async for number, found in in_turns(holders.items()):
+            entry = entries[number]
+            allowed = [holder for holder in found if not holder.holding.path or await self._may_take_users_file(entry)]
+            try:
+                choices[number] = await self._link_check.choose(file_spec(self._group.spec, entry), allowed)
+            except GatewayError as error:
+                self.refusals[number] = error
+        return {number: choice for number, choice in choices.items() if choice.holders}
+
     def _choose_turn(self, number: int, entry: Entry, found: Found) -> None:
         """Let a file that is not at home wait for another download, or leave it to its server."""
-        checksum, turn = entry.checksum or "", self._turns.pop(number, None) or Turn(self._group)
+        checksum, turn = entry.checksum or "", self._turns.pop(number, None) or Turn(self._group, _servers_of(entry))
         arriving = found.arriving.get(checksum, ())
         # The search counts, too, because a file that was published since is not among its holders yet.
         is_coming = self._wanted.get(checksum) or any(
@@ -275,22 +302,22 @@ class GroupContent:
         else:
             self._wanted[checksum] = True
 
-    async def _copy_all(self, entries: Mapping[int, Entry], holders: Mapping[int, list[Holder]]) -> set[int]:
+    async def _copy_all(self, entries: Mapping[int, Entry], choices: Mapping[int, Choice]) -> set[int]:
         """Copy each file from its first holder that sends the right content. Return the numbers of the published ones."""
         copied: set[int] = set()
         by_manifest: dict[tuple[str, str], dict[int, Offer]] = {}
-        async for number, (first, *_) in in_turns(holders.items()):
-            if self._may_batch(first):
-                offer = Offer(first.holding.number, self._row(entries[number], first))
+        async for number, choice in in_turns(choices.items()):
+            if self._may_batch(first := choice.holders[0]):
+                offer = Offer(first.holding.number, self._row(entries[number], choice, first))
                 by_manifest.setdefault((first.member.id, first.holding.manifest), {})[number] = offer
         for offers in by_manifest.values():
             for batch in batches(offers, self._transfer.space.bytes_at_once(MAX_BATCH_BYTES)):
-                files = await self._fetch_batch(holders[next(iter(batch))][0], batch)
+                files = await self._fetch_batch(choices[next(iter(batch))].holders[0], batch)
                 await self._transfer.publish(files, copied.update)
-        for number in sorted(holders.keys() - copied):
-            for holder in holders[number]:
+        for number in sorted(choices.keys() - copied):
+            for holder in choices[number].holders:
                 if number not in copied and self._is_usable(holder):
-                    copied |= await self._copy(number, entries[number], holder)
+                    copied |= await self._copy(number, entries[number], choices[number], holder)
         return copied
 
     def _is_usable(self, holder: Holder) -> bool:
@@ -302,9 +329,11 @@ class GroupContent:
         is_local = holder.member.id == self._context.replica.node_id
         return bool(holder.holding.manifest) and self._is_usable(holder) and (is_local or not is_limited)
 
-    def _row(self, entry: Entry, holder: Holder) -> ManifestFile:
+    def _row(self, entry: Entry, choice: Choice, holder: Holder) -> ManifestFile:
+        note = choice.note_about(holder)
         # The copy of a private file stays private, whatever link this group has.
-        return row_for(self._group, entry, replace(_FOUND, size=holder.size, is_public=holder.holding.is_public))
+        file = replace(_FOUND, size=holder.size, is_public=holder.holding.is_public, home_note=note)
+        return row_for(self._group, entry, file)
 
     async def _fetch_batch(self, holder: Holder, offers: Mapping[int, Offer]) -> dict[int, NewFile]:
         """Fetch small files of the holder's manifest in one request, and return those that have their checksums."""
@@ -322,9 +351,9 @@ class GroupContent:
 
         return await asyncio.to_thread(verify)
 
-    async def _copy(self, number: int, entry: Entry, holder: Holder) -> set[int]:
+    async def _copy(self, number: int, entry: Entry, choice: Choice, holder: Holder) -> set[int]:
         """Copy and publish one file. Return its number if that has worked."""
-        files, row, source = self._context.files, self._row(entry, holder), self._lookup.source(holder)
+        files, row, source = self._context.files, self._row(entry, choice, holder), self._lookup.source(holder)
         published: set[int] = set()
         if holder.holding.path:
             # `borrow` has already tried the user's file in this folder.
@@ -352,6 +381,10 @@ class GroupContent:
 async def _identified(entries: Mapping[int, Entry]) -> dict[int, Entry]:
     """Return the entries whose checksum identifies their content."""
     return {number: entry async for number, entry in in_turns(entries.items()) if identifies_content(entry.checksum)}
+
+
+def _servers_of(entry: Entry) -> tuple[str, ...]:
+    return origins_of(TaskSpec(urls=(entry.url, *entry.mirrors)))
 
 
 def _fits(data: bytes, row: ManifestFile) -> bool:

@@ -15,7 +15,7 @@ from ariacluster.domain import path_patterns
 from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable, explain
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
-from ariacluster.domain.task import FailureKind, Result
+from ariacluster.domain.task import MAX_HOME_NOTES, FailureKind, Result
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.files import model_folder
@@ -64,6 +64,7 @@ class _Totals:
     files: int = 0
     size: int = 0
     home_bytes: int = 0
+    home_notes: list[str] = field(default_factory=list)
     attempt: int = 0
     """The latest attempt that has downloaded any of the counted files."""
     kept: list[ManifestFile] = field(default_factory=list)
@@ -73,6 +74,8 @@ class _Totals:
         self.files += 1
         self.size += row.size
         self.home_bytes += row.size if row.is_from_home else 0
+        if row.home_note and len(self.home_notes) < MAX_HOME_NOTES:
+            self.home_notes.append(row.home_note)
         self.attempt = max(self.attempt, row.attempt)
 
 
@@ -104,7 +107,7 @@ class GroupRun:
         self._listings = listings
         self._peers = GroupPeers(context, group)
         self._transfer = self._peers.transfer
-        self.content = GroupContent(context, lookup, self._transfer, group, origins)
+        self.content = GroupContent(context, lookup, self._transfer, group, origins, job.local_servers)
         self._space = self._transfer.space
         self._shares: dict[int, _Share] = {}
         self._refusal: NoRoom | None = None
@@ -242,6 +245,7 @@ class GroupRun:
             attempt=found.attempt,
             kept=kept_files(found.kept),
             home_bytes=found.home_bytes,
+            home_notes=tuple(found.home_notes),
         )
 
     def _incomplete_listing(self) -> GatewayError:
@@ -420,6 +424,8 @@ class GroupRun:
     async def _download(self, number: int, entry: Entry, *, has_failed: bool) -> None:
         """Download one file, and add the file or its error to the next batch. Raises errors that concern the whole node."""
         try:
+            if refusal := self.content.refusals.pop(number, None):
+                raise refusal
             file = await self.origin.download(number, entry, self._part_has_room, has_failed=has_failed)
             row = row_for(self._group, entry, replace(NO_FILE, modified=file.modified, validator=file.validator))
             row = replace(row, content_id=file.content_id, is_public=await self.content.is_public(entry))

@@ -16,6 +16,7 @@ from ariacluster.domain.task import Task
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.files.fetch_and_verify import MAX_TRANSFERS
 from ariacluster_node.files.peer_transfers import Bandwidth
+from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage import transfer
@@ -148,6 +149,8 @@ class IncomingTransfers:
                 total=self._whole_size(task.id, length or 0),
                 completed=length or 0,
             )
+        except GatewayError as error:
+            self._states[task.id] = Transfer(attempt=task.attempt, ended=True, refusal=error.message)
         except Exception as error:
             self._states.pop(task.id, None)
             self._errors.record(task.id, StartTransfer.__name__, error)

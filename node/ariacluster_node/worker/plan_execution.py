@@ -339,7 +339,10 @@ class ActionRunner:
         """
         if task.holder is not None and not task.source:
             return [HandoffDone(task.id, task.attempt)]
-        if self._transfers.states()[task.id].succeeded:
+        transfer = self._transfers.states()[task.id]
+        if transfer.refusal:
+            return [attempt_failed(task, retry.WRONG_CHECKSUM, transfer.refusal, permanent=True)]
+        if transfer.succeeded:
             self._staging.invalidate()  # The next scan finds the complete download, which is then published.
         elif task.source:
             return [UseOrigin(task.id, task.attempt, "failure.copy")]

@@ -50,6 +50,8 @@ class Transfer(msgspec.Struct, frozen=True, kw_only=True):
     """As in `Download.checked`."""
     waits_for: str = ""
     """The id of another task that is downloading the same content, while this one waits for that."""
+    refusal: str = ""
+    """A message if the task's server has another file than the one with the task's checksum."""
 
 
 class AddDownload(NamedTuple):

@@ -10,16 +10,17 @@ from msgspec.structs import replace
 from ariacluster.domain import aria2_options
 from ariacluster.domain.checksums import identifies_content
 from ariacluster.domain.errors import AriaClusterError, NotFound
-from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.content_copies import copy_content
 from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Holder, Turn
+from ariacluster_node.files.link_check import Choice, LinkCheck, name_without_server
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
-from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.file_locations import folders_of, senders_of
+from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage import transfer
 from ariacluster_node.storage.interface import (
@@ -33,7 +34,6 @@ from ariacluster_node.storage.interface import (
     StagedFile,
 )
 from ariacluster_node.system.concurrency import Throttle
-from ariacluster_node.worker.background_checks import CHECK_TIMEOUT_S
 from ariacluster_node.worker.reconcile import content_hash
 
 _STAGED_PATH = "file"
@@ -91,19 +91,24 @@ class ContentSearch:
         storage: DownloadStorage,
         lookup: ContentLookup,
         bandwidth: Bandwidth,
-        probe: Callable[[Task], Awaitable[Probe | None]],
+        link_check: Callable[[Task], LinkCheck],
+        spec_of: Callable[[Task], TaskSpec],
     ) -> None:
-        """`probe` asks the task's server about the file."""
+        """`spec_of` is `RememberedLogins.spec_of`."""
         self.turns: dict[str, Turn] = {}
         """The turns of the tasks that are searching, by task id."""
         self._replica = replica
         self._storage = storage
         self._lookup = lookup
         self._bandwidth = bandwidth
-        self._probe = probe
+        self._link_check = link_check
+        self._spec_of = spec_of
 
     async def fetch(self, task: Task, run: _RunTransfer) -> int | None:
-        """Stage the content as the complete download of `task`, and return its size. None if its server must send it."""
+        """Stage the content as the complete download of `task`, and return its size. None if its server must send it.
+
+        Raises `GatewayError` if the server has another file than the one with the task's checksum.
+        """
         checksum = task.spec.checksum or ""
         # A partial download is resumed, because a copy would replace it and might turn out to be damaged.
         with suppress(AriaClusterError):
@@ -111,25 +116,25 @@ class ContentSearch:
                 return None
         # A token gives access to the downloads, but not to the other files in their folder.
         is_open = self._replica.state.lock is None
-        paths = {checksum: posixpath.join(task.spec.dir, _name_without_server(task))} if is_open else None
-        turn = self.turns[task.id] = Turn(task)
+        paths = {checksum: posixpath.join(task.spec.dir, name_without_server(task.spec))} if is_open else None
+        turn = self.turns[task.id] = Turn(task, origins_of(task.spec))
         tried: set[Holding] = set()
         try:
             while True:
                 found = await self._lookup.find([checksum], task.size or USUAL_BYTES, paths)
-                for holder in found.holders.get(checksum, ()):
-                    if holder.holding in tried:
-                        continue
-                    tried.add(holder.holding)
-                    if (size := await self._copy(task, holder, run)) is not None:
-                        return size
+                if holders := [holder for holder in found.holders.get(checksum, ()) if holder.holding not in tried]:
+                    tried.update(holder.holding for holder in holders)
+                    choice = await self._link_check(task).choose(self._spec_of(task), holders)
+                    for holder in choice.holders:
+                        if (size := await self._copy(task, choice, holder, run)) is not None:
+                            return size
                 if not turn.must_wait(found.arriving.get(checksum, ())):
                     return None
                 await asyncio.sleep(POLL_S)
         finally:
             del self.turns[task.id]
 
-    async def _copy(self, task: Task, holder: Holder, run: _RunTransfer) -> int | None:
+    async def _copy(self, task: Task, choice: Choice, holder: Holder, run: _RunTransfer) -> int | None:
         """Stage the holder's file and return its size, or return None if it fails or has other content."""
         source, holding = self._lookup.source(holder), holder.holding
         if holding.path and not await self._lookup.is_proved(holder):
@@ -140,18 +145,9 @@ class ContentSearch:
         if file is None:
             await self._storage.open(task.id, discard_existing=True, dir=task.spec.destination)
             return None
-        original = holding.fingerprint if holding.path and not isinstance(source, PeerSource) else ""
-        named = transfer.whole_file(await self._name_of(task), file.size)
-        await _stage(self._storage, task, named, checksum=None, original=original)
+        named = transfer.whole_file(choice.name, file.size)
+        await _stage(self._storage, task, named, checksum=None, home_note=choice.note_about(holder))
         return file.size
-
-    async def _name_of(self, task: Task) -> str:
-        """Return the name that a download from the task's server would give the file."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(CHECK_TIMEOUT_S):
-                if not task.spec.out and (probe := await self._probe(task)):
-                    return probe.name
-        return _name_without_server(task)
 
 
 def can_search(task: Task) -> bool:
@@ -160,11 +156,6 @@ def can_search(task: Task) -> bool:
     if task.is_group or not identifies_content(spec.checksum):
         return False
     return is_one_file(spec) and task.linked_document is None and spec.options.get("dry-run") != "true"
-
-
-def _name_without_server(task: Task) -> str:
-    link = task.spec.urls[0]
-    return task.spec.out or name_after_redirect(link, link) or DEFAULT_NAME
 
 
 def _throttles(replica: Replica, task: Task, bandwidth: Bandwidth) -> tuple[Throttle, ...]:
@@ -177,12 +168,12 @@ def _throttles(replica: Replica, task: Task, bandwidth: Bandwidth) -> tuple[Thro
 
 
 async def _stage(
-    storage: DownloadStorage, task: Task, file: InventoryFile, checksum: str | None, original: str = ""
+    storage: DownloadStorage, task: Task, file: InventoryFile, checksum: str | None, home_note: str = ""
 ) -> None:
     """Make the received file the task's complete download, to be published as `file.path`. A `checksum` is verified.
 
-    For `original`, see `StagedFile`.
+    For `home_note`, see `StagedFile`.
     """
     await storage.finish_receiving(task.id, Inventory(files=(replace(file, path=_STAGED_PATH),)), checksum)
-    files = (StagedFile(_STAGED_PATH, file.path, is_from_home=True, original=original),)
+    files = (StagedFile(_STAGED_PATH, file.path, is_from_home=True, home_note=home_note),)
     await storage.sync(PublishRequest(task.id, task.attempt, "", content_hash(task.spec), files=files))

@@ -25,6 +25,7 @@ from ariacluster_node.scheduler.stalled_downloads import StallTracker
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Refusal, Withdraw
 from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.retry import BAD_OPTION
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import attempt_failed
@@ -168,7 +169,8 @@ class Worker:
             download = self._aria2.downloads.get(task.id)
             if download is None or download.status != "waiting":
                 progress = download.progress_mark if download else self._transfers.received(task.id)
-                yield Arriving(task.spec.checksum, task.id, task.seq, not self._transfers.searches(task), progress)
+                uses_origin = not self._transfers.searches(task)
+                yield Arriving(task.spec.checksum, task.id, task.seq, uses_origin, origins_of(task.spec), progress)
 
     @property
     def spares(self) -> dict[str, int]:

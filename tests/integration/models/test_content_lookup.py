@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import secrets
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -24,10 +25,11 @@ from tests.integration.models.hub_mirror_steps import (
     upstream,
 )
 from tests.support import locked
+from tests.support.cli import ariacluster
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.hub import TOKEN, Hub, hub
-from tests.support.servers.scripted import Request, Response
+from tests.support.servers.scripted import Request, Response, file, scripted
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -294,6 +296,35 @@ async def test_mirror_waits_only_while_a_link_to_the_file_downloads(cluster: Clu
                 await ask(first, "POST", f"/tasks/{task['id']}/pause")
         assert await reading == files[WEIGHTS]
         assert is_paused or served.sent[WEIGHTS] < 1.1 * LARGE
+
+
+@pytest.mark.parametrize("kind", ["single", "model", "mirror"])
+async def test_nothing_waits_for_a_download_from_another_server(cluster: Cluster, kind: str) -> None:
+    files, (first, second) = new_model(), cluster.nodes
+    slow_server = scripted(lambda asked: replace(file(asked, files[WEIGHTS]), rate=LARGE // 1000))
+    async with upstream(cluster, files) as served, slow_server as slow:
+        task = await add(first, f"{slow.url}/weights", options={"split": "1"}, **single(files[WEIGHTS]))
+        await task_when(second, task, lambda found: found["completed_bytes"], "the slow server sends")
+        if kind == "single":
+            await download(second, link_of(served), **single(files[WEIGHTS]))
+        elif kind == "model":
+            await add_on(second, cluster, served)
+        else:
+            assert await fetch(second, served, WEIGHTS) == files[WEIGHTS]
+        await remove(cluster, task)
+    assert served.sent[WEIGHTS] >= LARGE
+
+
+async def test_checksum_of_another_file_fails_or_names_its_source(cluster: Cluster) -> None:
+    old, (first, second) = new_bytes(2000), cluster.nodes
+    files = {"/os-12.iso": old, "/os-13.iso": new_bytes(3000), "/os-14.iso": new_bytes(2000)}
+    async with scripted(lambda asked: file(asked, files[asked.path])) as server:
+        await download(first, f"{server.url}/os-12.iso", **single(old))
+        options = ("--checksum", checksum_of(old), "--deliver-to", second.name, "--watch")
+        larger = await ariacluster("add", f"{server.url}/os-13.iso", *options, url=f"http://{second.address}")
+        as_large = await ariacluster("add", f"{server.url}/os-14.iso", *options, url=f"http://{second.address}")
+    assert larger.code == 1 and f"that of os-12.iso on {first.name}" in larger.out
+    assert as_large.code == 0 and f"from os-12.iso on {first.name}" in as_large.out
 
 
 async def test_mirror_serves_a_removed_model(cluster: Cluster) -> None:

@@ -170,7 +170,7 @@ async def test_checksum_opens_a_removed_file_only_if_it_needed_no_login(cluster:
             await remember(node, server.url, {"headers": ["X-Token: secret"]})
         task = await completed(node, await add(node, f"{server.url}/file{needs_login}", checksum=checksum))
         await ask(node, "DELETE", f"/tasks/{task['id']}")
-        guess = await add(node, f"{empty.url}/guess{needs_login}", checksum=checksum)
+        guess = await add(node, f"{empty.url}/file{needs_login}", checksum=checksum)
         [ended] = await cluster.finished([guess["id"]])
     assert ended["status"] == ("failed" if needs_login else "completed")
 

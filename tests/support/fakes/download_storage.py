@@ -49,6 +49,7 @@ class FakeDownloadStorage:
         self._manifests: dict[str, tuple[Receipt, int]] = {}
         """Each receipt with the time at which its task was added. Unlike `receipts`, they outlive the staging folders."""
         self._names: dict[str, str] = {}
+        self._home_notes: dict[str, tuple[str, ...]] = {}
         self._arriving: dict[str, MemoryIncoming] = {}
 
     def put(self, task_id: str, path: str, data: bytes) -> None:
@@ -159,6 +160,7 @@ class FakeDownloadStorage:
             self.content_hashes[request.task_id] = request.content_hash
             if len(request.files) == 1:
                 self._names[request.task_id] = request.files[0].name
+                self._home_notes[request.task_id] = tuple(filter(None, [request.files[0].home_note]))
         self._refuse()
         await self.disk.wait()
 
@@ -189,7 +191,8 @@ class FakeDownloadStorage:
         self.content_hashes.pop(task_id, None)
         self._moved[task_id] = {entry.path: self.published[entry.path] for entry in entries}
         total = sum(entry.length for entry in entries)
-        result = Result(total_bytes=total, file_count=len(entries), files=tuple(entries[:MAX_FILES]))
+        notes = self._home_notes.pop(task_id, ())
+        result = Result(total_bytes=total, file_count=len(entries), files=tuple(entries[:MAX_FILES]), home_notes=notes)
         self.receipts[task_id] = Receipt(
             attempt=attempt, result=result, paths=tuple(file.path for file in result.files)
         )

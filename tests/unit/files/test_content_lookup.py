@@ -8,10 +8,13 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.errors import Conflict
-from ariacluster.domain.task import Task
+from ariacluster.domain.task import Task, name_of
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.messages import to_text
 from ariacluster_node.files import content_lookup
 from ariacluster_node.files.content_lookup import GONE_S, STUCK_S, Holder, Turn
+from ariacluster_node.files.link_check import LinkCheck
+from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.commands import Assign, Remove, Submit
 from ariacluster_node.storage.interface import Arriving, ContentAnswer, ManifestFile
 from ariacluster_node.storage.manifests import Manifest
@@ -99,6 +102,51 @@ async def test_single_download_uses_its_server_only_if_the_file_at_home_is_wrong
     assert node.storage.published == ({"new": CONTENT} if is_intact else {})
 
 
+SAME, LARGER = Probe(size=len(CONTENT), name="file"), Probe(size=len(CONTENT) + 1, name="new")
+
+
+@pytest.mark.parametrize(
+    ("links", "answer", "outcome"),
+    [
+        ("http://other/file", SAME, "copied"),
+        ("http://other/new", Probe(size=len(CONTENT), name="new", checksum=CHECKSUM), "noted"),
+        ("http://other/file", None, "noted"),
+        ("http://other/new", Probe(size=7, is_page=True), "noted"),
+        ("http://other/file", Probe(is_missing=True), "noted"),
+        ("http://other/new", Probe(is_missing=True), "downloaded"),
+        ("ftp://other/file", None, "noted"),
+        ("ftp://other/new", None, "downloaded"),
+        ("http://other/new", LARGER, "failed"),
+        ("http://other/file", Probe(size=len(CONTENT), checksum=f"sha-256={'0' * 64}"), "failed"),
+        ("http://other/new http://mirror/new", LARGER, "downloaded"),
+    ],
+)
+async def test_servers_answer_decides_about_the_file_at_home(
+    monkeypatch: pytest.MonkeyPatch, links: str, answer: Probe | None, outcome: str
+) -> None:
+    monkeypatch.setattr(worker, "POLL_INTERVAL_S", 0.005)
+    site = await site_with_file()
+    node = site.nodes["n"]
+    node.origin_probe.otherwise = answer
+    await site.commit(
+        Submit(NEW, TaskSpec(urls=tuple(links.split()), checksum=CHECKSUM)), Assign(NEW, 1, node.me.id, "")
+    )
+    async with working(node):
+        await until(lambda: node.status_of(NEW)() in ("completed", "failed") or bool(node.downloader.added))
+    task = node.task(NEW)
+    notes = [to_text(note) for note in task.result.home_notes] if task.result else None
+    assert bool(node.downloader.added) == (outcome == "downloaded")
+    assert notes == {"copied": [], "noted": [f"{name_of(task)} is from file on m"]}.get(outcome)
+    assert ("that of file on m" in to_text(task.reason)) == (outcome == "failed")
+
+
+async def test_file_that_only_claims_its_checksum_contradicts_no_server() -> None:
+    node = (await site_with_file(CONTENT[::-1])).nodes["n"]
+    node.origin_probe.otherwise = LARGER
+    choice = await LinkCheck(node.content_lookup, node.origin_probe, ()).choose(SPEC, await holders(node))
+    assert not choice.holders
+
+
 async def test_hanging_node_delays_only_the_first_search(monkeypatch: pytest.MonkeyPatch) -> None:
     site, asked, released = await site_with_file(), [], asyncio.Event()
 
@@ -127,8 +175,8 @@ async def test_users_file_is_sent_only_for_its_checksum(content: bytes) -> None:
         assert await asker.content_lookup.source(found).read(1, 0, len(content)) == content
 
 
-def other(seq: int = 1, progress: int = 0, *, uses_origin: bool = False) -> list[Arriving]:
-    return [Arriving(CHECKSUM, OLD, seq, uses_origin, progress)]
+def other(seq: int = 1, progress: int = 0, *, uses_origin: bool = False, servers: str = "ab") -> list[Arriving]:
+    return [Arriving(CHECKSUM, OLD, seq, uses_origin, tuple(servers), progress)]
 
 
 @pytest.mark.parametrize(
@@ -137,6 +185,9 @@ def other(seq: int = 1, progress: int = 0, *, uses_origin: bool = False) -> list
         ({0: []}, False),
         ({0: other(seq=1)}, True),
         ({0: other(seq=9)}, False),
+        ({0: other(uses_origin=True, servers="c")}, False),
+        ({0: other(uses_origin=True, servers="a")}, False),
+        ({0: other(uses_origin=True, servers="abc")}, True),
         ({0: other(seq=9, uses_origin=True)}, True),
         ({0: other(), STUCK_S: other(progress=1)}, True),
         ({0: other(), STUCK_S: other()}, False),
@@ -147,7 +198,7 @@ def other(seq: int = 1, progress: int = 0, *, uses_origin: bool = False) -> list
 def test_task_waits_only_for_a_download_that_is_ahead_and_gets_on(
     monkeypatch: pytest.MonkeyPatch, searches: dict[float, list[Arriving]], waits: bool
 ) -> None:
-    turn = Turn(Task(id=NEW, spec=SPEC, seq=5, created_at=0, updated_at=0))
+    turn = Turn(Task(id=NEW, spec=SPEC, seq=5, created_at=0, updated_at=0), servers="ab")
     for now, arriving in searches.items():
         monkeypatch.setattr(content_lookup, "loop_time", lambda now=now: now)
         must_wait = turn.must_wait(arriving)

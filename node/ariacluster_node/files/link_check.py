@@ -1,0 +1,97 @@
+"""Decide whether a file at home may stand in for a link, because it has the checksum that a user has given for that link.
+
+The checksum may be that of another file, such as last month's release. So the link's server is asked first.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect
+from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.messages import message
+from ariacluster_node.files.content_lookup import ContentLookup, Holder
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.origin_probe import OriginProbe, Probe, probed_link
+from ariacluster_node.state import retry
+from ariacluster_node.state.origin_servers import origins_of
+
+MAX_SILENCES = 3
+"""A server is not asked again after so many links in a row without an answer, because each may take seconds."""
+
+
+class Choice(NamedTuple):
+    """The files at home that may stand in for a link."""
+
+    name: str
+    """The name that a download from the link would give the file. Empty if the server itself has listed the checksum."""
+    holders: Sequence[Holder]
+    """Empty if the server must send the file."""
+    size: int = 0
+    """The size in bytes that the server has announced; 0 if it has not."""
+
+    def note_about(self, holder: Holder) -> str:
+        """Return the `ManifestFile.home_note` for a copy of the holder's file."""
+        if not self.name or (holder.name, holder.size) == (self.name, self.size):
+            return ""
+        return message("home.file", name=self.name, source=holder.name, node=holder.member.name)
+
+
+class LinkCheck:
+    """Chooses between home and the servers, for the links of one attempt."""
+
+    def __init__(self, lookup: ContentLookup, origin_probe: OriginProbe, local_servers: tuple[str, ...]) -> None:
+        self._lookup = lookup
+        self._origin_probe = origin_probe
+        self._local_servers = local_servers
+        self._silences: Counter[tuple[str, ...]] = Counter()
+        """How many links in a row have got no answer, by their servers."""
+
+    async def choose(self, spec: TaskSpec, holders: Sequence[Holder]) -> Choice:
+        """Return the `holders` that may stand in for the link. Raises `GatewayError` if its server has another file."""
+        answer = await self._ask(spec)
+        name = name_without_server(spec)
+        if answer and not (spec.out or answer.is_page or answer.is_missing):
+            name = answer.name
+        # A file of the same name comes first, because it may be at the destination already.
+        holders = sorted(holders, key=lambda holder: holder.name != name)
+        if answer is None or answer.is_page:
+            return Choice(name, holders)
+        if answer.is_missing:
+            # The link of a known file may die. But under another name, it more likely means a file that we don't have.
+            return Choice(name, [holder for holder in holders if holder.name == name])
+        contradicted = [holder for holder in holders if _contradicts(answer, holder)]
+        for holder in contradicted:
+            # Another mirror may have the right file, and the holder's file may only claim to have the checksum.
+            if len(spec.urls) == 1 and await self._lookup.is_proved(holder):
+                reason = message("failure.other_file", source=holder.name, node=holder.member.name)
+                raise GatewayError(retry.WRONG_CHECKSUM, reason)
+        fitting = [holder for holder in holders if holder not in contradicted]
+        return Choice(name, fitting, answer.size)
+
+    async def _ask(self, spec: TaskSpec) -> Probe | None:
+        """Return the server's answer; None if there is none."""
+        servers = origins_of(spec)
+        if self._silences[servers] >= MAX_SILENCES:
+            return None
+        if probed_link(spec):
+            answer = await self._origin_probe.probe(spec, local_servers=self._local_servers)
+        elif await self._origin_probe.connection_error(spec, local_servers=self._local_servers):
+            answer = None
+        else:
+            # Only a download shows what an FTP or SFTP server has, so such a link is doubted like a missing file.
+            answer = Probe(is_missing=True)
+        self._silences[servers] = 0 if answer else self._silences[servers] + 1
+        return answer
+
+
+def name_without_server(spec: TaskSpec) -> str:
+    """Return the name of a download's file as far as it is known without asking its server."""
+    link = spec.urls[0]
+    return spec.out or name_after_redirect(link, link) or DEFAULT_NAME
+
+
+def _contradicts(answer: Probe, holder: Holder) -> bool:
+    checksum = holder.holding.checksum
+    has_other_digest = checksum.startswith("sha-256=") and answer.checksum not in ("", checksum)
+    return has_other_digest or answer.size not in (0, holder.size)

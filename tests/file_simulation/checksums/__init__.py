@@ -1,0 +1,1 @@
+"""Downloads whose checksums may be those of other files. See the README one folder up."""
