@@ -102,14 +102,13 @@ class HttpOriginProbe(OriginProbe):
         if _is_document(spec, name or split(response.url).path, version.media_type):
             return None  # A torrent's or Metalink's size and version are not those of the files that it lists.
         expects_page = bool(name) or error_pages.names_page(name_after_redirect(link, link) or "")
+        looks_like_page = version.media_type in error_pages.HTML and version.size < error_pages.PAGE_BYTES
         return Probe(
             size=0 if version.encoding else version.size,
             validator=version.validator,
             name=name or name_after_redirect(link, response.url) or DEFAULT_NAME,
             checksum="" if version.encoding else _checksum_in(response.headers),
-            is_page=version.media_type in error_pages.HTML
-            and version.size < error_pages.PAGE_BYTES
-            and not expects_page,
+            is_page=looks_like_page and not expects_page,
         )
 
     async def connection_error(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> str:

@@ -254,9 +254,8 @@ class StoredFiles(CheckedFiles):
         wanted = ManifestFile(name=name, size=size, modified=0, checksum=checksum, path=posixpath.join(dir, name))
 
         def open_file() -> StoredFile:
-            split_path(
-                wanted.path
-            )  # This refuses a path that leaves the download folder, or leads to its hidden folders.
+            # This refuses a path that leaves the download folder, or leads to its hidden folders.
+            split_path(wanted.path)
             return StoredFile(open_regular(self._root, wanted.path), wanted, lambda: self._changed(wanted))
 
         with suppress(OSError, AriaClusterError), checking(), closing(await read_in_thread(open_file)) as file:

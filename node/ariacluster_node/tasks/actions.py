@@ -262,6 +262,8 @@ class TaskActions:
         for node in (folders[folder].node_for(task) for folder in sizes if folder in folders):
             when = "" if self._node_status.is_online(node.id) else " as soon as it is back"
             sentences.append(f"{node.name} deletes its files ({bound}{format_size(sizes[node.folder])}){when}.")
+        if sizes and task.spec.checksum:
+            sentences.append("If the file was there before the download, it stays.")
         return " ".join(sentences)
 
     @contextmanager
