@@ -103,6 +103,16 @@ class Redirected(GatewayError):
         self.url = url
 
 
+class SuspectPage(GatewayError):
+    """The request for `link` has ended at a page that looks like a captive portal's, with this status, host and title."""
+
+    def __init__(self, link: str, status: int, host: str, title: str) -> None:
+        super().__init__(
+            retry.INTERCEPTED, message("failure.foreign_page", host=host, text=title, error="failure.portal")
+        )
+        self.link, self.page_status, self.host, self.title = link, status, host, title
+
+
 class UnconfirmedMirror(GatewayError):
     """A new mirror can't continue the partial file, because no known mirror confirms that it has the same version.
 

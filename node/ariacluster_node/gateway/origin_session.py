@@ -16,7 +16,7 @@ from yarl import URL
 
 from ariacluster.credential_detection import is_trusted, public_headers, public_link, secrets_in_link
 from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
-from ariacluster.domain.causes import causes_in
+from ariacluster.domain.causes import causes_in, http_status_in
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.pasted_links import clean_link
 from ariacluster.domain.task import FailureKind
@@ -42,6 +42,7 @@ from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
     GatewayError,
     Redirected,
+    SuspectPage,
     proxy_error,
     status_error,
     translate,
@@ -461,6 +462,29 @@ class OriginSession:
         self, method: str, link: str, url: str, headers: Mapping[str, str], plain_hops: int, login: Login | None
     ) -> Response:
         """Do the work of `get`, from `url` on. The remembered `login` is sent until a redirect leaves its server."""
+        try:
+            return await self._follow_once(method, link, url, headers, plain_hops, login, checks_portal=True)
+        except SuspectPage as suspect:
+            if await self._replaces_home_page(link, suspect):
+                raise
+        # The page itself is not used, because a portal may have ended just after sending it.
+        return await self._follow_once(method, link, url, headers, plain_hops, login, checks_portal=False)
+
+    async def _replaces_home_page(self, link: str, suspect: SuspectPage) -> bool:
+        """Return whether the server's home page gets the suspect answer, too. A portal answers every request alike."""
+        try:
+            home = await self._follow_once("GET", link, _resolve(suspect.link, "/"), {}, 0, None, checks_portal=False)
+            with closing(home):
+                host, title = name_of_server(home.url), summary_of(await home.read_page(), "text/html")
+        except GatewayError as error:
+            return http_status_in(error.message) in (None, 511, suspect.page_status)
+        is_on_other_server = suspect.host != name_of_server(suspect.link)
+        return host == suspect.host and (is_on_other_server or title == suspect.title)
+
+    async def _follow_once(
+        self, method: str, link: str, url: str, headers: Mapping[str, str], plain_hops: int, login: Login | None,
+        *, checks_portal: bool,
+    ) -> Response:  # fmt: skip
         targets: list[str] = []
         login_server = login and login.server
         exposed = ""  # The first address that the network could have answered in place of its server.
@@ -471,7 +495,7 @@ class OriginSession:
                 elif login is None:
                     self._detours.add(url)
                 raw = await self._send(method, link, url, headers if redirects >= plain_hops else {}, remembered=login)
-                if not (exposed or self.network.is_protected(url)):
+                if checks_portal and not (exposed or self.network.is_protected(url)):
                     exposed = url
                 try:
                     if raw.status in SUCCESSES or (method, raw.status) == ("PROPFIND", 207):
@@ -479,8 +503,7 @@ class OriginSession:
                         await self._check_portal(method, exposed, response)
                         return response
                     if raw.status == 403:
-                        # A redirect that ends in 403 is usually an expired signature, so only the page itself counts here.
-                        await self._check_portal(method, exposed and url, Response(raw, url, targets))
+                        await self._check_portal(method, exposed, Response(raw, url, targets))
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
                         raise self._refusal(link, url, raw, is_logged_in=login is not None)
                 except BaseException:
@@ -498,16 +521,16 @@ class OriginSession:
             raise
 
     async def _check_portal(self, method: str, exposed: str, response: Response) -> None:
-        """Raise `GatewayError` if a captive portal seems to have answered the request for the address `exposed`, if any."""
+        """Raise `SuspectPage` if a captive portal seems to have answered the request for the address `exposed`, if any."""
         headers = response.headers
         is_page = method == "GET" and media_type_of(headers) in HTML and response.status != 206
         if not (exposed and is_page) or "Content-Disposition" in headers or self.options.get(KEEP_PAGE) == "true":
             return
         page = await response.read_page()
-        if is_portal(exposed, response.url, page, has_date="Last-Modified" in headers):
-            host, title = name_of_server(response.url), summary_of(page, "text/html")
-            reason = message("failure.foreign_page", host=host, text=title, error="failure.portal")
-            raise GatewayError(retry.INTERCEPTED, reason)
+        # A redirect that ends in 403 is usually an expired signature, so only the page itself counts then.
+        asked = response.url if response.status == 403 else exposed
+        if is_portal(asked, response.url, page, has_date="Last-Modified" in headers):
+            raise SuspectPage(exposed, response.status, name_of_server(response.url), summary_of(page, "text/html"))
 
     async def _check_login(self, login: Login, link: str, *, is_refused: bool) -> None:
         """Raise `GatewayError` if the remembered login has stopped working, as the response for `link` suggests.

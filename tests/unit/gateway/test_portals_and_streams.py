@@ -6,11 +6,12 @@ from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.error_pages import Obstacle, is_playlist, is_portal, obstacle_of_host
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
-from tests.support.servers.scripted import Response, redirect, scripted
+from tests.support.servers.scripted import Request, Response, redirect, scripted
 from tests.unit.gateway.test_login_pages import ARTICLE, BUTTON, PASSWORD, page
 from tests.unit.gateway.test_origin_session import fetch
 
 SITE = "http://files.example"
+HTML = {"Content-Type": "text/html"}
 HLS = b"#EXTM3U\n#EXT-X-VERSION:3\n#EXTINF:4,\na.ts\n"
 DASH = b'<?xml version="1.0"?>\n<!-- packaged -->\n<MPD type="static">'
 
@@ -46,11 +47,45 @@ def test_stored_page_about_a_network_is_no_portal() -> None:
 @pytest.mark.parametrize("status", [200, 403, 511])
 @pytest.mark.parametrize("path", ["/a.iso", "/redirected.iso"])
 async def test_portal_counts_as_an_unreachable_server(network: OriginNetwork, status: int, path: str) -> None:
-    portal = Response(status, {"Content-Type": "text/html"}, page("Hotel WiFi").encode())
+    portal = Response(status, HTML, page("Hotel WiFi").encode())
     async with scripted(lambda request: redirect("/a") if "redirected" in request.path else portal) as server:
         with pytest.raises(GatewayError) as caught:
             await fetch(network, server.url + path)
     assert caught.value.code == retry.INTERCEPTED
+
+
+@pytest.mark.parametrize("home_status", [200, 404])
+@pytest.mark.parametrize("path", ["/manual.html", "/gone.zip"])
+async def test_page_is_no_portal_if_the_home_page_differs(network: OriginNetwork, home_status: int, path: str) -> None:
+    source = page("Wireless setup").encode()
+    async with scripted(lambda _: Response(200, HTML, source)) as other:
+        answers = {
+            "/": Response(home_status, HTML, page("Acme").encode()),
+            "/manual.html": Response(200, HTML, source),
+            "/gone.zip": redirect(f"{other.url}/gone"),
+        }
+        async with scripted(lambda request: answers[request.path]) as server:
+            assert await fetch(network, server.url + path) == source
+
+
+@pytest.mark.parametrize("status", [200, 403])
+async def test_portal_that_redirects_every_request_is_told(network: OriginNetwork, status: int) -> None:
+    def answer(request: Request) -> Response:
+        return Response(status, HTML, page(f"Hotspot {request.query}").encode()) if request.query else Response(404)
+
+    async with (
+        scripted(answer) as portal,
+        scripted(lambda request: redirect(f"{portal.url}/?for={request.path}")) as server,
+    ):
+        with pytest.raises(GatewayError) as caught:
+            await fetch(network, f"{server.url}/a.iso")
+    assert caught.value.code == retry.INTERCEPTED
+
+
+async def test_last_page_of_a_portal_is_not_taken_for_the_file(network: OriginNetwork) -> None:
+    pages = [Response(200, HTML, page("Hotel WiFi").encode())]
+    async with scripted(lambda _: pages.pop() if pages else Response(200, {}, b"file")) as server:
+        assert await fetch(network, f"{server.url}/get?id=1") == b"file"
 
 
 @pytest.mark.parametrize(
