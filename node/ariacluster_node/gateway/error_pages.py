@@ -388,6 +388,9 @@ def obstacle_of_host(link: str, address: str, head: bytes) -> Obstacle | None:
 
 # -- captive portals ----------------------------------------------------------------------------------------------
 
+MAX_FORWARD_TEXT_CHARS = 150
+"""The most text of a page that only forwards the browser. That is enough for "If you are not redirected, click here"."""
+
 _PORTAL_WORDS = re.compile(
     r"\b(?:wi-?fi|wlan|wireless|hot-?spot|captive|hotel|guest.?(?:net|portal|access)|network.(?:login|access|authentication)"
     r"|internet.?(?:access|zugang)|(?:access|connect to|use) (?:the|this|our) (?:internet|network))",
@@ -406,6 +409,9 @@ def is_portal(link: str, address: str, head: bytes, *, has_date: bool) -> bool:
     is_other_site = _site_of(asked) != _site_of(reached) and not _SINGLE_SIGN_ON.search(reached.query)
     text = text_of(page)
     has_little_text = len(text) <= MAX_FORM_TEXT_CHARS
+    is_stored = has_date and link == address
+    if len(text) <= MAX_FORWARD_TEXT_CHARS and not is_stored and _forwards_to_other_site(reached, page):
+        return True  # Many routers answer with nothing but a script or `meta` tag that leads to their portal.
     heading = f"{address} {_title_of(page)}"
     if not (is_other_site or _speaks_of_network(link, f"{heading} {text}" if has_little_text else heading)):
         return False
@@ -415,8 +421,14 @@ def is_portal(link: str, address: str, head: bytes, *, has_date: bool) -> bool:
     if is_page(name, "text/html", len(head), head) or find_obstacle(link, address, page) or leads_back:
         return True
     # The user may want a page, but hardly a short, generated one whose title or address is about the network.
-    is_stored = has_date and link == address
     return has_little_text and not is_stored and _speaks_of_network(link, heading)
+
+
+def _forwards_to_other_site(url: Url, page: str) -> bool:
+    forward = _FORWARD.search(page)
+    if not (forward and forward[1].startswith(("http://", "https://"))):
+        return False
+    return _site_of(split(forward[1])) != _site_of(url)
 
 
 def _speaks_of_network(link: str, text: str) -> bool:
