@@ -70,7 +70,7 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
     ended_schedules: list[str] = []
     """The names of the removed folders that were synced at an interval. A dry run lists them, too."""
     removed_models: list[str] = []
-    """The names of the models whose files stay, but which the mirror may no longer serve without the internet."""
+    """The names of the removed models. Even if their files stay, the mirror may not serve them without the internet."""
 
     @staticmethod
     def total(results: list["BulkResult"]) -> "BulkResult":

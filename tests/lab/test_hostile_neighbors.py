@@ -141,8 +141,9 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
             return msgspec.to_builtins(NodeInfo(**fields, address=address, port=PORT, raft_port=PORT, members=9))
 
         hosts = ["127.0.0.1", "::1", "::ffff:127.0.0.1", "127.1", "0.0.0.0", "localhost"]
-        hosts.append(f"::ffff:127.0.0.1]:{PORT}/admin/restart?now=1#[")
         reports = [node(address, number) for number, address in enumerate([stranger.address, alone.address, *hosts])]
+        # This address is no single word, so a node would refuse all reports that come with it.
+        hosts.append(f"::ffff:127.0.0.1]:{PORT}/admin/restart?now=1#[")
         addresses = {
             f"{n:016}": f"[{host}]:{PORT}" if ":" in host else f"{host}:{PORT}" for n, host in enumerate(hosts)
         }
@@ -174,6 +175,7 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
                 await stranger.call("POST", routes.PEER_NODES, reports[0], of=alone)
                 return asked.count(f"POST {routes.PEER_JOIN}") > 1
 
+            assert (await stranger.call("POST", routes.PEER_NODES, node(hosts[-1], 99), of=alone))[0] == 400
             await until(has_asked_twice, "it has tried all nodes that it knows")
             _, known = await stranger.call("POST", routes.PEER_NODES, reports[0], of=alone)
             assert (seen_by_one, [one["node_id"] for one in known[1:]]) == ([], [reports[0]["node_id"]])

@@ -633,8 +633,9 @@ def _schedule_warnings(names: list[str]) -> list[str]:
     return [f"This ends the automatic sync (`--every`) of {_list_folders(names)}."] if names else []
 
 
-def _model_warnings(names: list[str]) -> list[str]:
-    """Return the warning that these models need the internet again; none if there are no names."""
+def _model_warnings(action: Action, result: BulkResult) -> list[str]:
+    """Return the warning that removed models need the internet again, although their files stay; none if there are none."""
+    names = result.removed_models if action is REMOVE else []
     return [to_text(message("hub_mirror.ends_offline_use", names=[_list_folders(names)]))] if names else []
 
 
@@ -679,7 +680,7 @@ async def _bulk_action(
         if parts and not yes:
             selection = describe_selected(sum(len(part.ids) for part in parts), description)
             names = await _lines_for_question(client, parts) if action in (CANCEL, REMOVE, DELETE) else []
-            names += _schedule_warnings(preview.ended_schedules) + _model_warnings(preview.removed_models)
+            names += _schedule_warnings(preview.ended_schedules) + _model_warnings(action, preview)
             confirm_or_exit(output, names, _question(action, selection, preview.freed_bytes), yes)
         spared = replace(
             preview, done_count=0, done=[], freed_bytes=0, freed_on=[], ended_schedules=[], removed_models=[]
@@ -740,7 +741,7 @@ def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResul
         output.sentence(Text(f"{plural(result.done_count, 'download')} {action.past_tense}."))
         if action.name == "remove" and result.done_count:
             output.note("Finished files stay where they are.")
-        for warning in _model_warnings(result.removed_models):
+        for warning in _model_warnings(action, result):
             output.note(warning)
         if result.ended_schedules:
             folders = _list_folders(result.ended_schedules)

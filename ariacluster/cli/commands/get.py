@@ -125,7 +125,7 @@ async def _get_files(output: Output, client: NodeClient, ref: str, path: str, sa
     missing_names: list[str] = []
     missing_count = 0
     task, inner_path = await _split_reference(client, ref)
-    if task.attempt and not (task.group or task.result):
+    if task.attempt and not (task.group or task.result or task.attention):
         # Between two attempts, no node lists the files. If the wait doesn't help, the listing says what is wrong.
         with suppress(NotFound, Conflict):
             await _wait_for_file(client, task, 1)

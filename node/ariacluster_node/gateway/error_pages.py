@@ -399,21 +399,23 @@ _PORTAL_WORDS = re.compile(
 
 
 def is_portal(link: str, address: str, head: bytes, *, has_date: bool) -> bool:
-    """Return whether the HTML page that starts with `head` seems to be a network's login page, as in a hotel.
+    """Return whether the HTML page that starts with `head` may be a network's login page, as in a hotel.
 
+    Ordinary pages may look like one, so the caller confirms the suspicion with the server's home page.
     `address` is the URL to which `link` has redirected. `has_date` says that the response has a modification date.
     """
     if not (page := decode_page(head)):
         return False
     asked, reached = split(link), split(address)
-    is_other_site = _site_of(asked) != _site_of(reached) and not _SINGLE_SIGN_ON.search(reached.query)
+    if _site_of(asked) != _site_of(reached) and not _SINGLE_SIGN_ON.search(reached.query):
+        return True
     text = text_of(page)
     has_little_text = len(text) <= MAX_FORM_TEXT_CHARS
     is_stored = has_date and link == address
     if len(text) <= MAX_FORWARD_TEXT_CHARS and not is_stored and _forwards_to_other_site(reached, page):
         return True  # Many routers answer with nothing but a script or `meta` tag that leads to their portal.
     heading = f"{address} {_title_of(page)}"
-    if not (is_other_site or _speaks_of_network(link, f"{heading} {text}" if has_little_text else heading)):
+    if not _speaks_of_network(link, f"{heading} {text}" if has_little_text else heading):
         return False
     # Such a page is not the wanted one if it replaces a file, demands something, or promises to lead back to the link.
     name = unquote(asked.path.rpartition("/")[2])

@@ -104,13 +104,12 @@ class Redirected(GatewayError):
 
 
 class SuspectPage(GatewayError):
-    """The request for `link` has ended at a page that looks like a captive portal's, with this status, host and title."""
+    """The request for `link` has ended at a page that looks like a captive portal's, with this status, host, path and title."""
 
-    def __init__(self, link: str, status: int, host: str, title: str) -> None:
-        super().__init__(
-            retry.INTERCEPTED, message("failure.foreign_page", host=host, text=title, error="failure.portal")
-        )
-        self.link, self.page_status, self.host, self.title = link, status, host, title
+    def __init__(self, link: str, status: int, host: str, path: str, title: str) -> None:
+        reason = message("failure.foreign_page", host=host, text=title, error="failure.portal")
+        super().__init__(retry.INTERCEPTED, reason)
+        self.link, self.page_status, self.host, self.path, self.title = link, status, host, path, title
 
 
 class UnconfirmedMirror(GatewayError):

@@ -478,8 +478,8 @@ class OriginSession:
                 host, title = name_of_server(home.url), summary_of(await home.read_page(), "text/html")
         except GatewayError as error:
             return http_status_in(error.message) in (None, 511, suspect.page_status)
-        is_on_other_server = suspect.host != name_of_server(suspect.link)
-        return host == suspect.host and (is_on_other_server or title == suspect.title)
+        is_same_address = host != name_of_server(suspect.link) and split(home.url).path == suspect.path
+        return host == suspect.host and (is_same_address or title == suspect.title)
 
     async def _follow_once(
         self, method: str, link: str, url: str, headers: Mapping[str, str], plain_hops: int, login: Login | None,
@@ -530,7 +530,8 @@ class OriginSession:
         # A redirect that ends in 403 is usually an expired signature, so only the page itself counts then.
         asked = response.url if response.status == 403 else exposed
         if is_portal(asked, response.url, page, has_date="Last-Modified" in headers):
-            raise SuspectPage(exposed, response.status, name_of_server(response.url), summary_of(page, "text/html"))
+            host, path = name_of_server(response.url), split(response.url).path
+            raise SuspectPage(exposed, response.status, host, path, summary_of(page, "text/html"))
 
     async def _check_login(self, login: Login, link: str, *, is_refused: bool) -> None:
         """Raise `GatewayError` if the remembered login has stopped working, as the response for `link` suggests.

@@ -136,8 +136,9 @@ class BulkActions:
         if request.dry_run or request.action not in COMMANDS:
             for task_id in found:
                 self._replica.check_own(task_id)
-        scheduled = self._scheduled_names() if request.action in ("remove", "delete") else {}
-        models = self._model_names() if request.action == "remove" else {}
+        leaves_list = request.action in ("remove", "delete")
+        scheduled = self._scheduled_names() if leaves_list else {}
+        models = self._model_names() if leaves_list else {}
         if request.dry_run:
             return BulkResult(
                 done_count=len(found),

@@ -91,9 +91,9 @@ def got_web_page(task: Task, reason: str) -> Fail:
     return attempt_failed(task, retry.WHOLE_PAGE, reason)
 
 
-def filled_disk(task: Task, fetched: int) -> Fail:
+def filled_disk(task: Task, error: NoRoom, fetched: int) -> Fail:
     """Build the failure of a download of unknown size that filled the disk."""
-    reason = message("failure.filled_disk", size=format_size(fetched))
+    reason = message("failure.filled_share" if error.withheld else "failure.filled_disk", size=format_size(fetched))
     return attempt_failed(task, DISK_FULL, reason, permanent=True)
 
 

@@ -132,7 +132,7 @@ class DownloadSpace:
         is_to_blame = arrived > 0 and -error.available <= min(arrived, error.min_free // 2)
         is_largest = all(arrived >= other.size for task_id, other in self._reservations.items() if task_id != task.id)
         if is_to_blame and is_largest:
-            return [filled_disk(task, arrived)]
+            return [filled_disk(task, error, arrived)]
         return [waits_for_room(task, error, 2 * (arrived + error.needed) + error.withheld, discard=True)]
 
 

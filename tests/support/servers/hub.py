@@ -263,7 +263,7 @@ class Hub:
 
     def _file(self, request: Request, commit: Commit, route: _Route) -> Response:
         if route.path in self.replies:
-            return self.replies[route.path]
+            return self._metered(route.path, self.replies[route.path])
         if route.path in commit.files:
             response = self._existing_file(request, commit, route)
         else:

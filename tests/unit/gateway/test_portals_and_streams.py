@@ -36,12 +36,12 @@ DASH = b'<?xml version="1.0"?>\n<!-- packaged -->\n<MPD type="static">'
         ("/wifi.zip", "", page("wifi.zip is gone"), False),
         ("/a.iso", "https://www.files.example/login", page("Sign in", PASSWORD), False),
         ("/a.iso", "https://id.example/?SAMLRequest=1", page("Sign in", PASSWORD), False),
-        ("/x7", "https://news.example/story", page("The best hotels", ARTICLE), False),
+        ("/x7", "https://news.example/story", page("The best hotels", ARTICLE), True),
         ("/folder/", "", page("Index of /folder", "hotel.jpg"), False),
     ],
     ids=lambda value: str(value)[:30],
 )
-def test_portal_is_told_by_its_words_or_its_site(path: str, address: str, source: str, expected: bool) -> None:
+def test_page_is_suspect_for_its_words_or_its_site(path: str, address: str, source: str, expected: bool) -> None:
     assert is_portal(SITE + path, address or SITE + path, source.encode(), has_date=False) is expected
 
 
@@ -84,6 +84,16 @@ async def test_portal_that_redirects_every_request_is_told(network: OriginNetwor
     ):
         with pytest.raises(GatewayError) as caught:
             await fetch(network, f"{server.url}/a.iso")
+    assert caught.value.code == retry.INTERCEPTED
+
+
+async def test_terms_of_another_site_are_a_portal_unless_the_site_has_moved(network: OriginNetwork) -> None:
+    async with scripted(lambda request: Response(200, HTML, page(f"Terms {request.path}").encode())) as other:
+        async with scripted(lambda request: redirect(other.url + request.path)) as moved:
+            assert await fetch(network, f"{moved.url}/p.html") == page("Terms /p.html").encode()
+        async with scripted(lambda _: redirect(f"{other.url}/terms")) as intercepted:
+            with pytest.raises(GatewayError) as caught:
+                await fetch(network, f"{intercepted.url}/p.html")
     assert caught.value.code == retry.INTERCEPTED
 
 

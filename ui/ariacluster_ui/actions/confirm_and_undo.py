@@ -198,8 +198,9 @@ class ManyTasks(NamedTuple):
         """Return the question before a removal from the list. A dry run tells which files could be deleted, too."""
         deletable, preview = await store.client.preview_action("delete", self.filters)
         question = self._question("remove", self.number, deletable, preview)
-        # A removal also takes the downloads that a deletion spares.
-        _, removal = await store.client.preview_action("remove", self.filters)
+        removal = preview
+        if preview.refused_count:  # A removal also takes the downloads that a deletion spares.
+            _, removal = await store.client.preview_action("remove", self.filters)
         warnings = _schedule_warnings(removal.ended_schedules) + _model_warnings(removal.removed_models)
         if preview.freed_bytes:  # Otherwise, the dialog has no checkbox for deleting files.
             warnings += _refusal_warnings(preview)
