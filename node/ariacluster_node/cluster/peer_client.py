@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from enum import StrEnum
 from itertools import chain, islice
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
-from urllib.parse import quote, unquote
+from urllib.parse import parse_qsl, quote, unquote
 
 import aiohttp
 import msgspec
@@ -482,8 +482,8 @@ class HttpPeerClient(PeerClient):
         return _decode(reply.body, LiveResource, member.name)
 
     async def fetch_files(self, member: Member, task_id: str, query: str = "") -> TaskFilesResource:
-        path = routes.TASK_FILES.format(id=task_id) + query
-        reply = await self._request("GET", member, path, timeout=LIST_TIMEOUT, max_bytes=MAX_JSON_BYTES)
+        path, fields = routes.TASK_FILES.format(id=task_id), dict(parse_qsl(query.removeprefix("?")))
+        reply = await self._request("GET", member, path, query=fields, timeout=LIST_TIMEOUT, max_bytes=MAX_JSON_BYTES)
         return _decode(reply.body, TaskFilesResource, member.name)
 
     @asynccontextmanager

@@ -169,3 +169,20 @@ async def test_owner_adds_a_local_folder_without_a_leader(
 
         await until(is_handed_over, "the leader has the completed group")
         assert sorted(folder.fetched) == ["a.txt", "b.txt"]
+
+
+async def test_other_node_lists_the_files_of_a_running_folder(cluster: Cluster, folder: Folder) -> None:
+    worker, other = cluster.nodes
+    folder.write({"a.bin": "a", "b.bin": "b" * 5_000_000})
+    defaults = {"node": worker.name, "deliver_to": worker.name, "options": {"max-download-limit": "10K"}}
+    _, added = await other.post("/groups", {"url": folder.url, "defaults": defaults})
+    path = f"/tasks/{added['task']['id']}"
+
+    async def is_running() -> bool:
+        return bool((await other.get(path))[1]["status"] == "downloading")
+
+    await until(is_running, "the folder is downloading")
+    status, page = await other.get(f"{path}/files?after=1")
+    await other.call("DELETE", f"{path}?data=true")
+    assert status == 200, page
+    assert [file["index"] for file in page["files"]] == [2]
