@@ -21,6 +21,11 @@ def identifies_content(checksum: str | None) -> bool:
     return _IDENTIFYING.fullmatch(checksum or "") is not None
 
 
+def normalize_checksum(checksum: str) -> str:
+    """Return a checksum as tasks store it: in lower case, and with `sha-256` for `sha256`."""
+    return re.sub(r"^sha(\d)", r"sha-\1", checksum.strip().lower())
+
+
 def start_hash(checksum: str, size: int) -> "tuple[hashlib._Hash, str]":
     """Return a hash for the content of a file of `size` bytes, and the hex digest that it must end up with."""
     kind, _, digest = checksum.partition("=")

@@ -13,7 +13,7 @@ import msgspec
 
 from ariacluster.domain import file_selection
 from ariacluster.domain.aria2_options import OPTIONS
-from ariacluster.domain.checksums import DIGESTS, GIT_BLOB
+from ariacluster.domain.checksums import DIGESTS, GIT_BLOB, normalize_checksum
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import (
     MAX_NAME_BYTES,
@@ -380,8 +380,7 @@ def is_followed(url: str, options: Mapping[str, Any]) -> bool:
 
 def _checksum(checksum: str, urls: Sequence[str], options: Mapping[str, Any], listed: Listed | None) -> str:
     """Return `TYPE=DIGEST` in lower case. `sha256` is accepted as `sha-256`."""
-    kind, _, digest = checksum.strip().lower().partition("=")
-    kind = re.sub(r"^sha(\d)", r"sha-\1", kind)
+    kind, _, digest = normalize_checksum(checksum).partition("=")
     if DIGESTS.get("sha-1" if kind == GIT_BLOB else kind) != len(digest) or not re.fullmatch(r"[0-9a-f]+", digest):
         raise InvalidInput("input.checksum", types=", ".join(DIGESTS), field="checksum")
     if not listed and any(is_followed(url, options) for url in urls):

@@ -44,6 +44,7 @@ from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.cli.views.task_view import locations
 from ariacluster.client.address import locate
 from ariacluster.client.client import NodeClient
+from ariacluster.domain.checksums import normalize_checksum
 from ariacluster.domain.errors import AriaClusterError, Duplicate
 from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY, HERE, PRIORITIES
@@ -462,7 +463,9 @@ async def submit(
                     continue
                 refusal = error_from(result.problem)
                 existing = duplicates.get(refusal.task or "") if isinstance(refusal, Duplicate) else None
-                if existing and existing.is_out_of_reach:
+                if existing and (objection := _checksum_objection(item.task, existing)):
+                    report.refused(objection, item)
+                elif existing and existing.is_out_of_reach:
                     out_of_reach.append(OutOfReach(item.task, existing))
                 elif existing and (accept_duplicates or _is_delivered(item.task, existing)):
                     ids.append(existing.id)
@@ -530,6 +533,9 @@ async def _handle_duplicate(
     The existing task will do if the request sets `copies`, if `accept` is set, or if the file is already on the requested node.
     """
     task = await client.task(error.task or "")
+    if objection := _checksum_objection(item.task, task):
+        output.problem(_with_hint(objection), about={"url": item.source}, arguments=ARGUMENTS)
+        return Added([], exit_code(objection))
     if item.task.copies:
         task = await client.edit(task.id, TaskPatch(copies=item.task.copies))
         output.note(f"{task.name} is already in the list. Its number of copies is now: {task.copies}.")
@@ -548,6 +554,13 @@ async def _handle_duplicate(
     output.problem(_with_hint(error), about={"url": item.source}, arguments=ARGUMENTS)
     output.note(f"The file is at {places}" if places else f"To follow it: ariacluster watch {task.id}")
     return Added([], exit_code(error))
+
+
+def _checksum_objection(request: TaskCreate, existing: TaskResource) -> Duplicate | None:
+    """Return an error if the existing task can't stand in for the request, because it isn't checked with its checksum."""
+    if not request.checksum or normalize_checksum(request.checksum) == existing.checksum:
+        return None
+    return Duplicate(f"You already added this link as {existing.name}, but not with this checksum.", task=existing.id)
 
 
 def _is_delivered(request: TaskCreate, existing: TaskResource) -> bool:

@@ -101,6 +101,20 @@ async def test_watch_follows_the_existing_task_of_a_duplicate(site: ServedSite, 
     assert (code, "completed" in out, len(site.tasks())) == (0, True, 1), err
 
 
+@pytest.mark.parametrize("known", [None, f"sha-256={'a' * 64}", f"sha-256={'b' * 64}"], ids=["none", "same", "other"])
+async def test_duplicate_stands_in_only_with_the_same_checksum(
+    site: ServedSite, run: Run, tmp_path: Path, known: str | None
+) -> None:
+    [task] = await site.put("pending", checksum=known)
+    await site.publish(task, {"file-1.bin": b"x"})
+    url, checksum = site.tasks()[0].url, f"SHA256={'A' * 64}"
+    (listed := tmp_path / "list").write_text(f"{url}\n  checksum={checksum}\n" * 2)
+    is_same = known == f"sha-256={'a' * 64}"
+    for arguments in ([url, "--checksum", checksum], ["-i", str(listed)]):
+        ran = await run("add", "--watch", *arguments)
+        assert (ran.code, "--force" in ran.err) == ((0, False) if is_same else (1, True)), ran
+
+
 async def test_duplicate_of_a_completed_task_shows_where_the_file_is(site: ServedSite, run: Run) -> None:
     await site.update("alpha", download_folder="/srv/downloads")
     [task] = await site.put("pending", urls=("http://o/x.iso",))
