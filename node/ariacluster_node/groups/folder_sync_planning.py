@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import redact_message
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import Conflict, InvalidInput, ListingFailed
-from ariacluster.domain.hub_links import SOURCE, parse_address
+from ariacluster.domain.hub_links import SOURCE, parse_address, with_part
 from ariacluster.domain.listing import Entry, SkippedEntry
 from ariacluster.domain.name_conflicts import superseded_folder
 from ariacluster.domain.task import TaskState
@@ -55,6 +55,8 @@ class FolderPlanner:
         self._is_accepted = path_patterns.acceptor(plan.group)
         self._is_known = bytearray()
         """For each entry of the source's listing, by number, whether the group has an entry with the same path."""
+        self._kept_ggufs: set[str] = set()
+        """The GGUF files of which the user has kept at least one part, as paths without the part's number."""
         self._valid_folder: str | None = None
         self._probe_deadline = loop_time() + LISTING_TIMEOUT_S
 
@@ -94,6 +96,8 @@ class FolderPlanner:
     async def _add_page(self, page: list[KnownFile]) -> None:
         """Plan one page of the group's existing files, and append their entries to the draft."""
         pairs = [(file, self._find(file.entry.path)) async for file in in_turns(page)]
+        kept = (file.entry.path for file in page if not (file.is_taken_away or file.entry.is_dropped))
+        self._kept_ggufs.update(with_part(path, "") for path in kept if is_gguf(path))
         # A moved file is compared only if a newer version would be downloaded.
         differences = await self._compare([pair for pair in pairs if self._plan.replaces or not pair[0].is_moved_away])
         async for file, listed in in_turns(pairs):
@@ -158,10 +162,13 @@ class FolderPlanner:
     def _is_part_of_model(self, path: str) -> bool:
         """Return whether the group's other files are useless without this one.
 
-        That doesn't go for the files of a data set, nor for GGUF files, among which a user chooses.
+        That doesn't go for the files of a data set, nor for GGUF files, among which a user chooses. But the parts of one GGUF
+        file need each other.
         """
+        if is_gguf(path):
+            return bool(self._listing.revision) and with_part(path, "") in self._kept_ggufs
         is_data_set = self._listing.source == SOURCE and parse_address(self._plan.spec.urls[0]).kind == "datasets"
-        return bool(self._listing.revision) and not is_data_set and not is_gguf(path)
+        return bool(self._listing.revision) and not is_data_set
 
     def _find(self, path: str) -> Entry | None:
         """Return the source's entry for a path that the group has; None if the path is gone or no longer selected."""

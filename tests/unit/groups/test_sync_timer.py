@@ -213,6 +213,18 @@ async def test_further_patterns_leave_no_half_model(home: Home, deleted: str, co
     assert (deleted in await home.files()) == comes_back
 
 
+@pytest.mark.parametrize("deleted", [(1,), (2,), (1, 2)])
+async def test_further_patterns_leave_all_parts_of_a_gguf_file_or_none(home: Home, deleted: tuple[int, ...]) -> None:
+    parts = ["a-00001-of-00002.gguf", "a-00002-of-00002.gguf"]
+    home.serve_model("first", *parts, "c")
+    await home.add("hf://o/d", sync_every=None, hub=HUB, exclude=["c"])
+    await home.download()
+    for number in deleted:
+        home.move_away(number)
+    await home.add("hf://o/d", sync_every=None, hub=HUB, include=["c"])
+    assert await home.files() == ({"c"} if deleted == (1, 2) else {*parts, "c"})
+
+
 async def test_removal_of_a_model_says_that_it_needs_the_internet_again(home: Home) -> None:
     home.serve_model("first", "weights")
     await home.add("hf://o/d", hub=HUB)
