@@ -336,9 +336,8 @@ async def _send_file(request: web.Request, content: FileContent, stream: Stream,
         return web.Response(status=304, headers=headers)
     wanted = requested_range(request, content.length, (content.etag, modified))
     response = file_response(wanted, content.length, headers)
-    if response.status == 416:
-        return response
-    span = wanted or range(content.length)
+    response.headers["ETag"] = content.etag  # A 416 needs it, too; see `_stream_file`.
+    span = range(content.length) if wanted is None else wanted
     async with aclosing(content.read(span.start, span.stop)) as blocks:
         return await stream(response, blocks)
 
@@ -347,13 +346,17 @@ async def _stream_file(
     request: web.Request, task: Task, index: int, response: web.StreamResponse, blocks: Blocks
 ) -> web.StreamResponse:
     """Send the response to a request for one file, whose `blocks` come from this node or another one."""
+    files, etag, span = request.app[FILES], response.headers.get("ETag", ""), span_of(response.headers)
+    # Only the node to which the client is connected knows that client, and looks for another source.
+    is_from_client = not is_from_member(request)
+    if is_from_client and etag:
+        # For `curl -C -`, a 416 means that its file is complete. Programs that read only ranges begin with HEAD.
+        goes_on = request.method == "GET" and (span.start > 0 or response.status == 416)
+        _check_same_version(request, task, index, etag, goes_on=goes_on)
     if request.method == "HEAD" or response.status not in (200, 206):
         return await _stream(request, response, blocks)
-    files, etag, span = request.app[FILES], response.headers.get("ETag", ""), span_of(response.headers)
     files.check_not_rejected(task, etag)
-    # Only the node to which the client is connected knows that client, and looks for another source.
-    if not is_from_member(request):
-        _check_same_version(request, task, index, etag, span)
+    if is_from_client:
         blocks = files.resumed(task, index, etag, span, blocks)
     is_whole_file = response.status == 200 or (
         not span.start and response.headers.get("Content-Range", "").endswith(f"/{span.stop}")
@@ -364,7 +367,7 @@ async def _stream_file(
         return await _stream(request, response, blocks)
 
 
-def _check_same_version(request: web.Request, task: Task, index: int, etag: str, span: range) -> None:
+def _check_same_version(request: web.Request, task: Task, index: int, etag: str, *, goes_on: bool) -> None:
     """Raise `FileChanged` if a client goes on in another version than it has last got from this node.
 
     `curl -C -` and most players send no `If-Range`, so the node must remember their version for them.
@@ -372,7 +375,7 @@ def _check_same_version(request: web.Request, task: Task, index: int, etag: str,
     sent = request.app[SENT_ETAGS]
     # Only the hash is kept, because a client chooses the length of its header.
     reader = hash((request.remote, request.headers.get("User-Agent"), task.id, index))
-    if span.start and "If-Range" not in request.headers and sent.get(reader, etag) != etag:
+    if goes_on and "If-Range" not in request.headers and sent.get(reader, etag) != etag:
         raise FileChanged("file_error.other_version")
     sent.pop(reader, None)
     sent[reader] = etag

@@ -195,7 +195,8 @@ async def test_torrent_keeps_its_etag_over_a_pause(cluster: Cluster, tmp_path: P
         assert await until(film.etag, "the file can be read again") == etag
 
 
-async def test_client_without_if_range_cannot_go_on_in_another_version(cluster: Cluster) -> None:
+@pytest.mark.parametrize("begins_with", ["GET", "HEAD"])
+async def test_client_without_if_range_cannot_go_on_in_another_version(cluster: Cluster, begins_with: str) -> None:
     async with origin.serving() as web:
         url = web.put("/replaced.mp4", b"a" * 4 * MB)
         web.throttle(url, MB)
@@ -206,9 +207,11 @@ async def test_client_without_if_range_cannot_go_on_in_another_version(cluster: 
             web.throttle(url, None)
             assert (await film.node.post(f"/tasks/{film.task}/resume"))[0] == 200
             await cluster.finished([film.task])
-            async with aiohttp.request("GET", film.url, headers={"Range": "bytes=10-"}) as response:
-                assert (response.status, (await response.json())["code"]) == (409, "file_changed")
-            assert await film.read(0, 10) + await film.read(10, 20) == b"b" * 20
+            for start in (10, 5 * MB):
+                async with aiohttp.request("GET", film.url, headers={"Range": f"bytes={start}-"}) as response:
+                    assert (response.status, (await response.json())["code"]) == (409, "file_changed")
+            await (film.etag() if begins_with == "HEAD" else film.read(0, 10))
+            assert await film.read(10, 20) == b"b" * 10
 
 
 @pytest.mark.slow
