@@ -66,8 +66,8 @@ GONE_S = 2.0
 MAX_HOLDINGS = 3
 """The most files that a node offers from its download folder for one checksum."""
 
-MAX_NAME_CHARS = 255
-"""The length at which the name of an offered file is cut, because another node has sent it."""
+MAX_PATH_CHARS = 255
+"""The length at which the path of an offered file is cut, because another node has sent it."""
 
 MAX_VERDICTS = 10_000
 """The most files of which a node remembers whether they have their checksum."""
@@ -85,10 +85,14 @@ class Holder(NamedTuple):
         return self.holding.size
 
     @property
+    def path(self) -> str:
+        """The path below the download folder under which users know the file. A blob has only its repository."""
+        return (self.holding.shown_path or self.holding.path or self.holding.repository)[-MAX_PATH_CHARS:]
+
+    @property
     def name(self) -> str:
-        """The name under which users know the file. A blob has only that of its repository."""
-        name = self.holding.name or posixpath.basename(self.holding.path) or self.holding.repository
-        return name[:MAX_NAME_CHARS]
+        """The last part of `path`."""
+        return posixpath.basename(self.path)
 
 
 class Found(NamedTuple):
@@ -282,7 +286,7 @@ class ContentLookup:
                     is_proved=is_proved,
                     is_public=file.is_public,
                     changed_at=file.changed_at,
-                    name=posixpath.basename(file.name),
+                    shown_path=posixpath.join(posixpath.dirname(file.path), posixpath.basename(file.name or file.path)),
                 )
                 by_checksum.setdefault(file.checksum, []).append(holding)
         return [holding for holdings in by_checksum.values() for holding in holdings[:MAX_HOLDINGS]]

@@ -27,14 +27,14 @@ class Choice(NamedTuple):
     """The name that a download from the link would give the file. Empty if the server itself has listed the checksum."""
     holders: Sequence[Holder]
     """Empty if the server must send the file."""
-    size: int = 0
-    """The size in bytes that the server has announced; 0 if it has not."""
+    is_confirmed: bool = False
+    """Whether the server has announced the very checksum. A name and a size may stay the same from release to release."""
 
     def note_about(self, holder: Holder) -> str:
         """Return the `ManifestFile.home_note` for a copy of the holder's file."""
-        if not self.name or (holder.name, holder.size) == (self.name, self.size):
+        if not self.name or (self.is_confirmed and holder.name == self.name):
             return ""
-        return message("home.file", name=self.name, source=holder.name, node=holder.member.name)
+        return message("home.file", name=self.name, source=holder.path, node=holder.member.name)
 
 
 class LinkCheck:
@@ -50,6 +50,8 @@ class LinkCheck:
     async def choose(self, spec: TaskSpec, holders: Sequence[Holder]) -> Choice:
         """Return the `holders` that may stand in for the link. Raises `GatewayError` if its server has another file."""
         answer = await self._ask(spec)
+        if answer and not answer.is_page and any(_contradicts(answer, holder) for holder in holders):
+            answer = await self._origin_probe.probe(spec, local_servers=self._local_servers, with_get=True) or answer
         name = name_without_server(spec)
         if answer and not (spec.out or answer.is_page or answer.is_missing):
             name = answer.name
@@ -64,10 +66,10 @@ class LinkCheck:
         for holder in contradicted:
             # Another mirror may have the right file, and the holder's file may only claim to have the checksum.
             if len(spec.urls) == 1 and await self._lookup.is_proved(holder):
-                reason = message("failure.other_file", source=holder.name, node=holder.member.name)
+                reason = message("failure.other_file", source=holder.path, node=holder.member.name)
                 raise GatewayError(retry.WRONG_CHECKSUM, reason)
         fitting = [holder for holder in holders if holder not in contradicted]
-        return Choice(name, fitting, answer.size)
+        return Choice(name, fitting, is_confirmed=answer.checksum == spec.checksum)
 
     async def _ask(self, spec: TaskSpec) -> Probe | None:
         """Return the server's answer; None if there is none."""

@@ -32,7 +32,7 @@ MAX_PER_SERVER = 4
 
 DOCUMENT_TYPES = ("application/x-bittorrent", "application/metalink4+xml", "application/metalink+xml")
 
-TRY_GET = frozenset({403, 404, 405, 501})
+TRY_GET = frozenset({400, 403, 404, 405, 501})
 """Statuses that some servers return for HEAD although GET would work."""
 
 _SHA_256 = re.compile(r"\bsha-256=:?([a-z0-9+/]{43}=)", re.I)
@@ -62,10 +62,13 @@ class OriginProbe(Protocol):
     Their argument `local_servers` lists the servers on this machine (`host:port`) that the task may use.
     """
 
-    async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
+    async def probe(
+        self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), with_get: bool = False
+    ) -> Probe | None:
         """Return what the server of the task's first HTTP link says about the file.
 
-        Return None if the server fails or is too slow, and for torrents and Metalinks.
+        Return None if the server fails or is too slow, and for torrents and Metalinks. `with_get` asks for one byte instead
+        of sending HEAD, which some servers answer wrongly. That may use up a link that works only once.
         """
 
     async def connection_error(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> str:
@@ -83,7 +86,9 @@ class HttpOriginProbe(OriginProbe):
         self._clock = clock
         self._slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
-    async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
+    async def probe(
+        self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), with_get: bool = False
+    ) -> Probe | None:
         link = probed_link(spec)
         if not link or not is_one_file(spec) or _is_document(spec, spec.out or ""):
             return None
@@ -91,7 +96,7 @@ class HttpOriginProbe(OriginProbe):
         slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S), slots:
-                response = await _request_headers(session, link)
+                response = await (_request_byte if with_get else _request_headers)(session, link)
                 response.close()
         except (GatewayError, TimeoutError) as error:
             log.debug("origin check failed", servers=origins_of(spec), reason=type(error).__name__)
@@ -149,4 +154,8 @@ async def _request_headers(session: OriginSession, link: str) -> Response:
     except GatewayError as error:
         if error.status not in TRY_GET:
             raise
+    return await _request_byte(session, link)
+
+
+async def _request_byte(session: OriginSession, link: str) -> Response:
     return await session.get(link, {"Range": "bytes=0-0"})

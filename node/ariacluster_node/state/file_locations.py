@@ -8,7 +8,7 @@ import msgspec
 
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Task, TaskState
+from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Result, Task, TaskState
 from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.state.delivery_rules import ALL, targets
 
@@ -188,8 +188,10 @@ def accepts_moved_files(task: Task, folders: Folders) -> bool:
     """Return whether a file that a user takes from the task's keeper leaves the task, until a sync by hand brings it back.
 
     That needs a single keeper, because the listing then describes only that disk. With several, a missing file is damage.
+    A copy that is leaving counts as long as it is there, because it may have the last copy of that file.
     """
-    return task.is_subscription and len(keeping_folders(task, folders)) <= 1
+    leaving = (copy.folder for copy in task.copies if copy.role is CopyRole.LEAVING and copy.folder in folders)
+    return task.is_subscription and len({*keeping_folders(task, folders), *leaving}) <= 1
 
 
 def stored_keepers(task: Task) -> set[str]:

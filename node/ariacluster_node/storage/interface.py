@@ -181,7 +181,7 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     content_id: str = ""
     """The `Detail.content_id` of the file's download, so that its readers can go on with the finished file. May be empty."""
     home_note: str = ""
-    """For such content: a message that names the file at home, unless the link has the same name and size."""
+    """For such content: a message that names the file at home, unless the server has confirmed name and checksum."""
     path: str = ""
     """The actual path below the download folder."""
     claim: int = 0
@@ -344,8 +344,8 @@ class Holding(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """See `ManifestFile.changed_at`."""
     path: str = ""
     """For the user's own file, which no manifest knows: its path below the download folder."""
-    name: str = ""
-    """For a row of a manifest: the name that the file is meant to have, without its folder."""
+    shown_path: str = ""
+    """For a row of a manifest: the file's folder, and the name that the file is meant to have there."""
 
 
 class Arriving(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -51,9 +51,12 @@ class DecryptingOriginProbe(OriginProbe):
         self._origin_probe = origin_probe
         self._credentials = credentials
 
-    async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
+    async def probe(
+        self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), with_get: bool = False
+    ) -> Probe | None:
         try:
-            return await self._origin_probe.probe(self._credentials.decrypt(spec), local_servers=local_servers)
+            spec = self._credentials.decrypt(spec)
+            return await self._origin_probe.probe(spec, local_servers=local_servers, with_get=with_get)
         except AriaClusterError as error:
             log.info("origin check skipped", reason=error.detail)
             return None

@@ -176,7 +176,7 @@ class ChecksumRound(Round):
         is_denied = answer.is_missing and not is_known_name
         if is_denied or answer.size not in (0, len(content)) or answer.checksum not in ("", CHECKSUMS[content]):
             self.fail(f"a checksum has replaced its link: {task}")
-        if content != RELEASES[name] and not (has_note or is_known_name):
+        if content != RELEASES[name] and not has_note:
             self.fail(f"a result does not name its source: {task}")
 
     def _simulate(self, patch: pytest.MonkeyPatch) -> None:

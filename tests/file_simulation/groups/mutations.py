@@ -102,7 +102,7 @@ MUTATIONS = {
     ),
     "one-keeper-is-tidied": Mutation(
         file_locations.accepts_moved_files,
-        " and len(keeping_folders(task, folders)) <= 1",
+        " and len({*keeping_folders(task, folders), *leaving}) <= 1",
         "",
         "although a keeper has it",
         "add rest copy rest delete_file delete_file check rest",

@@ -80,6 +80,7 @@ async def remove(cluster: Cluster, task: Any, query: str = "") -> None:
 async def is_at_home(node: Node, content: bytes) -> bool:
     """Return whether a download gets this content from a link that doesn't have it."""
     async with hub("org/decoy", {}) as decoy:
+        decoy.replies[WEIGHTS] = Response(403)  # After a 404, only a file of the same name would stand in.
         task = await ask(
             node, "POST", "/tasks", {"url": link_of(decoy), "node": node.name, "checksum": checksum_of(content)}
         )
@@ -319,12 +320,30 @@ async def test_checksum_of_another_file_fails_or_names_its_source(cluster: Clust
     old, (first, second) = new_bytes(2000), cluster.nodes
     files = {"/os-12.iso": old, "/os-13.iso": new_bytes(3000), "/os-14.iso": new_bytes(2000)}
     async with scripted(lambda asked: file(asked, files[asked.path])) as server:
-        await download(first, f"{server.url}/os-12.iso", **single(old))
+        await download(first, f"{server.url}/os-12.iso", **(fields := single(old)))
         options = ("--checksum", checksum_of(old), "--deliver-to", second.name, "--watch")
         larger = await ariacluster("add", f"{server.url}/os-13.iso", *options, url=f"http://{second.address}")
         as_large = await ariacluster("add", f"{server.url}/os-14.iso", *options, url=f"http://{second.address}")
-    assert larger.code == 1 and f"that of os-12.iso on {first.name}" in larger.out
-    assert as_large.code == 0 and f"from os-12.iso on {first.name}" in as_large.out
+    source = f"{fields['dir']}/os-12.iso on {first.name}"
+    assert larger.code == 1 and f"that of {source}" in larger.out
+    assert as_large.code == 0 and f"from {source}" in as_large.out
+
+
+async def test_wrong_answer_to_head_fails_no_right_checksum(cluster: Cluster) -> None:
+    content, (first, second) = new_bytes(2000), cluster.nodes
+    async with scripted(lambda asked: file(asked, b"?" if asked.method == "HEAD" else content)) as server:
+        await download(first, f"{server.url}/a.iso", **single(content))
+        assert (await download(second, f"{server.url}/a.iso", **single(content)))["home_bytes"] == len(content)
+
+
+async def test_blob_that_is_newer_than_the_hubs_answer_is_not_offered(cluster: Cluster) -> None:
+    public, private, node = new_bytes(2000), new_bytes(2000), cluster.nodes[0]
+    async with upstream(cluster, {WEIGHTS: public}) as served:
+        put_blob(node, served, public, public)
+        assert await is_at_home(node, public)
+        served.is_gated = True
+        put_blob(node, served, private, private)
+        assert not await is_at_home(node, private)
 
 
 async def test_mirror_serves_a_removed_model(cluster: Cluster) -> None:

@@ -20,6 +20,7 @@ from ariacluster.host import runtime_files
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.state.commands import Submit
+from tests.integration.files.steps import task_when
 from tests.integration.security.test_attacks import admitted, write_to_log
 from tests.support import nodes
 from tests.support.cli import ariacluster
@@ -186,6 +187,8 @@ async def test_public_name_that_leads_to_this_machine_gets_no_permission(tmp_pat
     ):
         links = [server.url(f"/bytes/6/{name}").replace("127.0.0.1", f"{name}.test") for name in ("evil", "mine")]
         evil, mine = await add(cluster.nodes[0], *links)
-        await assert_refused(cluster, [evil])
+        # A filter of the network may have given that answer, so the download waits instead of failing.
+        waiting = await task_when(cluster.nodes[0], {"id": evil}, lambda task: task["attention"], "it needs attention")
+        assert waiting["reason_values"]["error"]["code"] == "failure.blocked_name"
         assert (await cluster.finished([mine]))[0]["status"] == "completed"
         assert list(server.seen) == ["/bytes/6/mine"]

@@ -34,7 +34,9 @@ class FakeOriginProbe:
         """Unblock waiting and future probes."""
         self._free.set()
 
-    async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
+    async def probe(
+        self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), with_get: bool = False
+    ) -> Probe | None:
         url = _link(spec)
         if url is None or _names_a_document(spec):
             return None

@@ -108,7 +108,8 @@ SAME, LARGER = Probe(size=len(CONTENT), name="file"), Probe(size=len(CONTENT) + 
 @pytest.mark.parametrize(
     ("links", "answer", "outcome"),
     [
-        ("http://other/file", SAME, "copied"),
+        ("http://other/file", Probe(size=len(CONTENT), name="file", checksum=CHECKSUM), "copied"),
+        ("http://other/file", SAME, "noted"),
         ("http://other/new", Probe(size=len(CONTENT), name="new", checksum=CHECKSUM), "noted"),
         ("http://other/file", None, "noted"),
         ("http://other/new", Probe(size=7, is_page=True), "noted"),

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import Copy, FailureKind, Result, Task, TaskState
+from ariacluster.domain.task import Copy, CopyRole, FailureKind, Result, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec, SyncSchedule, TaskSpec
 from ariacluster.messages import message
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
@@ -236,12 +236,13 @@ async def test_removal_of_a_model_says_that_it_needs_the_internet_again(home: Ho
     assert "Without the internet" in await home.node.task_actions.remove("d")
 
 
-async def test_keeper_on_a_removed_node_does_not_count(home: Home) -> None:
+@pytest.mark.parametrize("role", [CopyRole.KEEPER, CopyRole.LEAVING])
+async def test_second_copy_counts_unless_its_node_was_removed(home: Home, role: CopyRole) -> None:
     await home.add()
     await home.download()
     folders = folders_of(home.node.replica.state.members)
     for folder, counts in (("removed", False), (home.nodes["b"].me.folder, True)):
-        group = replace(home.group, copies=(*home.group.copies, Copy(folder=folder, arrived_at=1)))
+        group = replace(home.group, copies=(*home.group.copies, Copy(folder=folder, role=role, arrived_at=1)))
         assert accepts_moved_files(group, folders) != counts
 
 
