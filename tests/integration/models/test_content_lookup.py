@@ -145,12 +145,14 @@ async def test_single_files_and_models_share_content(cluster: Cluster) -> None:
         assert (task["internet_bytes"], task["home_bytes"]) == (LARGE, 0)
         await stored_on(task, second)
         await remove(cluster, task)
+        # The count begins here, because a fast server sends more than a download with several connections takes.
+        served.sent.clear()
         await add_on(first, cluster, served)
         task = await download(second, link_of(served, "tokenizer.json"), **single(files["tokenizer.json"]))
         assert cluster.path(task).name == "tokenizer.json"
         assert (task["internet_bytes"], task["home_bytes"]) == (0, task["total_bytes"])
         assert cluster.path(task).read_bytes() == files["tokenizer.json"]
-        assert served.sent[WEIGHTS] < 1.01 * LARGE
+        assert not served.sent[WEIGHTS]
         assert served.sent["tokenizer.json"] < 1.01 * len(files["tokenizer.json"])
 
 
