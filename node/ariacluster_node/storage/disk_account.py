@@ -210,7 +210,8 @@ class DiskAccount:
 
     def still_lacks(self, refusal: NoRoom) -> bool:
         """Return whether the free space is still too small for the refused bytes. This starts no disk. Blocking."""
-        free = self.measure(refusal.folder).free + self._evictable_for(refusal.folder)
+        place = "" if refusal.is_main_disk else self._further_place_of(refusal.folder)
+        free = self.measure(refusal.folder).free + self.evictable.get(place, 0)
         return free - refusal.min_free < refusal.needed
 
     def _evictable_for(self, folder: Path) -> int:
@@ -218,8 +219,10 @@ class DiskAccount:
 
     def _place_of(self, folder: Path) -> str:
         """Return the key of `evictable` for the folder's disk. Blocking."""
-        if self._is_on_main_disk(folder):
-            return ""
+        return "" if self._is_on_main_disk(folder) else self._further_place_of(folder)
+
+    def _further_place_of(self, folder: Path) -> str:
+        """Return `_place_of` for a folder on a further disk, without starting that disk."""
         path = folder.relative_to(self._root).as_posix()
         return disk_for(path, self.further_places()) or path
 

@@ -159,7 +159,8 @@ async def test_windows_node_downloads_over_https_and_bittorrent_and_serves_the_w
                 (await desktop.post(routes.TASKS, {"url": url, **fields}))["id"] for url in links
             ]
             await all_completed(lab, desktop, [secure, torrent], timeout=90)
-            assert "certificate" in (await desktop.get(f"/tasks/{forged}"))["error_message"]
+            refused = await desktop.get(f"/tasks/{forged}")
+            assert refused["status"] != "completed" and "certificate" in refused["reason"]
         assert (nas.downloads / "secure.bin").read_bytes() == trusted.body(links[0])
         assert files_in(nas.downloads / album.name) == files_in(album)
 
