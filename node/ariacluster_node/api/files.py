@@ -350,7 +350,7 @@ async def _stream_file(
     # Only the node to which the client is connected knows that client, and looks for another source.
     is_from_client = not is_from_member(request)
     if is_from_client and etag:
-        # For `curl -C -`, a 416 means that its file is complete. Programs that read only ranges begin with HEAD.
+        # For `curl -C -`, a 416 means that its file is complete.
         goes_on = request.method == "GET" and (span.start > 0 or response.status == 416)
         _check_same_version(request, task, index, etag, goes_on=goes_on)
     if request.method == "HEAD" or response.status not in (200, 206):
@@ -373,12 +373,17 @@ def _check_same_version(request: web.Request, task: Task, index: int, etag: str,
     `curl -C -` and most players send no `If-Range`, so the node must remember their version for them.
     """
     sent = request.app[SENT_ETAGS]
-    # Only the hash is kept, because a client chooses the length of its header.
-    reader = hash((request.remote, request.headers.get("User-Agent"), task.id, index))
-    if goes_on and "If-Range" not in request.headers and sent.get(reader, etag) != etag:
+    # Only hashes are kept, because a client chooses the length of its header.
+    reader = (request.remote, request.headers.get("User-Agent"), task.id, index)
+    last_read, last_seen = hash((reader, "GET")), hash(reader)
+    # Programs that read only ranges begin with HEAD. But `wget -c` may send HEAD, too, before it asks for the rest.
+    asks_for_rest = request.headers.get("Range", "").endswith("-")
+    known = sent.get(last_read if asks_for_rest else last_seen) or sent.get(last_seen, etag)
+    if goes_on and "If-Range" not in request.headers and known != etag:
         raise FileChanged("file_error.other_version")
-    sent.pop(reader, None)
-    sent[reader] = etag
+    for key in (last_read, last_seen) if request.method == "GET" else (last_seen,):
+        sent.pop(key, None)
+        sent[key] = etag
     drop_oldest(sent, MAX_SENT_ETAGS)
 
 

@@ -207,6 +207,8 @@ async def test_client_without_if_range_cannot_go_on_in_another_version(cluster: 
             web.throttle(url, None)
             assert (await film.node.post(f"/tasks/{film.task}/resume"))[0] == 200
             await cluster.finished([film.task])
+            if begins_with == "HEAD":
+                await film.etag()  # as `wget -c --content-disposition` does
             for start in (10, 5 * MB):
                 async with aiohttp.request("GET", film.url, headers={"Range": f"bytes={start}-"}) as response:
                     assert (response.status, (await response.json())["code"]) == (409, "file_changed")
