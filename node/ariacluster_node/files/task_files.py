@@ -254,7 +254,8 @@ class TaskFiles:
             raise NotFound("file_error.dry_run")
         if forwarded and me not in nodes:
             raise NotReady("file_error.moved")
-        if task.attempt and _is_under_way(task) and not nodes:
+        # Nobody can have read a file whose size is still unknown.
+        if task.attempt and task.size and _is_under_way(task) and not nodes:
             raise NotReady("file_error.waiting", name=name_of(task))
         if not (task.is_group or _has_files(task)):
             raise NotFound("file_error.none", name=name_of(task), state=task.state)

@@ -337,6 +337,9 @@ _PLAYLIST = re.compile(
 )
 """The start of a playlist of HLS (RFC 8216, section 4.3.1.1), DASH or Smooth Streaming."""
 
+_HLS_TAG = re.compile(rb"#EXT-X-(?!SESSION-DATA)")
+"""Matches a tag of HLS, except for the one that lists of TV channels have, too."""
+
 _PLAYER_LINK = re.compile(r"(?:www\.|m\.)?(?:youtube\.com/(?:watch|shorts/|live/)|youtu\.be/.|vimeo\.com/\d)")
 
 _FILE_HOSTS = (
@@ -365,7 +368,7 @@ def is_playlist(name: str, head: bytes) -> bool:
     if is_binary(name) or type_of(name) in ("video", "audio"):
         return True
     # A name such as `play.php` says nothing. A list of radio stations is then a file, and only a list of segments is not.
-    has_segments = b"#EXT-X-" in head or b"#EXTM3U" not in head
+    has_segments = _HLS_TAG.search(head) is not None or b"#EXTM3U" not in head
     return has_segments and extension_of(name) in _PAGE_EXTENSIONS
 
 
@@ -404,7 +407,7 @@ def is_portal(link: str, address: str, head: bytes, *, has_date: bool) -> bool:
     Ordinary pages may look like one, so the caller confirms the suspicion with the server's home page.
     `address` is the URL to which `link` has redirected. `has_date` says that the response has a modification date.
     """
-    if not (page := decode_page(head)):
+    if not (page := decode_page(head)) or is_index("text/html", head):
         return False
     asked, reached = split(link), split(address)
     if _site_of(asked) != _site_of(reached) and not _SINGLE_SIGN_ON.search(reached.query):

@@ -38,6 +38,7 @@ DASH = b'<?xml version="1.0"?>\n<!-- packaged -->\n<MPD type="static">'
         ("/a.iso", "https://id.example/?SAMLRequest=1", page("Sign in", PASSWORD), False),
         ("/x7", "https://news.example/story", page("The best hotels", ARTICLE), True),
         ("/folder/", "", page("Index of /folder", "hotel.jpg"), False),
+        ("/folder/", "http://mirror.example/folder/", page("Index of /folder", "a.iso"), False),
     ],
     ids=lambda value: str(value)[:30],
 )
