@@ -98,7 +98,9 @@ async def test_last_machine_keeps_working_when_the_others_leave_in_turn() -> Non
 async def has_connected(host: Host, peer: Host) -> bool:
     """Return whether the node of `host` has connected to `peer` since its last start."""
     since_start = (await host.log_text()).rpartition("event=starting")[2]
-    return f'event="peer connected" node={peer.name}' in since_start
+    # The log has the peer's id in place of its name until the node has read its state.
+    names = peer.name, (await peer.status())["node"]["id"]
+    return any(f'event="peer connected" node={name}' in since_start for name in names)
 
 
 async def has_one_voter(host: Host) -> bool:
