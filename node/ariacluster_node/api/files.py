@@ -381,7 +381,8 @@ def _check_same_version(request: web.Request, task: Task, index: int, etag: str,
     known = sent.get(last_read if asks_for_rest else last_seen) or sent.get(last_seen, etag)
     if goes_on and "If-Range" not in request.headers and known != etag:
         raise FileChanged("file_error.other_version")
-    for key in (last_read, last_seen) if request.method == "GET" else (last_seen,):
+    renewed = (last_read, last_seen) if request.method == "GET" else (last_seen,)
+    for key in renewed:
         sent.pop(key, None)
         sent[key] = etag
     drop_oldest(sent, MAX_SENT_ETAGS)
