@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from ariacluster.units import DAY
-from tests.integration.files.steps import ask, completed, drained, restart, task_when, verify
+from tests.integration.files.steps import ask, completed, drained, restart, stored_on, task_when, verify
 from tests.integration.groups.test_sync import Folder, content, folder
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
@@ -157,6 +157,7 @@ async def test_file_deleted_while_a_sync_waits_stays_away(cluster: Cluster, fold
 async def test_only_a_whole_sync_restores_a_moved_file(cluster: Cluster, folder: Folder, action: str) -> None:
     nas, _, desktop = cluster.nodes
     task = await subscribe(nas, folder, node=desktop.name)
+    await stored_on(task, nas)  # The file is not missing as long as the desktop has its copy in transit.
     (place(nas, folder) / "1.mp3").unlink()
     advice = f"ariacluster sync {task['id']}"
     assert advice in (await verify(nas, task))["reason"]

@@ -115,11 +115,14 @@ async def test_running_file_gets_its_last_block_only_with_the_right_checksum(sit
     files.check_not_rejected(task, "second")
 
 
-async def test_reader_is_told_to_wait_between_two_attempts(site: FakeSite) -> None:
+@pytest.mark.parametrize(("size", "error"), [(7, NotReady), (0, NotFound)])
+async def test_reader_waits_between_two_attempts_if_the_size_is_known(
+    site: FakeSite, size: int, error: type[Exception]
+) -> None:
     await site.commit(Withdraw(A, 1, "moved"))
     node = site.nodes["m"]
-    with pytest.raises(NotReady):
-        node.task_files.nodes_to_ask(node.task(A), forwarded=False)
+    with pytest.raises(error):
+        node.task_files.nodes_to_ask(replace(node.task(A), size=size), forwarded=False)
 
 
 async def test_archive_needs_completed_task(site: FakeSite) -> None:
