@@ -7,17 +7,26 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
+from ariacluster.timing import loop_time
 from ariacluster_node.files.content_lookup import ContentLookup, Holder
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_probe import OriginProbe, Probe, probed_link
+from ariacluster_node.gateway.origin_probe import ANSWER_TIMEOUT_S, OriginProbe, Probe, probed_link
 from ariacluster_node.state import retry
 from ariacluster_node.state.origin_servers import origins_of
 
 MAX_SILENCES = 3
 """A server is not asked again after so many links in a row without an answer, because each may take seconds."""
+
+MAX_MIRRORS = 3
+"""The most mirrors of one file that are asked."""
+
+_UNKNOWN = Probe()
+"""The answer of an FTP or SFTP server. Only a download shows what it has."""
 
 
 class Choice(NamedTuple):
@@ -49,10 +58,10 @@ class LinkCheck:
 
     async def choose(self, spec: TaskSpec, holders: Sequence[Holder]) -> Choice:
         """Return the `holders` that may stand in for the link. Raises `GatewayError` if its server has another file."""
-        answer = await self._ask(spec)
-        if answer and not answer.is_page and any(_contradicts(answer, holder) for holder in holders):
-            answer = await self._origin_probe.probe(spec, local_servers=self._local_servers, with_get=True) or answer
+        answer = await self._ask(spec, holders)
         name = name_without_server(spec)
+        if answer is _UNKNOWN:
+            return Choice(name, ())
         if answer and not (spec.out or answer.is_page or answer.is_missing):
             name = answer.name
         # A file of the same name comes first, because it may be at the destination already.
@@ -71,26 +80,43 @@ class LinkCheck:
         fitting = [holder for holder in holders if holder not in contradicted]
         return Choice(name, fitting, is_confirmed=answer.checksum == spec.checksum)
 
-    async def _ask(self, spec: TaskSpec) -> Probe | None:
-        """Return the server's answer; None if there is none."""
+    async def _ask(self, spec: TaskSpec, holders: Sequence[Holder]) -> Probe | None:
+        """Return the first answer of the link's mirrors; None if there is none."""
         servers = origins_of(spec)
         if self._silences[servers] >= MAX_SILENCES:
             return None
-        if probed_link(spec):
-            answer = await self._origin_probe.probe(spec, local_servers=self._local_servers)
-        elif await self._origin_probe.connection_error(spec, local_servers=self._local_servers):
-            answer = None
-        else:
-            # Only a download shows what an FTP or SFTP server has, so such a link is doubted like a missing file.
-            answer = Probe(is_missing=True)
-        self._silences[servers] = 0 if answer else self._silences[servers] + 1
-        return answer
+        for link in spec.urls[:MAX_MIRRORS]:
+            if answer := await self._ask_mirror(spec, link, holders):
+                self._silences[servers] = 0
+                return answer
+        self._silences[servers] += 1
+        return None
+
+    async def _ask_mirror(self, spec: TaskSpec, link: str, holders: Sequence[Holder]) -> Probe | None:
+        alone = replace(spec, urls=(link,))
+        if not probed_link(alone):
+            is_away = await self._origin_probe.connection_error(alone, local_servers=self._local_servers)
+            return None if is_away else _UNKNOWN
+        # The other links stay, because an HTTPS link among them keeps the secrets from going to a trusted host unencrypted.
+        spec = replace(spec, urls=(link, *(url for url in spec.urls if url != link)))
+        deadline = loop_time() + ANSWER_TIMEOUT_S
+        answer = await self._origin_probe.probe(spec, local_servers=self._local_servers)
+        has_timed_out = answer is None and loop_time() >= deadline
+        if has_timed_out or (answer and _is_final(answer, holders)):
+            return answer
+        return await self._origin_probe.probe(spec, local_servers=self._local_servers, with_get=True) or answer
 
 
 def name_without_server(spec: TaskSpec) -> str:
     """Return the name of a download's file as far as it is known without asking its server."""
     link = spec.urls[0]
     return spec.out or name_after_redirect(link, link) or DEFAULT_NAME
+
+
+def _is_final(answer: Probe, holders: Sequence[Holder]) -> bool:
+    """Return whether an answer to HEAD needs no second look. Many servers answer only GET correctly."""
+    has_size = answer.size > 0 and not answer.is_page
+    return answer.is_missing or (has_size and not any(_contradicts(answer, holder) for holder in holders))
 
 
 def _contradicts(answer: Probe, holder: Holder) -> bool:

@@ -338,6 +338,16 @@ async def test_wrong_answer_to_head_fails_no_right_checksum(cluster: Cluster) ->
         assert (await download(second, f"{server.url}/a.iso", **single(content)))["home_bytes"] == len(content)
 
 
+@pytest.mark.parametrize("to_head", [Response(500), Response(200), Response(200, {"Content-Type": "text/html"}, b"?")])
+async def test_useless_answer_to_head_hides_no_other_file(cluster: Cluster, to_head: Response) -> None:
+    old, node = new_bytes(2000), cluster.nodes[0]
+    files = {"/os-12.iso": old, "/os-13.iso": new_bytes(3000)}
+    async with scripted(lambda asked: to_head if asked.method == "HEAD" else file(asked, files[asked.path])) as server:
+        await download(node, f"{server.url}/os-12.iso", **single(old))
+        [task] = await cluster.finished([(await add(node, f"{server.url}/os-13.iso", **single(old)))["id"]])
+    assert task["status"] == "failed" and "os-12.iso" in task["reason"]
+
+
 async def test_blob_that_is_newer_than_the_hubs_answer_is_not_offered(cluster: Cluster) -> None:
     public, private, node = new_bytes(2000), new_bytes(2000), cluster.nodes[0]
     async with upstream(cluster, {WEIGHTS: public}) as served:
