@@ -337,6 +337,9 @@ _PLAYLIST = re.compile(
 )
 """The start of a playlist of HLS (RFC 8216, section 4.3.1.1), DASH or Smooth Streaming."""
 
+_STATION_LISTS = (b"[playlist]", b"http://", b"https://")
+"""The starts of a PLS file and of an M3U file without tags, with which radio stations answer."""
+
 _HLS_TAG = re.compile(rb"#EXT-X-(?!SESSION-DATA)")
 """Matches a tag of HLS, except for the one that lists of TV channels have, too."""
 
@@ -354,6 +357,8 @@ _SHARE_PATH = re.compile(
     | ^/drive/(?:u/\d/)?folders/
     | ^/scl/f[io]/  # Dropbox
     | ^/:[a-z]:/  # SharePoint
+    | ^/sharing/(?![a-z]++/?$)[A-Za-z0-9]{9}/?$ | ^/d/[fs]/\w{12,}+  # Synology
+    | /[fd]/[0-9a-f]{20}/?$  # Seafile
     | /s/[A-Za-z0-9]{15}(?:/?$|/(?!download))  # Nextcloud, ownCloud and Dropbox
     | ^/[^/]++/[^/]++/(?:-/)?blob/[^/]++/.  # GitHub and GitLab""",
     re.X,
@@ -363,13 +368,14 @@ _SHARE_PATH = re.compile(
 
 def is_playlist(name: str, head: bytes) -> bool:
     """Return whether a response that starts with `head` is a stream's playlist, although the name is not that of one."""
+    is_media = type_of(name) in ("video", "audio")
     if not _PLAYLIST.match(head[:INDEX_BYTES]):
-        return False
-    if is_binary(name) or type_of(name) in ("video", "audio"):
+        return is_media and head.startswith(_STATION_LISTS)
+    if is_media or is_binary(name):
         return True
     # A name such as `play.php` says nothing. A list of radio stations is then a file, and only a list of segments is not.
     has_segments = _HLS_TAG.search(head) is not None or b"#EXTM3U" not in head
-    return has_segments and extension_of(name) in _PAGE_EXTENSIONS
+    return has_segments and extension_of(name) not in _TEXT_EXTENSIONS | {"ismc", "mpd"}
 
 
 def obstacle_of_host(link: str, address: str, head: bytes) -> Obstacle | None:
