@@ -75,6 +75,7 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
 
     `proxy` is the gateway's URL. Raises `InvalidInput` for a torrent or Metalink that can't be read.
     """
+    download.session.is_for_document = job.document is not None
     options = options_of(job) | {"all-proxy": proxy}
     for name in ("bt-tracker", "bt-exclude-tracker"):
         if name in options:

@@ -3,12 +3,11 @@
 import asyncio
 import base64
 import hashlib
-import re
 import zlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, aclosing, closing, suppress
 from typing import NamedTuple, Self
-from urllib.parse import quote, unquote_to_bytes
+from urllib.parse import unquote_to_bytes
 
 import aiohttp
 from multidict import CIMultiDict
@@ -52,6 +51,7 @@ from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.response_headers import Extent, extent_of, media_type_of, retry_after_of
 from ariacluster_node.logins.remembered import TRIAL_VALID_S, Login, has_cookie
 from ariacluster_node.state import retry
+from ariacluster_node.system import exact_urls
 from ariacluster_node.system.clock import Clock
 
 USER_AGENT = "aria2/1.37.0"
@@ -67,9 +67,6 @@ REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
 
 MAX_ADDRESS_CHARS = 16_384
 """The longest target of a redirect, as in CDNs. A signature can make it longer than a task's link may be."""
-
-MAX_SERVER_CHARS = 260
-"""The length of the longest host name (RFC 1035, section 2.3.4) with a port."""
 
 TIMEOUT_S, CONNECT_TIMEOUT_S = 60, 8
 """Defaults of the options `timeout` and `connect-timeout`. The latter is for TCP only, not for TLS or a proxy's answer."""
@@ -94,6 +91,9 @@ TRANSFER_HEADERS = frozenset(
 )  # fmt: skip
 """Headers of a task that are not sent. People copy them from a browser, but they concern that browser's transfer."""
 
+MAX_NAMED_SERVERS = 5
+"""The most servers that an error names."""
+
 MAX_PREPARED = 16
 """The most servers whose prepared headers a session caches. One Metalink can name thousands of servers."""
 
@@ -102,14 +102,6 @@ _COMPRESSED = (b"\x1f\x8b", b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda")
 
 Reopen = Callable[[int, int | None], Awaitable["Response"]]
 """Requests another range of the same version of a file. It gets the start, and the stop or None. Raises `GatewayError`."""
-
-_RELATIVE_PATH = re.compile(r"(?![A-Za-z][A-Za-z0-9+.-]*+:)[^/?#]")
-"""Matches a relative path, such as `a/b.iso`. As in browsers, a colon belongs to the path if the text before it can't be a
-scheme."""
-
-_START = re.compile(r"(?:[A-Za-z]+:)?//[^/?#]*")
-
-_UNSAFE = re.compile(r"[^!-~]+|[\"<>]|%(?![0-9A-Fa-f]{2})")
 
 
 class Response:
@@ -326,9 +318,11 @@ class OriginSession:
         hosts = options.get(TRUSTED_HOSTS, "").replace(",", " ").split()
         self._trusted_hosts = [f"{self._scheme}://{host}" for host in hosts]
         self._lines = [*([options["header"]] if "header" in options else []), *headers]
-        # `check_redirect` and `cookies` may be replaced later, because they depend on what the session is then used for.
+        # The next three may be replaced later, because they depend on what the session is then used for.
         self.check_redirect: Callable[[str], None] = lambda _: None
         """Is called with the target of each redirect before that is requested, and may refuse it with a `GatewayError`."""
+        self.is_for_document = False
+        """Whether the requested links come from a torrent or Metalink, whose author may be anybody."""
         self.cookies = Cookies()
         """The cookies that servers have set. The sessions for the files of one folder share them."""
         self._own_cookies = {link: Cookies() for link in links if len(links) > 1 and secrets_in_link(link)}
@@ -473,7 +467,9 @@ class OriginSession:
     async def _replaces_home_page(self, link: str, suspect: SuspectPage) -> bool:
         """Return whether the server's home page gets the suspect answer, too. A portal answers every request alike."""
         try:
-            home = await self._follow_once("GET", link, _resolve(suspect.link, "/"), {}, 0, None, checks_portal=False)
+            home = await self._follow_once(
+                "GET", link, exact_urls.resolve(suspect.link, "/"), {}, 0, None, checks_portal=False
+            )
             with closing(home):
                 host, title = name_of_server(home.url), summary_of(await home.read_page(), "text/html")
         except GatewayError as error:
@@ -584,7 +580,7 @@ class OriginSession:
         """Return the target of a redirect (RFC 3986, section 5.2). Raises `GatewayError` unless HTTP can fetch it."""
         try:
             is_magnet = split(location).scheme == "magnet"
-            target = clean_link(location) if is_magnet else _resolve(url, location.strip())
+            target = clean_link(location) if is_magnet else exact_urls.resolve(url, location.strip())
             check_link(target, max_chars=MAX_ADDRESS_CHARS)
         except (ValueError, InvalidInput):
             scheme = split(location).scheme[:20] or split(url).scheme
@@ -604,8 +600,14 @@ class OriginSession:
             reason = message("failure.login_host" if can_be_trusted else "failure.login_plain", host=host)
             return GatewayError(retry.LOGIN_FAILED, reason, status=401)
         is_remembered = self.network.logins is not None and self.network.logins.find(url) is not None
-        if raw.status == 401 and is_remembered and not is_logged_in:
-            return GatewayError(retry.LOGIN_FAILED, message("failure.login_not_sent", host=host), status=401)
+        if raw.status == 401 and not is_logged_in:
+            others = sorted(set(map(name_of_server, self.links)) - {host, ""})
+            # A stranger's redirect or document may name the user's server, in order to be given the login for it.
+            if others and not has_login and (is_remembered or self.is_for_document):
+                reason = message("failure.login_shared", host=host, others=others[:MAX_NAMED_SERVERS])
+                return GatewayError(retry.LOGIN_FAILED, reason, status=401)
+            if is_remembered:
+                return GatewayError(retry.LOGIN_FAILED, message("failure.login_not_sent", host=host), status=401)
         retry_after = retry_after_of(raw.headers, self.clock.now())
         return status_error(raw.status, host, retry_after, raw.headers.get("X-Error-Code", ""))
 
@@ -627,9 +629,9 @@ class OriginSession:
         if remembered:
             cookies = cookies.of_login(remembered)
         try:
-            start, rest = _cut(url)
+            start, rest = exact_urls.cut(url)
             server = self._server_at(start, self._referer(link, url))
-            parsed = URL(f"{server.origin}{_escape(rest.partition('#')[0])}", encoded=True)
+            parsed = URL(f"{server.origin}{exact_urls.escape(rest.partition('#')[0])}", encoded=True)
             egress = self.network.egress_for(server.target, self.options, self.local_servers)
             headers = self._headers(server, parsed, extra, cookies, remembered)
             raw = await self._request(egress, method, parsed, headers, login, cookies, body)
@@ -695,7 +697,7 @@ class OriginSession:
         """Return the Referer for a request to `url`, to which `link` has led. The option's value `*` stands for the link."""
         if (referer := self.options.get("referer", "")) != "*":
             return referer
-        referer = str(_parse(link).with_user(None).with_fragment(None))
+        referer = str(exact_urls.parse(link).with_user(None).with_fragment(None))
         return referer if is_trusted(url, [link]) else public_link(referer)
 
     def _server_at(self, start: str, referer: str) -> _Server:
@@ -703,7 +705,7 @@ class OriginSession:
         if (server := self._servers.get((start, referer))) is None:
             if len(self._servers) >= MAX_PREPARED:
                 self._servers.clear()
-            origin = str(_parse(start).origin())
+            origin = str(exact_urls.parse(start).origin())
             server = _Server(origin, split(origin), self._shared_headers(start, referer))
             self._servers[start, referer] = server
         return server
@@ -763,34 +765,3 @@ def name_of_server(url: str) -> str:
     """Return the host of a link, with its port unless that is the usual one."""
     target: Url = split(url)
     return target.host if target.port == PORTS.get(target.scheme) else f"{target.host}:{target.port}"
-
-
-def _resolve(base: str, reference: str) -> str:
-    start = _parse(base)
-    # A relative path is joined by hand, because yarl would decode the percent-encoding in the folders of `base`.
-    if _RELATIVE_PATH.match(reference):
-        reference = f"//{start.raw_authority}{start.raw_path.rpartition('/')[0]}/{reference}"
-    target = start.join(_parse(reference))
-    # The second join removes `.` and `..` from the path, which yarl does only for a relative reference.
-    return str(target.join(target.relative()))
-
-
-def _parse(link: str) -> URL:
-    """Parse a link, and encode only what can't be sent: any other change would break its signature. Raises `ValueError`."""
-    start, rest = _cut(link)
-    scheme, slashes, authority = start.partition("//")
-    login, at, server = authority.rpartition("@")
-    if len(server) > MAX_SERVER_CHARS:
-        raise ValueError
-    server = server.lower() if server.isascii() else URL(f"//{server}").raw_authority
-    return URL(f"{scheme.lower()}{slashes}{login}{at}{server}{_escape(rest)}", encoded=True)
-
-
-def _cut(link: str) -> tuple[str, str]:
-    """Split a link into its scheme with the authority, and the rest. A relative reference has only the rest."""
-    end = found.end() if (found := _START.match(link)) else 0
-    return link[:end], link[end:]
-
-
-def _escape(text: str) -> str:
-    return _UNSAFE.sub(lambda found: quote(found[0], errors="surrogateescape"), text)

@@ -224,3 +224,25 @@ async def test_links_in_a_document_get_no_login(cluster: Cluster, tmp_path: Path
             await ask(node, "DELETE", f"/tasks/{task['id']}")
     for request in server.requests:
         assert ("Authorization" in request.headers) == (request.path != "/admin/delete")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["upload", "link", "redirect"])
+async def test_no_login_is_requested_that_would_go_to_a_stranger(cluster: Cluster, way: str) -> None:
+    node = cluster.nodes[0]
+
+    def stranger(request: Request) -> Response:
+        return redirect(f"{nas.url}/{way}") if request.path == "/redirect" else file(request, document)
+
+    async with scripted(lambda _: Response(401)) as nas, scripted(stranger) as other:
+        files = f'<file name="a"><url>{nas.url}/a</url></file><file name="b"><url>{other.url}/b</url></file>'
+        document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{files}</metalink>'.encode()
+        if way == "upload":
+            task = await ask(node, "POST", "/tasks", {"metalink": base64.b64encode(document).decode()})
+        elif way == "link":
+            task = await add(node, f"{other.url}/list.meta4")
+        else:
+            await remember(node, nas.url, {"user": "ada", "password": "right"})
+            task = await add(node, f"{other.url}/redirect")
+        [task] = await cluster.finished([task["id"]])
+    assert not task["needs_login"] and f"other servers, including {other.address}" in task["reason"]

@@ -123,7 +123,9 @@ async def test_mirrors_and_trusted_hosts_do_not_get_the_login(home: Home) -> Non
 
 async def test_link_from_another_servers_document_or_index_does_not_get_the_login(home: Home) -> None:
     link, folder = f"{home.server.url}/file", f"{home.other.url}/folder/"
-    assert await home.cause(link, home.session(folder)) is Cause.LOGIN_NEEDED
+    with pytest.raises(GatewayError) as caught:
+        await home.session(folder).get(link, {})
+    assert "login_shared" in caught.value.message and home.logins_seen(home.server) == [""]
     group = TaskSpec(urls=(folder,), out="folder", group=GroupSpec(), may_use_logins=True)
     assert not file_spec(group, Entry(path="file", url=link)).may_use_logins
     assert file_spec(group, Entry(path="file", url=f"{folder}file")).may_use_logins
