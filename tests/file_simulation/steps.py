@@ -320,7 +320,7 @@ class Steps:
         node = self._victim()
         if node.machine.is_cut:
             return
-        node.process.hangs_until = time.monotonic() + self._rng.choice((2, 20))
+        node.process.hangs_until = max(node.process.hangs_until, time.monotonic() + self._rng.choice((2, 20)))
         node.machine.set_cut(True)
         self._for_a_while(f"{node.me.name} sleeps", lambda: node.machine.set_cut(False))
 

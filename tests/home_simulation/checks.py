@@ -73,6 +73,8 @@ class Checks:
         if after.state is TaskState.COMPLETED and not (before and before.state is TaskState.COMPLETED):
             for problem in self.groups.when_completed(after):
                 self._home.fail(problem)
+        elif after.state is TaskState.FAILED:
+            self.groups.on_failed(after)
 
     def on_status(self, machine: Machine, status: Status) -> None:
         if not status.leads:

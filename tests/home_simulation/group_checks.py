@@ -34,6 +34,8 @@ class GroupChecks:
         self.removers: dict[str, set[Machine]] = defaultdict(set)
         """The machines that were asked to remove each task."""
         self._seen: dict[Machine, set[str]] = defaultdict(set)
+        self._obstructed: set[tuple[str, int]] = set()
+        """The groups and attempts that have failed because of another group's file."""
 
     def every_second(self) -> None:
         for machine in {wish.target for wish in self.wishes if wish.target and not self._may(wish.group, "remove")}:
@@ -55,6 +57,11 @@ class GroupChecks:
         elif any(one.takes_files or self._home.checks.paths.is_steady(one.members[0].id) for one in lacking):
             yield f"{group.id} is completed, but a keeper that is awake lacks files"
 
+    def on_failed(self, group: Task) -> None:
+        """Look at the disks at once, because the other group may later replace the file that was in the way."""
+        if self._meets_other_version(group):
+            self._obstructed.add((group.id, group.attempt))
+
     def when_healed(self) -> Iterator[str]:
         """Yield the promises that don't hold yet."""
         truth = self._home.checks.truth
@@ -67,7 +74,7 @@ class GroupChecks:
                 yield from self._incomplete(group, {} if is_withdrawn else versions, target)
             elif group.state is TaskState.PAUSED and self._may(group_id, "pause"):
                 continue
-            elif not (self._home.long_downloads or self._meets_other_version(group)):
+            elif not (self._home.long_downloads or (group.id, group.attempt) in self._obstructed):
                 yield f"a group is stuck as {group.state}: {group_id}, {group.reason}"
 
     def _incomplete(self, group: Task, versions: dict[str, int], target: Machine | None) -> Iterator[str]:
