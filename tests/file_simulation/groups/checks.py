@@ -71,6 +71,9 @@ class GroupChecks:
         for path, entry in self._origin.entries(before).items():
             if path in staying or not is_selected(entry.path):
                 continue
+            is_touched = any(touched == path for _, touched in self._disks.touched_at)
+            if before.state is not TaskState.COMPLETED and entry.path not in self._origin.versions and not is_touched:
+                continue  # The source has deleted a file that the group may still have been waiting for.
             for folder in keepers:
                 file = folder.files.get(path)
                 is_own = file is not None and file.task == after.id and (folder, path) not in self._disks.touched_at
