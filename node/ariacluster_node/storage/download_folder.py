@@ -186,9 +186,15 @@ class DownloadFolder:
 
     def has_staging(self) -> bool:
         """Return whether this node's staging folder exists. Raises `Unavailable` for symlinks or a replaced folder."""
+        self._check_marker()
+        exists = real_folder(self.staging.parent) and real_folder(self.staging)
+        if not exists:
+            self._check_marker()  # The disk may have gone since the first check, and its folders must not be made anew.
+        return exists
+
+    def _check_marker(self) -> None:
         if problem := self.marker.problem():
             raise Unavailable("storage.with_advice", problem=problem, advice=self.marker.advice)
-        return real_folder(self.staging.parent) and real_folder(self.staging)
 
     def has_other_nodes(self) -> bool:
         """Return whether another node has used the folder. Each one creates its staging folder first."""

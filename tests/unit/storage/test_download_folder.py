@@ -9,6 +9,7 @@ import pytest
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import UNKNOWN_FREE
 from ariacluster.messages import to_text
+from ariacluster_node.storage import download_folder
 from ariacluster_node.storage.download_folder import SAVED_FILE
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.machine import LocalMachine
@@ -131,6 +132,23 @@ async def test_damaged_marker_record_is_explained(machine: Machine) -> None:
     assert f"{machine.memory()} is damaged" in to_text(await folders.problem())
     assert not await folders.is_missing()
     assert not machine.root.exists()
+
+
+@pytest.mark.parametrize("mount_point", [False, True])
+async def test_nothing_is_created_if_the_disk_goes_right_after_its_marker_was_seen(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, mount_point: bool
+) -> None:
+    folders = machine.start()
+    assert await folders.problem() == ""
+
+    def unmount_instead(_path: Path) -> bool:
+        monkeypatch.undo()
+        machine.unmount(mount_point=mount_point)
+        return False
+
+    monkeypatch.setattr(download_folder, "real_folder", unmount_instead)
+    assert "Is its disk mounted?" in to_text(await folders.problem())
+    machine.mount()
 
 
 async def test_unreadable_folder_is_not_reported_as_replaced(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
