@@ -59,6 +59,17 @@ async def enter(page: Page, password: str) -> None:
     await expect(page.get_by_label("User name")).to_have_count(0)
 
 
+async def offers_to_remember(page: Page) -> bool:
+    """Open the login dialog, and close it again if it takes the cluster for open, as it may for a second after the lock."""
+    await click(page, "Enter login")
+    checkbox = page.get_by_label("Remember for all downloads")
+    if await checkbox.is_enabled():
+        return True
+    await page.keyboard.press("Escape")
+    await expect(checkbox).to_have_count(0)
+    return False
+
+
 async def arrives(path: Path) -> None:
     await until(path.exists, f"{path.name} has arrived")
 
@@ -89,7 +100,7 @@ async def test_login_is_entered_remembered_renewed_retried_and_forgotten(
         await owner.lock(FIRST, (await owner.lock_plan()).confirm)
         await page.goto(f"{tab.url}/downloads/{await add('one.bin')}")
         await log_in(page, FIRST)
-        await click(page, "Enter login")
+        await until(lambda: offers_to_remember(page), "the web app has learned of the lock")
         await page.get_by_label("Remember for all downloads").check()
         assert await tab.violations() == []
         await enter(page, "first")
