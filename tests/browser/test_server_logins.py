@@ -60,7 +60,7 @@ async def enter(page: Page, password: str) -> None:
 
 
 async def offers_to_remember(page: Page) -> bool:
-    """Open the login dialog, and close it again if it takes the cluster for open, as it may for a second after the lock."""
+    """Open the login dialog. Close it again if its checkbox is disabled, as it may be for a second after the lock."""
     await click(page, "Enter login")
     checkbox = page.get_by_label("Remember for all downloads")
     if await checkbox.is_enabled():

@@ -26,7 +26,7 @@ MAX_MIRRORS = 3
 """The most mirrors of one file that are asked."""
 
 _UNKNOWN = Probe()
-"""The answer of an FTP or SFTP server. Only a download shows what it has."""
+"""Stands for the answer of a reachable FTP or SFTP server, which can't be probed. Its file must be downloaded."""
 
 
 class Choice(NamedTuple):

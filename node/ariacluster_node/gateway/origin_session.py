@@ -322,7 +322,7 @@ class OriginSession:
         self.check_redirect: Callable[[str], None] = lambda _: None
         """Is called with the target of each redirect before that is requested, and may refuse it with a `GatewayError`."""
         self.is_for_document = False
-        """Whether the requested links come from a torrent or Metalink, whose author may be anybody."""
+        """Whether the requested links come from a torrent or Metalink, which is untrusted input."""
         self.cookies = Cookies()
         """The cookies that servers have set. The sessions for the files of one folder share them."""
         self._own_cookies = {link: Cookies() for link in links if len(links) > 1 and secrets_in_link(link)}

@@ -189,7 +189,8 @@ class DownloadFolder:
         self._check_marker()
         exists = real_folder(self.staging.parent) and real_folder(self.staging)
         if not exists:
-            self._check_marker()  # The disk may have gone since the first check, and its folders must not be made anew.
+            # If the disk was unmounted after the first check, the caller would recreate the folder in the mount point.
+            self._check_marker()
         return exists
 
     def _check_marker(self) -> None:
