@@ -245,6 +245,7 @@ class Wiring:
             self.attention.run,
             self.hub_catalog.run,
             self.content_lookup.run,
+            self.blobs.run,
             self.hub_mirror.downloads.run,
             self._watch_disks,
         ]
@@ -496,7 +497,7 @@ class Wiring:
         hub_access = HubAccess(
             adapters.lister, self.localhost_permits, lambda name: self.hub_mirror.downloads.forget_public(name)
         )
-        blobs = CachedBlobs(
+        self.blobs = CachedBlobs(
             settings.hf_cache_folder,
             settings.data_folder / "public-repositories",
             lambda kind, name: hub_access.is_public(
@@ -507,11 +508,11 @@ class Wiring:
         self.content_lookup: ContentLookup = ContentLookup(
             replica,
             adapters.stored_files,
-            blobs,
             self._peer_client,
             self.node_status,
             lambda checksums: [*self.worker.arriving(checksums), *self.group_downloads.arriving(checksums)],
         )
+        self.content_lookup.outside_files = self.blobs
         self.group_downloads: GroupDownloads = GroupDownloads(
             adapters.downloader,
             adapters.small_files,

@@ -23,11 +23,10 @@ from ariacluster_node.api import (
     settings,
     tasks,
 )
-from ariacluster_node.api.hub_mirror import hub_error_response, is_for_hub_mirror
 from ariacluster_node.api.peers import refuse_strangers
 from ariacluster_node.api.request_guard import GUARD, RequestGuard, add_cors_headers, preflight_response
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
-from ariacluster_node.api.responses import error_response, share_error_page
+from ariacluster_node.api.responses import ERROR_FORMS, error_response, share_error_page
 from ariacluster_node.api.route_declarations import needs
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.services import SERVICES, STALE_READ, Services
@@ -66,6 +65,7 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
     )
     app[SERVICES] = services
     app[GUARD] = guard
+    app[ERROR_FORMS] = {}
     client_limits.add_to(app)
     authorization.add_to(app)
     app.on_response_prepare.append(_add_headers)
@@ -119,8 +119,9 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
     try:
         return await handler(request)
     except AriaClusterError as error:
-        if is_for_hub_mirror(request):
-            return hub_error_response(error)
+        for prefix, own_error_response in request.app[ERROR_FORMS].items():
+            if request.path.startswith(prefix):
+                return own_error_response(error)
         return share_error_page(request, error) if _is_share_link_in_browser(request) else error_response(error)
     except web.HTTPRequestEntityTooLarge:
         return error_response(PayloadTooLarge("request.too_large", most=MAX_BODY_BYTES))

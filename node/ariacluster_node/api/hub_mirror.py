@@ -28,17 +28,18 @@ from ariacluster_node.api.authorization import act_as, principal_of
 from ariacluster_node.api.files import file_response, requested_range
 from ariacluster_node.api.request_guard import may_start_download
 from ariacluster_node.api.request_parsing import read_body
-from ariacluster_node.api.responses import json_response
+from ariacluster_node.api.responses import ERROR_FORMS, json_response
 from ariacluster_node.api.route_declarations import needs
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.services import SERVICES, read_services
+from ariacluster_node.groups.model_commits import oid_of
 from ariacluster_node.lock.authentication import digest_of
 from ariacluster_node.models import stored_answers
 from ariacluster_node.models.hub_catalog import FoundFile
 from ariacluster_node.models.hub_client import Answer, Caller, HubRefusal, Question
 from ariacluster_node.models.hub_mirror import HubMirror, Request, WrongContent
 from ariacluster_node.models.hub_routes import STORED_VIEWS, HubRoute, Subject, for_client, parse_route
-from ariacluster_node.models.known_models import Commit, oid_of
+from ariacluster_node.models.known_models import Commit
 from ariacluster_node.models.public_models import PublicModels
 from ariacluster_node.sources.page_requests import next_link_in
 from ariacluster_node.state.handlers.lock_handlers import unowned_settings
@@ -136,13 +137,9 @@ def add_routes(app: web.Application, hub_mirror: HubMirror, public_models: Publi
     """Add the routes to `app`, backed by these services."""
     app[HUB_MIRROR], app[_PUBLIC_MODELS], app[_VISITS] = hub_mirror, public_models, _Visits()
     app[_PUBLIC_REQUESTS] = Quota(MAX_PUBLIC_REQUESTS // 2, MAX_PUBLIC_REQUESTS)
+    app[ERROR_FORMS][f"{paths.HUB_MIRROR}/"] = _error_response
     app.router.add_get(paths.HUB_MIRROR + "/{path:.+}", serve)
     app.router.add_post(paths.HUB_MIRROR + "/{path:.+}", serve)
-
-
-def is_for_hub_mirror(request: web.Request) -> bool:
-    """Return whether the request's path is below `/hf`, where the node answers like the Hugging Face hub."""
-    return request.path.startswith(f"{paths.HUB_MIRROR}/")
 
 
 async def identify(request: web.Request) -> Caller:
@@ -206,7 +203,7 @@ async def serve(request: web.Request) -> web.StreamResponse:
 # -- errors ---------------------------------------------------------------------------------------------------------
 
 
-def hub_error_response(error: AriaClusterError) -> web.Response:
+def _error_response(error: AriaClusterError) -> web.Response:
     """Return an error in the hub's form. Clients choose their exception by `X-Error-Code`, and print `X-Error-Message`."""
     causes = causes_in(error.message)
     for cause, hub_error in _HUB_ERRORS.items():

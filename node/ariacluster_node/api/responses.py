@@ -1,6 +1,6 @@
 """Build JSON responses, problem documents, error pages and paging headers."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from html import escape
 
 import msgspec
@@ -12,6 +12,9 @@ from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster.protocol.error_documents import CONTENT_TYPE, problem_of
 from ariacluster_node.api.services import Services
+
+ERROR_FORMS = web.AppKey("error_forms", dict[str, Callable[[AriaClusterError], web.Response]])
+"""By the prefix of a path: the function that writes its errors, if its clients expect no problem document."""
 
 _ERROR_PAGE = """<!doctype html>
 <html lang="{language}">

@@ -9,7 +9,7 @@ import asyncio
 import posixpath
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from contextlib import aclosing, closing, suppress
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import msgspec
 
@@ -21,7 +21,6 @@ from ariacluster.host.files import fstat
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.cached_blobs import CachedBlobs
 from ariacluster_node.files.content_copies import HeldFile, has_checksum, if_unchanged, read_pieces
 from ariacluster_node.files.peer_transfers import PeerSource
 from ariacluster_node.state import trust
@@ -104,6 +103,16 @@ class Found(NamedTuple):
     """The running downloads that will bring the content."""
 
 
+class OutsideFiles(Protocol):
+    """Files outside of the download folder that this node may offer, such as those in the cache of Hugging Face."""
+
+    async def find(self, checksums: Collection[str], deadline: float) -> list[Holding]:
+        """Return the files with these checksums, each with its `repository`. `deadline` is a loop time."""
+
+    def open(self, holding: Holding, /) -> LocalFile:
+        """Open a file that `find` has returned. Raises `NotFound` for any other file, and `OSError`. Blocking."""
+
+
 class ContentLookup:
     """Asks this node and all reachable ones for content, and answers their requests."""
 
@@ -111,15 +120,15 @@ class ContentLookup:
         self,
         replica: Replica,
         files: StoredFiles,
-        blobs: CachedBlobs,
         peers: PeerClient,
         node_status: NodeStatuses,
         arriving: Callable[[Collection[str]], Iterable[Arriving]],
     ) -> None:
         """`arriving` returns this node's running downloads of these checksums."""
+        self.outside_files: OutsideFiles | None = None
+        """Further files that this node offers. An extra sets this."""
         self._replica = replica
         self._files = files
-        self._blobs = blobs
         self._peers = peers
         self._node_status = node_status
         self._arriving = arriving
@@ -135,7 +144,7 @@ class ContentLookup:
         try:
             await asyncio.Event().wait()
         finally:
-            await asyncio.gather(self._requests.stop(), self._proofs.stop(), self._blobs.questions.stop())
+            await asyncio.gather(self._requests.stop(), self._proofs.stop())
 
     # -- ask ------------------------------------------------------------------------------------------------------
 
@@ -239,8 +248,10 @@ class ContentLookup:
         checksums = set(filter(identifies_content, request.checksums))
         # The downloads come first, so that one that ends meanwhile is among the files.
         arriving = tuple(self._arriving(checksums))
-        holdings = await self._blobs.find(checksums, _deadline_of(request) - REPLY_S)
-        # The cache counts even if the download folder is away.
+        holdings = []
+        if self.outside_files:
+            holdings = await self.outside_files.find(checksums, _deadline_of(request) - REPLY_S)
+        # The outside files count even if the download folder is away.
         with suppress(AriaClusterError):
             holdings = await self._stored(checksums) + holdings
             if request.paths:
@@ -319,7 +330,9 @@ class ContentLookup:
     def _open(self, holding: Holding) -> LocalFile:
         """Open an offered file of this node. Raises `NotFound` if its place has other content by now. Blocking."""
         if holding.repository:
-            return self._blobs.open(holding)
+            if self.outside_files is None:
+                raise NotFound("peer.no_file")
+            return self.outside_files.open(holding)
         if holding.path:
             return if_unchanged(self._files.open_unlisted(holding.path), holding)
         try:

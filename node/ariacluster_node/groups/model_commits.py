@@ -4,8 +4,11 @@ Every entry of a model describes its path in the commit `GroupSpec.revision`. Th
 can tell whether a file that it still has belongs to that commit (`files/model_folder.py`).
 """
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
+from ariacluster.domain.hub_links import parse_address
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task_spec import MAX_COMMITS, GroupSpec, StoredCommit
 from ariacluster_node.sources.entry_table import EntryTable
@@ -63,3 +66,13 @@ def at_commit(entry: Entry, commit: EntryTable, listed_at: int) -> Entry:
     if entry.has_content_of(found.entry) and not entry.is_superseded:
         return entry
     return replace(found.entry, is_dropped=entry.is_dropped, changed_at=listed_at, earlier=earlier)
+
+
+def oid_of(entry: Entry) -> str:
+    """Return the digest by which the hub knows the file's content; empty if a gated repository has hidden it."""
+    return entry.checksum.partition("=")[2] if entry.checksum else entry.version
+
+
+async def by_path(entries: Iterable[Entry], hub: str) -> dict[str, Entry]:
+    """Return the entries by their paths in the repository, which may differ from their paths on the disk."""
+    return {parse_address(entry.url, hub).path: entry async for entry in in_turns(entries)}

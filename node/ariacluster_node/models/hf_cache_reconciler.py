@@ -28,8 +28,8 @@ from ariacluster.messages import message
 from ariacluster.node_settings import Settings
 from ariacluster_node.files.folder_reconciler import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S
 from ariacluster_node.files.group_transfer import source_of
+from ariacluster_node.groups.model_commits import by_path, oid_of
 from ariacluster_node.models.hf_cache_links import CacheLinks, Link, Snapshot
-from ariacluster_node.models.known_models import by_path, oid_of
 from ariacluster_node.models.provenance import genuine_repository, is_file_of_commit
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult

@@ -12,9 +12,11 @@ from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.hub_links import HubFolder
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster_node.models.hub_client import OPTIONS
 from ariacluster_node.sources.interface import Lister
 from ariacluster_node.tasks.localhost_permits import LocalhostPermits
+
+OPTIONS = {"connect-timeout": "8", "timeout": "8"}
+"""The timeouts (seconds) of requests to the hub. Clients give up after 10 s, and should get the error before that."""
 
 _ONLY_ACCESS = "?expand=sha&expand=private&expand=gated&expand=disabled"
 """The query that leaves the files out of a description. A data set may have 100,000."""

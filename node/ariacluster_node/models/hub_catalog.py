@@ -12,8 +12,9 @@ from ariacluster.domain.errors import AriaClusterError, ListingFailed, Overloade
 from ariacluster.domain.hub_links import SOURCE, HubFolder
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
+from ariacluster_node.groups.model_commits import by_path
 from ariacluster_node.models.hub_client import OPTIONS, USER, Answer, Caller, HubClient, HubRefusal, Question
-from ariacluster_node.models.known_models import Commit, KnownModels, by_path
+from ariacluster_node.models.known_models import Commit, KnownModels
 from ariacluster_node.sources.hugging_face import revision_in
 from ariacluster_node.sources.interface import Lister
 from ariacluster_node.state.cluster_state import drop_oldest

@@ -18,12 +18,10 @@ from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import LIBRARY_ERRORS, GatewayError, translate
 from ariacluster_node.gateway.origin_session import MAX_REDIRECTS, REDIRECTS, OriginSession, name_of_server
 from ariacluster_node.groups.hub_choice import HubChoice
+from ariacluster_node.models.hub_access import OPTIONS
 from ariacluster_node.models.provenance import trusted_hubs
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.tasks.localhost_permits import LocalhostPermits
-
-OPTIONS = {"connect-timeout": "8", "timeout": "8"}
-"""The timeouts (seconds) of requests to the hub. Clients give up after 10 s, and should get the error before that."""
 
 ANSWER_TIMEOUT_S = 60.0
 """The time for a whole answer. Some routes of the hub are streams that never end."""

@@ -12,6 +12,7 @@ from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import GroupSpec, StoredCommit
 from ariacluster_node.files.content_lookup import ContentLookup
+from ariacluster_node.groups.model_commits import by_path, oid_of
 from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
@@ -76,19 +77,9 @@ class _Listed(NamedTuple):
     entry: Entry
 
 
-def oid_of(entry: Entry) -> str:
-    """Return the digest by which the hub knows the file's content; empty if a gated repository has hidden it."""
-    return entry.checksum.partition("=")[2] if entry.checksum else entry.version
-
-
 def is_blob(entry: Entry) -> bool:
     """Return whether the entry is a blob of a manifest for Ollama, and so has no path in its repository."""
     return bool(_BLOB_LINK.search(entry.url))
-
-
-async def by_path(entries: Iterable[Entry], hub: str) -> dict[str, Entry]:
-    """Return the entries by their paths in the repository, which may differ from their paths on the disk."""
-    return {parse_address(entry.url, hub).path: entry async for entry in in_turns(entries)}
 
 
 class KnownModels:

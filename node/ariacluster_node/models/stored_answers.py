@@ -12,7 +12,8 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import Entry
-from ariacluster_node.models.known_models import Commit, oid_of
+from ariacluster_node.groups.model_commits import oid_of
+from ariacluster_node.models.known_models import Commit
 from ariacluster_node.system.concurrency import in_turns
 
 Json = dict[str, Any]
