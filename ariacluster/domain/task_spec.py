@@ -110,7 +110,7 @@ class StoredCommit(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     is_public: bool = False
     """Whether the hub has called the repository public when it served this commit, and not the opposite since."""
     manifest: str = ""
-    """If the commit stands for a model of Ollama: its manifest as JSON. See `models/ollama_manifests.py`."""
+    """If the commit stands for a model of Ollama: its manifest as JSON. See `extras/hub_mirror/ollama_manifests.py`."""
 
 
 class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):

@@ -28,13 +28,13 @@ from ariacluster_node.api.server import client_limits, webapp_process, webapp_pr
 from ariacluster_node.api.server.https import ServerCertificate
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader
-from ariacluster_node.aria2_rpc import secret as rpc_secret
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.address_choice import OwnAddresses
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
+from ariacluster_node.extras.aria2_rpc import secret as rpc_secret
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe
 from ariacluster_node.gateway.proxies import ProxySettings

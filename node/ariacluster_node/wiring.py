@@ -22,20 +22,13 @@ from ariacluster.node_settings import Settings
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.api import events as events_api
 from ariacluster_node.api import files as files_api
-from ariacluster_node.api import hub_mirror, ollama_registry, peers
 from ariacluster_node.api import metrics as metrics_api
+from ariacluster_node.api import peers
 from ariacluster_node.api.app import make_app
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2.interface import Downloader
-from ariacluster_node.aria2_rpc import routes as aria2_rpc
-from ariacluster_node.aria2_rpc.methods import Aria2Methods
-from ariacluster_node.aria2_rpc.notifications import Notifier
-from ariacluster_node.aria2_rpc.secret import Secret
-from ariacluster_node.aria2_rpc.task_lists import TaskLists
-from ariacluster_node.aria2_rpc.tell_status import StatusReader
-from ariacluster_node.arrivals.arrival_command import Arrivals
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, Permission
@@ -59,7 +52,27 @@ from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender
-from ariacluster_node.files.cached_blobs import CachedBlobs
+from ariacluster_node.extras.aria2_rpc import routes as aria2_rpc
+from ariacluster_node.extras.aria2_rpc.methods import Aria2Methods
+from ariacluster_node.extras.aria2_rpc.notifications import Notifier
+from ariacluster_node.extras.aria2_rpc.secret import Secret
+from ariacluster_node.extras.aria2_rpc.task_lists import TaskLists
+from ariacluster_node.extras.aria2_rpc.tell_status import StatusReader
+from ariacluster_node.extras.arrivals.arrival_command import Arrivals
+from ariacluster_node.extras.hf_cache.blobs import CachedBlobs
+from ariacluster_node.extras.hf_cache.reconciler import HfCacheReconciler
+from ariacluster_node.extras.hub_mirror import ollama_routes as ollama_registry
+from ariacluster_node.extras.hub_mirror import routes as hub_mirror
+from ariacluster_node.extras.hub_mirror.cache import MirrorCache
+from ariacluster_node.extras.hub_mirror.catalog import HubCatalog
+from ariacluster_node.extras.hub_mirror.downloads import HubMirrorDownloads
+from ariacluster_node.extras.hub_mirror.file_reads import HubMirror
+from ariacluster_node.extras.hub_mirror.hub_client import HubClient
+from ariacluster_node.extras.hub_mirror.known_models import KnownModels
+from ariacluster_node.extras.hub_mirror.ollama_manifests import OllamaManifests
+from ariacluster_node.extras.hub_mirror.public_models import PublicModels
+from ariacluster_node.extras.hub_mirror.ranges import HubRanges
+from ariacluster_node.extras.hub_mirror.stored_listing import list_stored
 from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.leader_loop import CopyLeaderLoop
@@ -74,7 +87,9 @@ from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
+from ariacluster_node.groups.hub_access import HubAccess
 from ariacluster_node.groups.hub_choice import HubChoice
+from ariacluster_node.groups.model_trust import why_unlinked
 from ariacluster_node.groups.moved_files import MovedFiles
 from ariacluster_node.groups.standalone_merge import merge_listings
 from ariacluster_node.groups.sync_timer import SyncTimer
@@ -84,19 +99,6 @@ from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.logins.remembered import RememberedLogins
-from ariacluster_node.models.hf_cache_reconciler import HfCacheReconciler
-from ariacluster_node.models.hub_access import HubAccess
-from ariacluster_node.models.hub_catalog import HubCatalog
-from ariacluster_node.models.hub_client import HubClient
-from ariacluster_node.models.hub_mirror import HubMirror
-from ariacluster_node.models.hub_mirror_downloads import HubMirrorDownloads
-from ariacluster_node.models.hub_ranges import HubRanges
-from ariacluster_node.models.known_models import KnownModels
-from ariacluster_node.models.mirror_cache import MirrorCache
-from ariacluster_node.models.ollama_manifests import OllamaManifests
-from ariacluster_node.models.provenance import why_unlinked
-from ariacluster_node.models.public_models import PublicModels
-from ariacluster_node.models.stored_listing import list_stored
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership

@@ -16,7 +16,7 @@ from ariacluster.domain.errors import NotEnoughSpace, NotFound
 from ariacluster.domain.task import CopyState, TaskState
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster_node.models.hf_cache_reconciler import HfCacheReconciler
+from ariacluster_node.extras.hf_cache.reconciler import HfCacheReconciler
 from ariacluster_node.system.machine import LocalMachine
 
 from .cases.table import FILE, FOLDER

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ariacluster_node.api.openapi import document
-from ariacluster_node.arrivals.run_queue import Arrival
 from ariacluster_node.cluster.peer_messages import Overview, ReportFrame
+from ariacluster_node.extras.arrivals.run_queue import Arrival
 from ariacluster_node.raft.store.snapshots import SnapshotMeta
 from ariacluster_node.raft.store.wal_format import Change
 from ariacluster_node.raft.transport.connection import Hello

@@ -12,8 +12,8 @@ from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.group_transfer import TransferContext
 from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.gateway.origin_probe import OriginProbe
+from ariacluster_node.groups.hub_access import HubAccess
 from ariacluster_node.logins.remembered import RememberedLogins
-from ariacluster_node.models.hub_access import HubAccess
 from ariacluster_node.storage.interface import Arriving, DownloadStorage
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.worker.group_origin import FILE_GID_PREFIX, OriginContext

@@ -35,8 +35,8 @@ from ariacluster_node.files.running_files import MAX_OPEN_FILES, next_gap, piece
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFileClient, SmallFileClients
 from ariacluster_node.gateway.origin_probe import OriginProbe
+from ariacluster_node.groups.hub_access import HubAccess
 from ariacluster_node.logins.remembered import RememberedLogins
-from ariacluster_node.models.hub_access import HubAccess
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import drop_oldest
 from ariacluster_node.state.origin_servers import origin_of

@@ -32,7 +32,7 @@ from ariacluster_node.files.group_transfer import (
 )
 from ariacluster_node.files.link_check import Choice, LinkCheck
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.models.provenance import genuine_repository
+from ariacluster_node.groups.model_trust import genuine_repository
 from ariacluster_node.state import trust
 from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.state.origin_servers import origins_of

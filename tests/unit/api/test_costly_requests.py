@@ -11,9 +11,9 @@ from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.metalink import V4, read_metalink
 from ariacluster.domain.task import Result
 from ariacluster.protocol.requests import BulkRequest, ImportRequest, TaskCreate, TaskFilter, TaskPatch
-from ariacluster_node.aria2_rpc import bounded_response, tell_status, xml_rpc
+from ariacluster_node.extras.aria2_rpc import bounded_response, tell_status, xml_rpc
 from tests.support.fakes.site import FakeSite, SiteNode, site_with_tasks
-from tests.unit.aria2_rpc.test_methods import served
+from tests.unit.extras.aria2_rpc.test_methods import served
 
 PENDING = TaskFilter(status=["pending"])
 

@@ -18,7 +18,7 @@ from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker import status_reporting
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns
 from tests.support.servers import serving
-from tests.unit.aria2_rpc.test_methods import served as served_rpc
+from tests.unit.extras.aria2_rpc.test_methods import served as served_rpc
 
 A = "a" * 16
 

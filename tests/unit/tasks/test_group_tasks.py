@@ -15,9 +15,9 @@ from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.requests import BulkRequest, RelinkRequest, TaskFilter, TaskPatch, TrustRequest
 from ariacluster.protocol.routes import SORTS
 from ariacluster.protocol.task_resources import TaskResource
-from ariacluster_node.aria2_rpc.gids import find_download
-from ariacluster_node.aria2_rpc.task_lists import TaskLists
 from ariacluster_node.events.subscriptions import EventHub
+from ariacluster_node.extras.aria2_rpc.gids import find_download
+from ariacluster_node.extras.aria2_rpc.task_lists import TaskLists
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import (
     Assign,
