@@ -34,7 +34,7 @@ from ariacluster_node.cluster.mdns.address_choice import OwnAddresses
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
-from ariacluster_node.extras.aria2_rpc import secret as rpc_secret
+from ariacluster_node.extras.all import set_up_extras
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe
 from ariacluster_node.gateway.proxies import ProxySettings
@@ -318,6 +318,7 @@ class Node:
         self._wiring = Wiring(
             settings, adapters, self._create_member(), self._saved_membership, self._saved_permissions
         )
+        set_up_extras(self._wiring)
         self._wiring.replica.knows_time.clear()
         if self._saved_membership is not None:
             # A node that is already a member accepts downloads as soon as its API is up. Setting the fallback now, before
@@ -329,8 +330,6 @@ class Node:
             self._wiring.replica.watch(self._print_standalone)
 
     async def _start_api(self) -> None:
-        if 0 < len(self._settings.rpc_secret) < rpc_secret.MIN_CHARS:
-            log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
         try:
             await self._data_folder.save_owner_token(self._wiring.services.owner_token)
         except OSError as error:

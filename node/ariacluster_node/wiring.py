@@ -6,16 +6,14 @@ The node passes the real network, aria2 and disks as `Adapters`; tests pass fake
 import asyncio
 import os
 import secrets
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 from aiohttp import web
 
-from ariacluster.domain.hub_links import HubFolder
 from ariacluster.domain.member import MachineKind, Member
 from ariacluster.domain.task import TaskState
 from ariacluster.node_settings import Settings
@@ -52,27 +50,6 @@ from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender
-from ariacluster_node.extras.aria2_rpc import routes as aria2_rpc
-from ariacluster_node.extras.aria2_rpc.methods import Aria2Methods
-from ariacluster_node.extras.aria2_rpc.notifications import Notifier
-from ariacluster_node.extras.aria2_rpc.secret import Secret
-from ariacluster_node.extras.aria2_rpc.task_lists import TaskLists
-from ariacluster_node.extras.aria2_rpc.tell_status import StatusReader
-from ariacluster_node.extras.arrivals.arrival_command import Arrivals
-from ariacluster_node.extras.hf_cache.blobs import CachedBlobs
-from ariacluster_node.extras.hf_cache.reconciler import HfCacheReconciler
-from ariacluster_node.extras.hub_mirror import ollama_routes as ollama_registry
-from ariacluster_node.extras.hub_mirror import routes as hub_mirror
-from ariacluster_node.extras.hub_mirror.cache import MirrorCache
-from ariacluster_node.extras.hub_mirror.catalog import HubCatalog
-from ariacluster_node.extras.hub_mirror.downloads import HubMirrorDownloads
-from ariacluster_node.extras.hub_mirror.file_reads import HubMirror
-from ariacluster_node.extras.hub_mirror.hub_client import HubClient
-from ariacluster_node.extras.hub_mirror.known_models import KnownModels
-from ariacluster_node.extras.hub_mirror.ollama_manifests import OllamaManifests
-from ariacluster_node.extras.hub_mirror.public_models import PublicModels
-from ariacluster_node.extras.hub_mirror.ranges import HubRanges
-from ariacluster_node.extras.hub_mirror.stored_listing import list_stored
 from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.leader_loop import CopyLeaderLoop
@@ -93,6 +70,7 @@ from ariacluster_node.groups.model_trust import why_unlinked
 from ariacluster_node.groups.moved_files import MovedFiles
 from ariacluster_node.groups.standalone_merge import merge_listings
 from ariacluster_node.groups.sync_timer import SyncTimer
+from ariacluster_node.hooks import Hooks, Service, calling_all
 from ariacluster_node.links.call_backs import CallBacks
 from ariacluster_node.links.table import LinkTable
 from ariacluster_node.lock.authentication import Authenticator
@@ -151,9 +129,6 @@ from ariacluster_node.worker.worker import Worker
 
 MAX_AWAITING_TASKS = 1_000
 """Only so many pending tasks make the node watch their faulty disk, because the list is made every few seconds."""
-
-Service = Callable[[], Coroutine[Any, Any, None]]
-"""A background service: a function that runs until it is cancelled."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -220,6 +195,7 @@ class Wiring:
         self.adapters = adapters
         self._peer_client = cast(PeerClient, CancellableRequests(adapters.peer_client))
         self.me = me
+        self.hooks = Hooks()
         self.check_schedule = CheckSchedule(asyncio.get_running_loop().time)
         self.reserve = ReserveKeeper(settings.data_folder)
         self.replica = Replica(me.id, adapters.clock, self.reserve.check_room_for_tasks)
@@ -235,21 +211,16 @@ class Wiring:
     def node_services(self) -> list[Service]:
         """List the background services that run as long as the node does."""
         incidents = Incidents(self.replica, self.worker, self.adapters.downloader, self.adapters.clock)
-        arrivals = Arrivals(self.settings, self.replica, self.adapters.stored_files, self.listings, self.adapters.clock)
         return [
             self.event_hub.run,
             self.counters.run,
             incidents.run,
             self.cluster_status.reachability.log_problems,
-            arrivals.run,
-            self.hf_cache_reconciler.run,
             self.home_networks.run,
             self.attention.run,
-            self.hub_catalog.run,
             self.content_lookup.run,
-            self.blobs.run,
-            self.hub_mirror.downloads.run,
             self._watch_disks,
+            *self.hooks.node_services,
         ]
 
     def cluster_services(self) -> list[Service]:
@@ -273,7 +244,13 @@ class Wiring:
         ]
         if self.settings.password:
             services.append(self._keep_locked)
-        return [*services, self.worker.run, self.group_downloads.run, self.folder_reconciler.run, self.mirror_cache.run]
+        return [
+            *services,
+            self.worker.run,
+            self.group_downloads.run,
+            self.folder_reconciler.run,
+            *self.hooks.cluster_services,
+        ]
 
     async def _watch_disks(self) -> None:
         await self.adapters.stored_files.watch_disks(self.check_schedule, self._awaited_dirs)
@@ -282,10 +259,6 @@ class Wiring:
         state = self.replica.state
         task_ids = islice(state.by_state[TaskState.PENDING].values(), MAX_AWAITING_TASKS)
         return [state.tasks[task_id].spec.destination for task_id in task_ids]
-
-    async def _before_fetch(self, group_id: str) -> None:
-        await self.moved_files.before_fetch(group_id)
-        await self.mirror_cache.before_fetch(group_id)
 
     async def _keep_locked(self) -> None:
         await self.services.lock.keep_locked(self.settings.password)
@@ -296,16 +269,11 @@ class Wiring:
         events_api.add_routes(app, self.event_hub)
         metrics_api.add_routes(app, self.counters, self.event_hub)
         files_api.add_routes(app, self.task_files, self.share_links)
-        ollama_registry.add_routes(app, self.ollama_manifests)
-        hub_mirror.add_routes(app, self.hub_mirror, self.public_models)
         peers.add_routes(
             app, self.documents, self.transfer_server, self.task_files, self.relay_server, self.content_lookup
         )
-        lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
-        status_reader = StatusReader(self.services, lists, self.contents)
-        secret = Secret(self.settings.rpc_secret, GuessLimit("rpc", self.adapters.data_folder, self.adapters.clock))
-        methods = Aria2Methods(self.services, lists, status_reader, secret)
-        aria2_rpc.add_routes(app, methods, Notifier(self.replica))
+        for add_routes in self.hooks.routes:
+            add_routes(app)
         return app
 
     def create_worker(self) -> Worker:
@@ -477,9 +445,6 @@ class Wiring:
         self.listings = Listings(self.documents)
         # The download folder is opened before the replica exists, so it gets access to this setting only now.
         adapters.stored_files.account.min_free = lambda: replica.state.settings.min_free
-        self.hf_cache_reconciler = HfCacheReconciler(
-            settings, replica, adapters.stored_files, self.listings, self.check_schedule, self.hub_choice.default_hub
-        )
         self.folder_reconciler = FolderReconciler(
             replica,
             adapters.stored_files,
@@ -489,23 +454,11 @@ class Wiring:
             self.check_schedule,
             settings.node_timeout,
             self.listings.page,
-            self.hf_cache_reconciler.before_report,
-            self._before_fetch,
-        )
-        self.mirror_cache = MirrorCache(
-            replica, adapters.stored_files, self.listings, self.folder_reconciler, clock, self.hub_choice.default_hub
+            calling_all(self.hooks.before_report),
+            calling_all(self.hooks.before_fetch),
         )
         adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
-        hub_access = HubAccess(
-            adapters.lister, self.localhost_permits, lambda name: self.hub_mirror.downloads.forget_public(name)
-        )
-        self.blobs = CachedBlobs(
-            settings.hf_cache_folder,
-            settings.data_folder / "public-repositories",
-            lambda kind, name: hub_access.is_public(
-                HubFolder(self.hub_choice.trusted_address(), kind, name, "main", "")
-            ),
-        )
+        self.hub_access = HubAccess(adapters.lister, self.localhost_permits, calling_all(self.hooks.not_public))
         # The worker is created later, because it depends on the lookup.
         self.content_lookup: ContentLookup = ContentLookup(
             replica,
@@ -514,7 +467,6 @@ class Wiring:
             self.node_status,
             lambda checksums: [*self.worker.arriving(checksums), *self.group_downloads.arriving(checksums)],
         )
-        self.content_lookup.outside_files = self.blobs
         self.group_downloads: GroupDownloads = GroupDownloads(
             adapters.downloader,
             adapters.small_files,
@@ -523,7 +475,7 @@ class Wiring:
             self.folder_reconciler.fetcher.context,
             self.listings,
             self.content_lookup,
-            hub_access,
+            self.hub_access,
             self.logins,
             self.hub_choice.default_hub,
         )
@@ -544,7 +496,7 @@ class Wiring:
             self.relay_server,
             self.usage,
             self.reserve,
-            lambda: self.hf_cache_reconciler.problem,
+            self.hooks.first_problem,
             self.speed_shares,
             self.upload_shares,
             self.member_links,
@@ -557,7 +509,7 @@ class Wiring:
         local_node, node_status, peer_client = self.local_node, self.node_status, self._peer_client
         history = HistoryService(replica)
         self.node_actions = node_actions = NodeActions(replica, node_status, clock)
-        localhost_permits = None if self.settings.allow_local else self.localhost_permits
+        self.required_permits = localhost_permits = None if self.settings.allow_local else self.localhost_permits
         self.attention = attention = AttentionIndex(replica, node_status, clock)
         self.cluster_status = ClusterStatus(
             replica,
@@ -600,6 +552,7 @@ class Wiring:
         )
         downloaded = DownloadedFiles(replica, self.listings, self.task_files)
         self.moved_files: MovedFiles = MovedFiles(downloaded, clock)
+        self.hooks.before_fetch.append(self.moved_files.before_fetch)
         self.task_actions = task_actions = TaskActions(
             replica,
             node_status,
@@ -612,7 +565,6 @@ class Wiring:
         task_index = TaskIndex(replica, node_status, clock)
         self.contents = TaskContents(self.documents, self.task_files)
         task_query = TaskQuery(replica, task_actions, node_actions, task_index, attention, self.contents, clock)
-        known_models = KnownModels(replica, self.listings, self.content_lookup, self.hub_choice.default_hub)
         self.groups = Groups(
             replica=replica,
             local_node=local_node,
@@ -623,14 +575,13 @@ class Wiring:
             lister=adapters.lister,
             listings=self.listings,
             downloaded=downloaded,
-            list_stored=partial(list_stored, known_models, self.listings),
+            list_stored=self.hooks.first_stored_listing,
             origin_probe=adapters.origin_probe,
             clock=clock,
             localhost_permits=localhost_permits,
             hub_choice=self.hub_choice,
         )
         self.sync_timer = SyncTimer(self.groups, self.status_reporter.refresh)
-        self._create_hub_mirror(known_models, localhost_permits)
         self.services = Services(
             known_keys=self.known_keys,
             groups=self.groups,
@@ -699,43 +650,3 @@ class Wiring:
             FilesKind.PARTIAL: self.handoff_source.source,
         }
         self.transfer_server = TransferServer(replica, self.bandwidth, sources, self.folder_reconciler.pass_on)
-
-    def _create_hub_mirror(self, known: KnownModels, localhost_permits: LocalhostPermits | None) -> None:
-        """Create the services that answer the clients of Hugging Face."""
-        hub_client = HubClient(self.hub_choice, self.adapters.network, localhost_permits, self.adapters.clock)
-        self.hub_catalog = HubCatalog(hub_client, self.adapters.lister, known, self.adapters.clock)
-        downloads = HubMirrorDownloads(
-            replica=self.replica,
-            local_node=self.local_node,
-            node_status=self.node_status,
-            credentials=self.credentials,
-            hub_choice=self.hub_choice,
-            known=known,
-            listings=self.listings,
-            task_files=self.task_files,
-            localhost_permits=localhost_permits,
-            clock=self.adapters.clock,
-        )
-        self.ollama_manifests = OllamaManifests(hub_client, self.hub_catalog, known, downloads, self.adapters.clock)
-        self.public_models = PublicModels(
-            hub_client=hub_client, catalog=self.hub_catalog, known=known, downloads=downloads
-        )
-        hub_ranges = HubRanges(
-            hub_client=hub_client,
-            bandwidth=self.bandwidth,
-            count_traffic=lambda length: self.usage.count(None, length),
-            cap_problem=self.usage.cap_problem,
-        )
-        self.hub_mirror = HubMirror(
-            replica=self.replica,
-            node_status=self.node_status,
-            task_files=self.task_files,
-            known=known,
-            downloads=downloads,
-            catalog=self.hub_catalog,
-            hub_client=hub_client,
-            hub_ranges=hub_ranges,
-            content_lookup=self.content_lookup,
-            clock=self.adapters.clock,
-            refresh_reports=self.status_reporter.refresh,
-        )

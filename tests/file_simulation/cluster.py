@@ -16,6 +16,7 @@ from ariacluster_node.aria2.interface import Detail, DetailFile, Job
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
+from ariacluster_node.extras.all import set_up_extras
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.peers.address_check import PeerAddresses
@@ -187,6 +188,7 @@ class Node(Wiring):
         )
         settings = Settings(data=str(machine.data), dir=str(root), allow_local=True, node_timeout=NODE_TIMEOUT_S)
         super().__init__(settings, adapters, me, WELCOME, {})
+        set_up_extras(self)
         self.consensus = _Consensus(self.replica, cluster=machine.cluster, me=me.id, compact_entries=40)
         self.consensus.process, self.consensus.rng = self.process, machine.cluster.rng
         self.replica.attach(self.consensus)

@@ -17,6 +17,7 @@ from ariacluster.node_settings import Settings
 from ariacluster_node.aria2.interface import Job
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, _SavedMembership
+from ariacluster_node.extras.all import set_up_extras
 from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.node import Node
 from ariacluster_node.peers.access import Access
@@ -230,6 +231,7 @@ class HomeNode(Node):
         admitted = None if machine.join else _welcome_from_first_machine()
         saved = self._data_folder._load("membership.json", _SavedMembership)
         self.wiring = self._wiring = Wiring(settings, adapters, me, saved.membership if saved else admitted, {})
+        set_up_extras(self.wiring)
         self.wiring.replica.knows_time.clear()
         self.wiring.member_links._is_private = lambda: machine.is_away
         self.main = self.process.spawn(self.run())

@@ -24,6 +24,7 @@ from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.extras.all import set_up_extras
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import Identity, PeerTls, create_identity
 from ariacluster_node.peers.node_info import Membership
@@ -144,6 +145,7 @@ class SiteNode(Wiring):
         )
         base = Settings(data=str(data), dir=str(self.download_folder), mdns=site.multicast, join=list(invited_by))
         super().__init__(msgspec.structs.replace(base, allow_local=True, **settings), adapters, me, membership, {})
+        set_up_extras(self)
         self.consensus = FakeConsensus(self.replica, cluster=site.consensus, me=me.id, listens=me.raft_address)
         site.peers.nodes[self.api_address] = self
 
