@@ -15,7 +15,7 @@ from ariacluster.client import local_nodes
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
-from ariacluster.domain.member import DRAINED_AT_START, Member, host_port
+from ariacluster.domain.member import DRAINED_AT_START, MachineKind, Member, host_port
 from ariacluster.host import firewall, heap, processes, runtime_files
 from ariacluster.host.machine import has_battery, in_container
 from ariacluster.messages import to_text
@@ -40,12 +40,15 @@ from ariacluster_node.gateway.origin_probe import HttpOriginProbe
 from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.small_files import HttpSmallFiles
-from ariacluster_node.gateway.uplinks import UplinkBalancer
+from ariacluster_node.gateway.uplinks import Relays, UplinkBalancer
+from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.consensus import PySyncObjConsensus
+from ariacluster_node.raft.thread import RaftConfig
 from ariacluster_node.sources.lister import SourceLister
+from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.storage.staging import LocalDownloadStorage
@@ -61,7 +64,7 @@ from ariacluster_node.system.machine import (
     host_name,
 )
 from ariacluster_node.system.systemd import SystemdNotifier
-from ariacluster_node.wiring import Adapters, Wiring
+from ariacluster_node.wiring import Adapters, Engine, Wiring
 
 log = structlog.get_logger()
 
@@ -97,10 +100,10 @@ class Node:
         await self._open_download_folder()
         self._open_sockets()
         await self._open_https_port()
-        await self._start_downloader()
         await self._start_peer_client()
         await self._inspect_machine()
         self._create_services()
+        await self._start_downloader()
         await self._wiring.reserve.check()
         await self._start_api()
         await self._start_discovery()
@@ -200,28 +203,6 @@ class Node:
             self._settings.bind, self._settings.consensus_port, "other nodes"
         )
 
-    async def _start_downloader(self) -> None:
-        settings = self._settings
-        self._network = OriginNetwork(
-            Resolver().addresses,
-            allow_local=settings.allow_local,
-            proxies=ProxySettings(settings.proxy, os.environ),
-            ca_file=settings.ca_file,
-            check_certificate=settings.check_certificate,
-        )
-        self._cleanup.push_async_callback(self._network.close)
-        self._balancer = UplinkBalancer()
-        self._downloader = Aria2Downloader(
-            settings.data_folder,
-            self._network,
-            flags=Aria2Flags(slots=settings.slots, dht=settings.dht, lpd=settings.dht),
-            aria2c=settings.aria2c_path,
-            clock=self._clock,
-            balancer=self._balancer,
-        )
-        await self._downloader.start()
-        self._cleanup.push_async_callback(self._downloader.stop)
-
     async def _start_peer_client(self) -> None:
         settings = self._settings
         for port in (settings.port, settings.consensus_port):
@@ -242,12 +223,17 @@ class Node:
         # A laptop closes its ports in a foreign network, which it recognizes by the router. A container must not do that: it
         # sees its host's battery, and so looks like a laptop, but gets a new virtual router with every restart.
         self._may_be_private = not (listens_on_loopback(self._api_sockets[0]) or await asyncio.to_thread(in_container))
-        self._detect_kind = partial(detect_kind, has_battery=await asyncio.to_thread(has_battery))
+        self._has_battery = await asyncio.to_thread(has_battery)
         self._booted_at = await asyncio.to_thread(booted_at)
         self._own_addresses: OwnAddresses | None = None
         if self._settings.bind in ANY_ADDRESS:
             self._own_addresses = self._cleanup.enter_context(contextlib.closing(OwnAddresses(self._settings.bind)))
-        self._addresses = await self._own_addresses.read() if self._own_addresses else (self._bound_to,)
+        self._addresses, self._kind = await self._observe_machine()
+
+    async def _observe_machine(self) -> tuple[tuple[str, ...], MachineKind]:
+        addresses = await self._own_addresses.read() if self._own_addresses else (self._bound_to,)
+        chosen = self._settings.machine
+        return addresses, detect_kind(has_battery=self._has_battery) if chosen == "auto" else chosen
 
     def _create_member(self) -> Member:
         """Return this node as the cluster's state describes it."""
@@ -268,7 +254,7 @@ class Node:
             version=__version__,
             drain_until=DRAINED_AT_START if settings.drained else None,
             has_password=bool(settings.password),
-            machine=self._detect_kind() if settings.machine == "auto" else settings.machine,
+            machine=self._kind,
             booted_at=self._booted_at,
             command_version=COMMAND_VERSION,
             ui_port=settings.ui_port,
@@ -287,12 +273,10 @@ class Node:
 
     def _create_services(self) -> None:
         settings = self._settings
+        self._proxies = ProxySettings(settings.proxy, os.environ)
         discovery = ZeroconfDiscovery(settings.bind, lambda: self._wiring.home_networks.is_private())
         adapters = Adapters(
             clock=self._clock,
-            downloader=self._downloader,
-            network=self._network,
-            balancer=self._balancer,
             storage=self._storage,
             stored_files=self._storage.files,
             data_folder=self._data_folder,
@@ -302,16 +286,13 @@ class Node:
             peer_addresses=self._peer_addresses,
             peer_tls=self._peer_tls,
             discovery=discovery if settings.mdns else None,
-            lister=SourceLister(self._network, self._clock),
-            small_files=HttpSmallFiles(self._network, self._clock, self._balancer).open,
-            origin_probe=HttpOriginProbe(self._network, self._clock),
             notification_sender=AppriseSender(allow_local=settings.allow_local),
             cluster_key=lambda: self._cluster_key,
+            create_engine=self._create_engine,
             create_machine=LocalMachine,
-            current_addresses=self._own_addresses.read if self._own_addresses else None,
-            current_kind=self._detect_kind if settings.machine == "auto" else None,
+            observe_machine=self._observe_machine,
             # The check for links to this machine gets its own DNS resolver, so that it can't delay the lookups of downloads.
-            lookup=None if self._network.proxies else Resolver().addresses,
+            lookup=None if self._proxies else Resolver().addresses,
             attached_networks=attached_networks if self._may_be_private else None,
             is_temporary=TEMPORARY_NODE in os.environ,
         )
@@ -329,9 +310,39 @@ class Node:
         if terminal_messages.is_used(settings):
             self._wiring.replica.watch(self._print_standalone)
 
+    def _create_engine(self, known_keys: KnownKeys, logins: RememberedLogins, relays: Relays) -> Engine:
+        settings, clock = self._settings, self._clock
+        network = OriginNetwork(
+            Resolver().addresses,
+            allow_local=settings.allow_local,
+            proxies=self._proxies,
+            ca_file=settings.ca_file,
+            check_certificate=settings.check_certificate,
+            known_keys=known_keys,
+            logins=logins,
+        )
+        self._cleanup.push_async_callback(network.close)
+        balancer = UplinkBalancer(relays)
+        self._downloader = Aria2Downloader(
+            settings.data_folder,
+            network,
+            flags=Aria2Flags(slots=settings.slots, dht=settings.dht, lpd=settings.dht),
+            aria2c=settings.aria2c_path,
+            clock=clock,
+            balancer=balancer,
+        )
+        small_files = HttpSmallFiles(network, clock, balancer).open
+        return Engine(
+            network, self._downloader, HttpOriginProbe(network, clock), SourceLister(network, clock), small_files
+        )
+
+    async def _start_downloader(self) -> None:
+        await self._downloader.start()
+        self._cleanup.push_async_callback(self._downloader.stop)
+
     async def _start_api(self) -> None:
         try:
-            await self._data_folder.save_owner_token(self._wiring.services.owner_token)
+            await self._data_folder.save_owner_token(self._wiring.owner_token)
         except OSError as error:
             # A node with a full disk must still start. The CLI then reads the token from the runtime folder.
             log.warning("owner token not saved", reason=error.strerror)
@@ -343,7 +354,7 @@ class Node:
             client_limits.running_server(app, api, *rpc_sockets, *self._https_listeners)
         )
         self._wiring.home_networks.on_private.append(server.close_remote)
-        node, token = self._running_node(), self._wiring.services.owner_token
+        node, token = self._running_node(), self._wiring.owner_token
         self._cleanup.enter_context(local_nodes.registered(node, token))
         self._cleanup.enter_context(local_nodes.registered_in(self._data_folder.path, node, token))
 
@@ -390,7 +401,7 @@ class Node:
             names=self._host_names,
             loopback=listens_on_loopback(listener),
         )
-        process = webapp_process.WebAppProcess(command, token=self._wiring.services.owner_token)
+        process = webapp_process.WebAppProcess(command, token=self._wiring.owner_token)
         home_networks = self._wiring.home_networks
         app = webapp_proxy.make_app(process, self._admission, home_networks.is_private)
         port = client_limits.Listener(listener, certificate=self._certificate)
@@ -444,8 +455,7 @@ class Node:
         membership = self._wiring.local_node.membership
         assert membership is not None
         self._cluster_key = bytes.fromhex(membership.key)
-        return PySyncObjConsensus(
-            self._wiring.replica,
+        config = RaftConfig(
             me=self._node_id,
             listen=self._consensus_socket,
             cluster_id=membership.fingerprint,
@@ -453,11 +463,11 @@ class Node:
             addresses={node: address for node, address in membership.peers.items() if node != self._node_id},
             bootstrap=self._wiring.local_node.creates_log,
             folder=self._data_folder.log_folder(membership.cluster_id),
-            on_failure=self._fail,
             admission=self._admission,
             peers=self._peer_addresses,
             data_folder=self._data_folder.path,
         )
+        return PySyncObjConsensus(self._wiring.replica, config, on_failure=self._fail)
 
     def _fail(self, reason: str) -> None:
         if not self._failure.done():
@@ -500,14 +510,14 @@ class Node:
             )
         )
         self._prints_events = True
-        self._wiring.services.history.watch(lambda entries: terminal_messages.print_events(entries, me.id))
+        self._wiring.history.watch(lambda entries: terminal_messages.print_events(entries, me.id))
 
     def _print_standalone(self, _: object) -> None:
         """Print a line when the node enters or leaves standalone mode, and the start message if that is still missing."""
         if (standalone := self._wiring.replica.standalone) != self._said_standalone:
             self._said_standalone = standalone
             self._log_started()
-            problems = self._wiring.services.cluster_status.status().problems
+            problems = self._wiring.cluster_status.status().problems
             terminal_messages.print_now(problems[0] if standalone else "This node is back in the cluster.")
 
 

@@ -1,4 +1,4 @@
-"""Create and connect the services and the API of one node.
+"""Create and connect the services and the API of one node, without its extras.
 
 The node passes the real network, aria2 and disks as `Adapters`; tests pass fakes. `node.py` starts and stops everything.
 """
@@ -6,22 +6,22 @@ The node passes the real network, aria2 and disks as `Adapters`; tests pass fake
 import asyncio
 import os
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
-from typing import cast
+from typing import NamedTuple, cast
 
 from aiohttp import web
 
-from ariacluster.domain.member import MachineKind, Member
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import TaskState
 from ariacluster.node_settings import Settings
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.api import events as events_api
 from ariacluster_node.api import files as files_api
 from ariacluster_node.api import metrics as metrics_api
-from ariacluster_node.api import peers
+from ariacluster_node.api import peers as peers_api
 from ariacluster_node.api.app import make_app
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.api.request_guard import RequestGuard
@@ -37,12 +37,14 @@ from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.manual_join import ManualJoin
 from ariacluster_node.cluster.member_links import MemberLinks
-from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.membership import LocalNode, ObserveMachine
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import LostNodeMonitor, NodeStatuses
 from ariacluster_node.cluster.node_removal import NodeRemoval
 from ariacluster_node.cluster.peer_client import CancellableRequests, FilesKind, PeerClient
+from ariacluster_node.cluster.status.problems import ClusterProblems
+from ariacluster_node.cluster.status.reachability import Reachability
 from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster_settings import SettingsService
@@ -60,16 +62,17 @@ from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.gateway.origin_probe import OriginProbe
-from ariacluster_node.gateway.resolver import Resolver
-from ariacluster_node.gateway.uplinks import UplinkBalancer
+from ariacluster_node.gateway.uplinks import Relays
 from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.hub_access import HubAccess
 from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.groups.model_trust import why_unlinked
 from ariacluster_node.groups.moved_files import MovedFiles
+from ariacluster_node.groups.planner import Planner
 from ariacluster_node.groups.standalone_merge import merge_listings
 from ariacluster_node.groups.sync_timer import SyncTimer
+from ariacluster_node.groups.targets import Targets
 from ariacluster_node.hooks import Hooks, Service, calling_all
 from ariacluster_node.links.call_backs import CallBacks
 from ariacluster_node.links.table import LinkTable
@@ -89,7 +92,7 @@ from ariacluster_node.standalone.mode_switch import Standalone
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
-from ariacluster_node.storage.interface import DownloadStorage
+from ariacluster_node.storage.interface import Arriving, DownloadStorage
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.attached_networks import AttachedNetwork
@@ -122,13 +125,24 @@ from ariacluster_node.worker.incoming_transfers import IncomingTransfers
 from ariacluster_node.worker.plan_execution import ActionRunner
 from ariacluster_node.worker.relays import RelayClient, RelayServer
 from ariacluster_node.worker.reuse import ContentSearch
+from ariacluster_node.worker.seeder import Seeder
 from ariacluster_node.worker.staging_index import StagingIndex
-from ariacluster_node.worker.status_reporting import StatusReporter
+from ariacluster_node.worker.status_reporting import OwnReport, StatusReporter, Traffic
 from ariacluster_node.worker.usage_meter import UsageMeter
 from ariacluster_node.worker.worker import Worker
 
 MAX_AWAITING_TASKS = 1_000
 """Only so many pending tasks make the node watch their faulty disk, because the list is made every few seconds."""
+
+
+class Engine(NamedTuple):
+    """The objects that talk to the servers from which a node downloads. They all use the same `network`."""
+
+    network: OriginNetwork
+    downloader: Downloader
+    origin_probe: OriginProbe
+    lister: Lister
+    small_files: SmallFileClients
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -139,7 +153,6 @@ class Adapters:
     """
 
     clock: ClusterClock
-    downloader: Downloader
     storage: DownloadStorage
     stored_files: StoredFiles
     data_folder: DataFolder
@@ -147,40 +160,35 @@ class Adapters:
     peer_addresses: PeerAddresses
     peer_tls: PeerTls
     discovery: Discovery | None
-    origin_probe: OriginProbe
-    lister: Lister
-    small_files: SmallFileClients
     notification_sender: NotificationSender
     cluster_key: Callable[[], bytes | None]
     """A function that returns the cluster's secret key, or None until the node has joined a cluster."""
+    create_engine: Callable[[KnownKeys, RememberedLogins, Relays], Engine]
+    """A factory for the engine, which needs these parts of the cluster's state. The caller starts its downloader."""
     create_machine: Callable[[Path], Machine]
     """A factory for the object that measures CPU, memory and the disk of the given folder.
 
     That object measures CPU use between its calls, so each service needs its own.
     """
-    current_addresses: Callable[[], Awaitable[tuple[str, ...]]] | None
-    """A function that returns this machine's current IP addresses; None if the node listens on one fixed address."""
-    current_kind: Callable[[], MachineKind] | None = None
-    """A function that detects whether this machine is a server, desktop or laptop; None if the user has set that."""
+    observe_machine: ObserveMachine | None = None
+    """None if the machine's addresses and kind never change."""
     lookup: Callable[[str], Awaitable[list[str]]] | None = None
     """A function that resolves a host name, to detect links that lead to this machine; None if downloads use a proxy."""
     attached_networks: Callable[[], list[AttachedNetwork]] | None = None
     """A function that lists the networks that this machine is on; None if the node need not detect a foreign network."""
     is_temporary: bool = False
     """Whether the node was started only for a few downloads, and stops after them."""
-    network: OriginNetwork = field(default_factory=lambda: OriginNetwork(Resolver().addresses))
-    balancer: UplinkBalancer = field(default_factory=UplinkBalancer)
-    """The object that spreads connections over relays. The `downloader` must use this same balancer, and the same `network`."""
     links: LinkTable = field(default_factory=LinkTable)
     call_backs: CallBacks = field(default_factory=CallBacks)
     """The `peer_client` and the HTTP server must use this same object, and the client also the same `links`."""
 
 
 class Wiring:
-    """Creates all services of the node `me`, and connects them.
+    """Creates all services of the node `me`, in the layers of `ARCHITECTURE.md`, from the lowest to the highest.
 
     `membership` and `permissions` are those that an earlier run has saved. Where two services need each other, the first one
-    gets a lambda that looks the second up when it is called.
+    gets a lambda that looks the second up when it is called. Services learn of a change of the state in the order in which
+    they are created here.
     """
 
     def __init__(
@@ -191,26 +199,78 @@ class Wiring:
         membership: Membership | None,
         permissions: dict[str, Permission],
     ) -> None:
-        self.settings = settings
-        self.adapters = adapters
-        self._peer_client = cast(PeerClient, CancellableRequests(adapters.peer_client))
-        self.me = me
+        self.settings, self.adapters, self.me = settings, adapters, me
+        self.clock = adapters.clock
         self.hooks = Hooks()
+        self._create_base()
+        self._create_replication()
+        self._create_membership(membership)
+        self._create_engine()
+        self._create_downloads(permissions)
+        self._create_front()
+
+    # -- the layers -------------------------------------------------------------------------------------------------
+
+    def _create_base(self) -> None:
+        """Prepare the disks, and the requests to other nodes."""
         self.check_schedule = CheckSchedule(asyncio.get_running_loop().time)
-        self.reserve = ReserveKeeper(settings.data_folder)
-        self.replica = Replica(me.id, adapters.clock, self.reserve.check_room_for_tasks)
-        self.node_status = NodeStatuses(self.replica, adapters.clock)
-        self.credentials = CredentialStore(adapters.cluster_key)
-        self.hub_choice = HubChoice(
-            self.replica, self.credentials, os.environ.get("HF_ENDPOINT", ""), settings.allow_host
+        self.reserve = ReserveKeeper(self.settings.data_folder)
+        self.document_folder = DocumentFolder(self.settings.data_folder / "documents")
+        self.peer_addresses = self.adapters.peer_addresses
+        self._peer_client = cast(PeerClient, CancellableRequests(self.adapters.peer_client))
+
+    def _create_replication(self) -> None:
+        """Create this node's copy of the state. `node.py` attaches Raft to it, once for each cluster."""
+        self.replica = Replica(self.me.id, self.clock, self.reserve.check_room_for_tasks)
+        self.credentials = CredentialStore(self.adapters.cluster_key)
+        # The download folder and the state need each other: `me` has the folder's marker, and the state has this setting.
+        self.adapters.stored_files.account.min_free = lambda: self.replica.state.settings.min_free
+
+    def _create_membership(self, membership: Membership | None) -> None:
+        """Create the services that find the other nodes, form a cluster with them, and keep it working."""
+        self._create_discovery(membership)
+        self._create_joining()
+        self._create_node_watch()
+        self._create_cluster_status()
+
+    def _create_engine(self) -> None:
+        """Create aria2c, the gateway and the listers, with the keys, logins and relays that they get from the cluster."""
+        replica, data_folder = self.replica, self.adapters.data_folder
+        self.known_keys = KnownKeys(replica, data_folder.server_keys, data_folder.save_server_keys)
+        self.logins = RememberedLogins(replica, self.credentials, self.home_networks.is_private)
+        relays = RelayClient(replica, self.node_status, self._peer_client, self.clock)
+        self.engine = self.adapters.create_engine(self.known_keys, self.logins, relays)
+
+    def _create_downloads(self, permissions: dict[str, Permission]) -> None:
+        """Create the services that accept, assign, download and copy tasks."""
+        self._create_scheduler()
+        self._create_task_inputs(permissions)
+        self._create_files()
+        self._create_downloading()
+        self._create_status_reports()
+        self._create_file_serving()
+        self._create_task_changes()
+        self._create_task_queries()
+        self._create_groups()
+
+    def _create_front(self) -> None:
+        """Create the services that only the API uses: the lock, the settings and the events."""
+        self._create_lock()
+        self.cluster_settings = SettingsService(self.replica, self.credentials, self.clock, self.hub_choice)
+        self.notifications = Notifications(self.replica, self.credentials, self.adapters.notification_sender)
+        self.history = HistoryService(self.replica)
+        self.event_hub = EventHub(
+            self.replica, self.node_status, self.local_node, self.cluster_status, self.task_actions, self.history
         )
-        self._create_cluster_services(membership)
-        self._create_task_services(permissions)
-        self._create_api_services()
+        self.counters = Counters(self.replica)
+        self.services: Services = self
+        """The part of this object that request handlers may use."""
+
+    # -- what runs --------------------------------------------------------------------------------------------------
 
     def node_services(self) -> list[Service]:
         """List the background services that run as long as the node does."""
-        incidents = Incidents(self.replica, self.worker, self.adapters.downloader, self.adapters.clock)
+        incidents = Incidents(self.replica, self.worker, self.engine.downloader, self.clock)
         return [
             self.event_hub.run,
             self.counters.run,
@@ -252,6 +312,22 @@ class Wiring:
             *self.hooks.cluster_services,
         ]
 
+    def create_app(self, guard: RequestGuard | None = None) -> web.Application:
+        """Return the HTTP application with all routes: the API, those for other nodes, and those of the extras."""
+        app = make_app(self.services, guard=guard)
+        events_api.add_routes(app, self.event_hub)
+        metrics_api.add_routes(app, self.counters, self.event_hub)
+        files_api.add_routes(app, self.task_files, self.share_links)
+        peers_api.add_routes(
+            app, self.documents, self.transfer_server, self.task_files, self.relay_server, self.content_lookup
+        )
+        for add_routes in self.hooks.routes:
+            add_routes(app)
+        return app
+
+    async def _keep_locked(self) -> None:
+        await self.lock.keep_locked(self.settings.password)
+
     async def _watch_disks(self) -> None:
         await self.adapters.stored_files.watch_disks(self.check_schedule, self._awaited_dirs)
 
@@ -260,112 +336,29 @@ class Wiring:
         task_ids = islice(state.by_state[TaskState.PENDING].values(), MAX_AWAITING_TASKS)
         return [state.tasks[task_id].spec.destination for task_id in task_ids]
 
-    async def _keep_locked(self) -> None:
-        await self.services.lock.keep_locked(self.settings.password)
+    # -- the parts of the membership --------------------------------------------------------------------------------
 
-    def create_app(self, guard: RequestGuard | None = None) -> web.Application:
-        """Return the HTTP application with all routes: the API, aria2's RPC, and those for other nodes."""
-        app = make_app(self.services, guard=guard)
-        events_api.add_routes(app, self.event_hub)
-        metrics_api.add_routes(app, self.counters, self.event_hub)
-        files_api.add_routes(app, self.task_files, self.share_links)
-        peers.add_routes(
-            app, self.documents, self.transfer_server, self.task_files, self.relay_server, self.content_lookup
-        )
-        for add_routes in self.hooks.routes:
-            add_routes(app)
-        return app
-
-    def create_worker(self) -> Worker:
-        """Return a new worker, which has not looked at aria2 and the staging folders yet."""
-        replica, adapters, storage = self.replica, self.adapters, self.adapters.storage
-        local_servers, now = self.localhost_permits.servers_of, asyncio.get_running_loop().time
-        origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
-        space, account = DownloadSpace(replica, adapters.stored_files), adapters.stored_files.account
-        errors = TaskErrors(replica, fails=replica.is_assigned_here)
-        wake = WakeEvent()
-        search = ContentSearch(
-            replica,
-            storage,
-            self.content_lookup,
-            self.bandwidth,
-            lambda task: LinkCheck(self.content_lookup, origin_probe, local_servers(task)),
-            self.logins.spec_of,
-        )
-        context = WorkerContext(
-            replica=replica,
-            downloader=self.group_downloads,
-            storage=storage,
-            aria2=Aria2State(
-                self.group_downloads,
-                now,
-                self.credentials,
-                self.logins,
-                self.documents,
-                local_servers,
-                self.bandwidth,
-                space.reserve,
-            ),
-            space=space,
-            staging=StagingIndex(storage, self.check_schedule),
-            health=HealthMonitor(
-                storage,
-                adapters.create_machine(self.settings.download_folder),
-                self.check_schedule,
-                lambda: account.evictable.get("", 0),
-            ),
-            check_schedule=self.check_schedule,
-            checks=BackgroundChecks(origin_probe, storage, local_servers, wake, self.logins.spec_of),
-            transfers=IncomingTransfers(
-                replica, storage, self._peer_client, self.bandwidth, search, errors, on_end=wake
-            ),
-            errors=errors,
-            wake=wake,
-            on_staging_deleted=self.folder_reconciler.on_staging_deleted,
-        )
-        return Worker(
-            context,
-            ActionRunner(context, Completion(context, self.logins)),
-            self.credentials,
-            self.usage,
-            self.me,
-            speed_shares=self.speed_shares,
-            upload_shares=self.upload_shares,
-            # The reporter reads from the worker, so it doesn't exist yet and is looked up at the time of the call.
-            on_completed=lambda: self.status_reporter.on_task_completed(),
-        )
-
-    def _create_cluster_services(self, membership: Membership | None) -> None:
-        """Create the services that find, join and lead a cluster."""
-        settings, adapters, replica, clock = self.settings, self.adapters, self.replica, self.adapters.clock
+    def _create_discovery(self, membership: Membership | None) -> None:
+        """Create this node's own record, and the services that find the others and connect to them."""
+        adapters, replica, clock, links = self.adapters, self.replica, self.clock, self.adapters.links
+        self.node_status = NodeStatuses(replica, clock)
         self.discovered = DiscoveredNodes(
-            adapters.discovery, self._peer_client, clock, lambda: self.local_node.announcement(), adapters.links
+            adapters.discovery, self._peer_client, clock, lambda: self.local_node.announcement(), links
         )
         self.local_node: LocalNode = LocalNode(
             self.me,
-            settings.cluster,
+            self.settings,
             membership,
             replica,
             self.discovered,
             adapters.data_folder,
             adapters.peer_tls,
-            adapters.links,
-            current_addresses=adapters.current_addresses,
-            current_kind=adapters.current_kind,
-            invited=settings.only_joins,
+            links,
+            observe_machine=adapters.observe_machine,
             is_temporary=adapters.is_temporary,
-            expects_lock=any([settings.password, settings.join_secret, *settings.join_codes.values()]),
         )
-        self.invitations = Invitations(self.local_node, replica, clock, self.node_status)
-        self.join_requests = JoinRequests(self.local_node, replica, self.discovered, clock, settings.join_secret)
         self.home_networks = HomeNetworks(
-            self.local_node,
-            replica,
-            self.discovered,
-            adapters.links,
-            adapters.data_folder,
-            clock,
-            adapters.attached_networks,
+            self.local_node, replica, self.discovered, links, adapters.data_folder, clock, adapters.attached_networks
         )
         self.member_links = MemberLinks(
             self.local_node,
@@ -373,50 +366,100 @@ class Wiring:
             self.node_status,
             self.discovered,
             self._peer_client,
-            adapters.links,
+            links,
             adapters.call_backs,
             lambda: self.home_networks.private,
         )
-        self.bootstrap = Bootstrap(
-            self.local_node,
-            self.discovered,
-            self._peer_client,
-            clock,
-            settings,
-            before_first_cluster=self.home_networks.record_first,
+
+    def _create_joining(self) -> None:
+        """Create the services with which a node enters a cluster, admits others, merges, or goes on alone."""
+        local_node, replica, discovered, clock = self.local_node, self.replica, self.discovered, self.clock
+        peers, data_folder = self._peer_client, self.adapters.data_folder
+        self.invitations = Invitations(local_node, replica, clock, self.node_status)
+        self.join_requests = JoinRequests(local_node, replica, discovered, clock, self.settings.join_secret)
+        self.bootstrap = bootstrap = Bootstrap(
+            local_node, discovered, peers, clock, self.settings, before_first_cluster=self.home_networks.record_first
         )
         self.standalone = Standalone(
-            replica,
-            self.local_node,
-            adapters.data_folder,
-            clock,
-            lambda *versions: merge_listings(self.listings, *versions),
+            replica, local_node, data_folder, clock, lambda *versions: merge_listings(self.listings, *versions)
         )
         self.cluster_merge = ClusterMerge(
-            self.local_node,
+            local_node,
             replica,
-            self.discovered,
-            self.bootstrap,
-            self._peer_client,
-            adapters.data_folder,
+            discovered,
+            bootstrap,
+            peers,
+            data_folder,
             clock,
             self.credentials,
             self.standalone.move_to,
         )
-        self.voter_changes = VoterChanges(replica, self.node_status, clock)
+        self.manual_join = ManualJoin(
+            local_node, replica, discovered, bootstrap, self.cluster_merge, self.invitations, self.node_status, peers
+        )
+
+    def _create_node_watch(self) -> None:
+        """Create the services that choose the voters, notice lost nodes, and drain a node or move the lead."""
+        replica, node_status, clock = self.replica, self.node_status, self.clock
+        self.voter_changes = VoterChanges(replica, node_status, clock)
         self.lost_node_monitor = LostNodeMonitor(
             replica,
-            self.node_status,
+            node_status,
             clock,
             lambda: self.home_networks.private,
-            node_timeout=settings.node_timeout,
-            forget_after=settings.forget_after,
+            node_timeout=self.settings.node_timeout,
+            forget_after=self.settings.forget_after,
         )
-        self.task_scheduler = TaskScheduler(replica, self.node_status, clock, node_timeout=settings.node_timeout)
+        self.node_actions = NodeActions(replica, node_status, clock)
+        self.leadership = LeadershipTransfer(replica, self.local_node, self.node_actions, self._peer_client)
 
-    def _create_task_services(self, permissions: dict[str, Permission]) -> None:
-        """Create the services that check, download and report tasks."""
-        settings, adapters, replica, clock = self.settings, self.adapters, self.replica, self.adapters.clock
+    def _create_cluster_status(self) -> None:
+        """Create the description of the cluster and its problems, and the removal of nodes, which warns of these."""
+        replica, node_status, local_node, clock = self.replica, self.node_status, self.local_node, self.clock
+        home_networks, discovered = self.home_networks, self.discovered
+
+        def task_problems() -> list[str]:
+            return [*login_problems(replica.state), *setting_problems(replica.state), *self.copy_leader_loop.problems()]
+
+        reachability = Reachability(replica, node_status, discovered)
+        problems = ClusterProblems(
+            replica,
+            node_status,
+            reachability,
+            local_node,
+            discovered,
+            home_networks,
+            self.bootstrap,
+            clock,
+            task_problems,
+        )
+        self.cluster_status = ClusterStatus(
+            replica,
+            node_status,
+            self.node_actions,
+            local_node,
+            self.cluster_merge,
+            home_networks,
+            reachability,
+            problems,
+            clock,
+            lambda: self.attention.counts(),
+        )
+        self.node_removal = NodeRemoval(replica, node_status, self.node_actions, self.cluster_status, clock)
+
+    # -- the parts of the downloads ---------------------------------------------------------------------------------
+
+    def _create_scheduler(self) -> None:
+        """Create the leader's services, which assign tasks, order copies and share out the speed limits."""
+        replica, node_status, clock = self.replica, self.node_status, self.clock
+        self.task_scheduler = TaskScheduler(replica, node_status, clock, node_timeout=self.settings.node_timeout)
+        self.copy_leader_loop: CopyLeaderLoop = CopyLeaderLoop(replica, node_status, clock)
+        self.speed_shares = SpeedShares(replica, node_status, clock)
+        self.upload_shares = UploadShares(replica, node_status, clock)
+
+    def _create_task_inputs(self, permissions: dict[str, Permission]) -> None:
+        """Create the services that have what a task needs besides its spec: permissions, documents, listings and the hub."""
+        settings, adapters, replica = self.settings, self.adapters, self.replica
         self.localhost_permits = LocalhostPermits(
             replica,
             self.me,
@@ -426,52 +469,48 @@ class Wiring:
             lookup=adapters.lookup,
             known_hosts=KnownHosts(settings.allow_host),
         )
-        self.known_keys = KnownKeys(replica, adapters.data_folder.server_keys, adapters.data_folder.save_server_keys)
-        adapters.network.known_keys = self.known_keys
-        self.logins = adapters.network.logins = RememberedLogins(
-            replica, self.credentials, self.home_networks.is_private
-        )
-        self.document_folder = DocumentFolder(settings.data_folder / "documents")
-        self.documents = Documents(replica, self.document_folder, self._peer_client, clock)
-        self.usage = UsageMeter(replica, clock)
-        # The balancer is created with aria2, before the replica exists, so it gets the relays only now.
-        adapters.balancer.relays = RelayClient(replica, self.node_status, self._peer_client, clock)
-        self.relay_server = RelayServer(
-            replica, self.node_status, adapters.network, self.credentials, self.usage, clock, self.me
-        )
-        self.notifications = Notifications(replica, self.credentials, adapters.notification_sender)
-        self.copy_leader_loop = CopyLeaderLoop(replica, self.node_status, clock)
+        self.required_permits = None if settings.allow_local else self.localhost_permits
+        """The `localhost_permits`, or None if links to this machine need no permission."""
+        self.documents = Documents(replica, self.document_folder, self._peer_client, self.clock)
+        self.listings: Listings = Listings(self.documents)
+        self.hub_choice = HubChoice(replica, self.credentials, os.environ.get("HF_ENDPOINT", ""), settings.allow_host)
+        self.hub_access = HubAccess(self.engine.lister, self.localhost_permits, calling_all(self.hooks.not_public))
+
+    def _create_files(self) -> None:
+        """Create the services that keep the copies in the download folder, and find content by its checksum."""
+        replica, files = self.replica, self.adapters.stored_files
         self.bandwidth = Bandwidth()
-        self.listings = Listings(self.documents)
-        # The download folder is opened before the replica exists, so it gets access to this setting only now.
-        adapters.stored_files.account.min_free = lambda: replica.state.settings.min_free
         self.folder_reconciler = FolderReconciler(
             replica,
-            adapters.stored_files,
+            files,
             self._peer_client,
             self.bandwidth,
-            clock,
+            self.clock,
             self.check_schedule,
-            settings.node_timeout,
+            self.settings.node_timeout,
             self.listings.page,
             calling_all(self.hooks.before_report),
             calling_all(self.hooks.before_fetch),
         )
-        adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
-        self.hub_access = HubAccess(adapters.lister, self.localhost_permits, calling_all(self.hooks.not_public))
-        # The worker is created later, because it depends on the lookup.
-        self.content_lookup: ContentLookup = ContentLookup(
-            replica,
-            adapters.stored_files,
-            self._peer_client,
-            self.node_status,
-            lambda checksums: [*self.worker.arriving(checksums), *self.group_downloads.arriving(checksums)],
+        self.adapters.links.watch(lambda _node: self.folder_reconciler.retry_now())
+
+        def arriving(checksums: Collection[str]) -> list[Arriving]:
+            return [*self.worker.arriving(checksums), *self.group_downloads.arriving(checksums)]
+
+        self.content_lookup = ContentLookup(replica, files, self._peer_client, self.node_status, arriving)
+
+    def _create_downloading(self) -> None:
+        """Create the services that download this node's tasks, and that relay parts of other nodes' tasks."""
+        replica, engine, clock = self.replica, self.engine, self.clock
+        self.usage = UsageMeter(replica, clock)
+        self.relay_server = RelayServer(
+            replica, self.node_status, engine.network, self.credentials, self.usage, clock, self.me
         )
         self.group_downloads: GroupDownloads = GroupDownloads(
-            adapters.downloader,
-            adapters.small_files,
-            adapters.origin_probe,
-            adapters.storage,
+            engine.downloader,
+            engine.small_files,
+            engine.origin_probe,
+            self.adapters.storage,
             self.folder_reconciler.fetcher.context,
             self.listings,
             self.content_lookup,
@@ -479,174 +518,187 @@ class Wiring:
             self.logins,
             self.hub_choice.default_hub,
         )
-        self.speed_shares = SpeedShares(replica, self.node_status, clock)
-        self.upload_shares = UploadShares(replica, self.node_status, clock)
-        self.worker = self.create_worker()
+        self.worker: Worker = self.create_worker()
+
+    def create_worker(self) -> Worker:
+        """Return a new worker, which has not looked at aria2 and the staging folders yet."""
+        space = DownloadSpace(self.replica, self.adapters.stored_files)
+        context = self._worker_context(space)
+        self.group_downloads.on_change(context.wake)
+        return Worker(
+            context,
+            ActionRunner(context, Completion(context, self.logins), self.folder_reconciler.on_staging_deleted),
+            Seeder(context, self.credentials, self.usage, self.check_schedule),
+            space,
+            self.credentials,
+            self.usage,
+            self.me,
+            speed_shares=self.speed_shares,
+            upload_shares=self.upload_shares,
+            on_completed=lambda: self.status_reporter.on_task_completed(),
+        )
+
+    def _worker_context(self, space: DownloadSpace) -> WorkerContext:
+        replica, storage, lookup, bandwidth = self.replica, self.adapters.storage, self.content_lookup, self.bandwidth
+        servers_of, spec_of = self.localhost_permits.servers_of, self.logins.spec_of
+        now, account = asyncio.get_running_loop().time, self.adapters.stored_files.account
+        probe = DecryptingOriginProbe(self.engine.origin_probe, self.credentials)
+        machine = self.adapters.create_machine(self.settings.download_folder)
+        errors = TaskErrors(replica, fails=replica.is_assigned_here)
+        wake = WakeEvent()
+        search = ContentSearch(
+            replica, storage, lookup, bandwidth, lambda task: LinkCheck(lookup, probe, servers_of(task)), spec_of
+        )
+        aria2 = Aria2State(
+            self.group_downloads,
+            now,
+            self.credentials,
+            self.logins,
+            self.documents,
+            servers_of,
+            bandwidth,
+            space.reserve,
+        )
+        return WorkerContext(
+            replica=replica,
+            storage=storage,
+            aria2=aria2,
+            staging=StagingIndex(storage, self.check_schedule),
+            health=HealthMonitor(storage, machine, self.check_schedule, lambda: account.evictable.get("", 0)),
+            checks=BackgroundChecks(probe, storage, servers_of, wake, spec_of),
+            transfers=IncomingTransfers(replica, storage, self._peer_client, bandwidth, search, errors, on_end=wake),
+            errors=errors,
+            wake=wake,
+        )
+
+    def _create_status_reports(self) -> None:
+        """Create the services that tell the leader this node's progress and load."""
+        own_report = OwnReport(
+            replica=self.replica,
+            node_status=self.node_status,
+            clock=self.clock,
+            machine=self.adapters.create_machine(self.settings.download_folder),
+            traffic=Traffic(self.group_downloads, self.usage, self.relay_server, self.bandwidth),
+            worker=self.worker,
+            reconciler=self.folder_reconciler,
+            reserve=self.reserve,
+            member_links=self.member_links,
+            cache_problem=self.hooks.first_problem,
+        )
         self.status_reporter: StatusReporter = StatusReporter(
-            replica,
+            self.replica,
             self.node_status,
             self.local_node,
-            self.worker,
-            self.group_downloads,
-            adapters.create_machine(settings.download_folder),
             self._peer_client,
-            clock,
-            self.folder_reconciler,
-            self.bandwidth,
-            self.relay_server,
-            self.usage,
-            self.reserve,
-            self.hooks.first_problem,
+            self.clock,
+            self.worker,
+            own_report,
             self.speed_shares,
             self.upload_shares,
-            self.member_links,
             self.check_schedule,
         )
 
-    def _create_api_services(self) -> None:
-        """Create the services that answer requests."""
-        adapters, replica, clock = self.adapters, self.replica, self.adapters.clock
-        local_node, node_status, peer_client = self.local_node, self.node_status, self._peer_client
-        history = HistoryService(replica)
-        self.node_actions = node_actions = NodeActions(replica, node_status, clock)
-        self.required_permits = localhost_permits = None if self.settings.allow_local else self.localhost_permits
-        self.attention = attention = AttentionIndex(replica, node_status, clock)
-        self.cluster_status = ClusterStatus(
-            replica,
-            node_status,
-            node_actions,
-            local_node,
-            self.cluster_merge,
-            self.discovered,
-            self.home_networks,
-            self.bootstrap,
-            clock,
-            lambda: [
-                *login_problems(replica.state),
-                *setting_problems(replica.state),
-                *self.copy_leader_loop.problems(),
-            ],
-            attention.counts,
-        )
-        self.node_removal = NodeRemoval(replica, node_status, node_actions, self.cluster_status, clock)
-        owner_token = secrets.token_hex(32)
-        authenticator = Authenticator(local_node, clock, owner_token)
-        self.task_files = TaskFiles(
-            replica,
+    def _create_file_serving(self) -> None:
+        """Create the services that send files to clients and to other nodes."""
+        replica, status, reconciler, peers = (
+            self.replica,
             self.cluster_status,
-            self.node_status,
-            self.group_downloads,
-            adapters.stored_files,
             self.folder_reconciler,
-            peer_client,
+            self._peer_client,
         )
+        self.task_files = TaskFiles(
+            replica, status, self.node_status, self.group_downloads, self.adapters.stored_files, reconciler, peers
+        )
+        self.file_pages = FilePages(replica, status, self.task_files, self.listings, self.group_downloads, peers)
+        handoff = HandoffSource(replica, self.adapters.storage, lambda task_id: self.worker.writes(task_id))
+        sources = {
+            **dict.fromkeys((FilesKind.STORED, FilesKind.SUSPECT, FilesKind.PROVEN), reconciler.source),
+            **dict.fromkeys((FilesKind.CONTENT, FilesKind.PROVEN_CONTENT), self.content_lookup.own_source),
+            FilesKind.RUNNING: self.task_files.running_source,
+            FilesKind.PARTIAL: handoff.source,
+        }
+        self.transfer_server = TransferServer(replica, self.bandwidth, sources, reconciler.pass_on)
+
+    def _create_task_changes(self) -> None:
+        """Create the services that add, edit, pause and remove tasks."""
+        replica, clock = self.replica, self.clock
+        self.attention: AttentionIndex = AttentionIndex(replica, self.node_status, clock)
         self.submissions = Submissions(
             replica,
-            local_node,
+            self.local_node,
             clock,
             self.credentials,
             self.documents,
             self.task_files.refresh,
-            localhost_permits,
+            self.required_permits,
             self.logins,
         )
-        downloaded = DownloadedFiles(replica, self.listings, self.task_files)
-        self.moved_files: MovedFiles = MovedFiles(downloaded, clock)
-        self.hooks.before_fetch.append(self.moved_files.before_fetch)
-        self.task_actions = task_actions = TaskActions(
+        self.downloaded_files = DownloadedFiles(replica, self.listings, self.task_files)
+        moved_files = MovedFiles(self.downloaded_files, clock)
+        # This hook is the first, so that those of the extras never work on a listing that it is about to change.
+        self.hooks.before_fetch.append(moved_files.before_fetch)
+        self.task_actions = TaskActions(
             replica,
-            node_status,
+            self.node_status,
             self.submissions,
-            attention,
+            self.attention,
             clock,
             lambda group: why_unlinked(group, replica.state, self.hub_choice.default_hub),
-            self.moved_files.before_new_keeper,
+            moved_files.before_new_keeper,
         )
-        task_index = TaskIndex(replica, node_status, clock)
+
+    def _create_task_queries(self) -> None:
+        """Create the services that list and search tasks, show their details, and act on many of them at once."""
+        replica, task_actions, node_actions = self.replica, self.task_actions, self.node_actions
+        index = TaskIndex(replica, self.node_status, self.clock)
         self.contents = TaskContents(self.documents, self.task_files)
-        task_query = TaskQuery(replica, task_actions, node_actions, task_index, attention, self.contents, clock)
+        self.task_query = TaskQuery(
+            replica, task_actions, node_actions, index, self.attention, self.contents, self.clock
+        )
+        self.bulk_actions = BulkActions(replica, self.task_query, task_actions, node_actions, self.attention)
+        self.live_details = LiveDetails(replica, task_actions, self.group_downloads, self._peer_client, self.contents)
+
+    def _create_groups(self) -> None:
+        """Create the services that add and synchronize folders, models and named lists."""
+        targets = Targets(self.replica, self.local_node, self.node_status, self.downloaded_files)
+        planner = Planner(
+            replica=self.replica,
+            credentials=self.credentials,
+            targets=targets,
+            lister=self.engine.lister,
+            listings=self.listings,
+            downloaded=self.downloaded_files,
+            origin_probe=self.engine.origin_probe,
+            localhost_permits=self.required_permits,
+            list_stored=self.hooks.first_stored_listing,
+        )
         self.groups = Groups(
-            replica=replica,
-            local_node=local_node,
-            node_status=node_status,
+            replica=self.replica,
             credentials=self.credentials,
             submissions=self.submissions,
-            task_actions=task_actions,
-            lister=adapters.lister,
+            task_actions=self.task_actions,
+            targets=targets,
+            planner=planner,
             listings=self.listings,
-            downloaded=downloaded,
-            list_stored=self.hooks.first_stored_listing,
-            origin_probe=adapters.origin_probe,
-            clock=clock,
-            localhost_permits=localhost_permits,
+            clock=self.clock,
+            localhost_permits=self.required_permits,
             hub_choice=self.hub_choice,
         )
         self.sync_timer = SyncTimer(self.groups, self.status_reporter.refresh)
-        self.services = Services(
-            known_keys=self.known_keys,
-            groups=self.groups,
-            peer_addresses=adapters.peer_addresses,
-            owner_token=owner_token,
-            authenticator=authenticator,
-            lock=LockService(
-                replica,
-                local_node,
-                node_status,
-                authenticator,
-                self.credentials,
-                peer_client,
-                clock,
-                GuessLimit("password", self.adapters.data_folder, clock),
-            ),
-            task_actions=task_actions,
-            node_actions=node_actions,
-            node_removal=self.node_removal,
-            cluster_status=self.cluster_status,
-            replica=replica,
-            local_node=local_node,
-            invitations=self.invitations,
-            join_requests=self.join_requests,
-            cluster_merge=self.cluster_merge,
-            node_status=node_status,
-            bootstrap=self.bootstrap,
-            manual_join=ManualJoin(
-                local_node,
-                replica,
-                self.discovered,
-                self.bootstrap,
-                self.cluster_merge,
-                self.invitations,
-                node_status,
-                self._peer_client,
-            ),
-            member_links=self.member_links,
-            home_networks=self.home_networks,
-            status_reporter=self.status_reporter,
-            settings=SettingsService(replica, self.credentials, self.adapters.clock, self.hub_choice),
-            usage=self.usage,
-            speeds=node_status.speeds,
-            notifications=self.notifications,
-            history=history,
-            task_query=task_query,
-            attention=attention,
-            submissions=self.submissions,
-            bulk_actions=BulkActions(replica, task_query, task_actions, node_actions, attention),
-            file_pages=FilePages(
-                replica, self.cluster_status, self.task_files, self.listings, self.group_downloads, peer_client
-            ),
-            live_details=LiveDetails(replica, task_actions, self.group_downloads, peer_client, self.contents),
-            leadership=LeadershipTransfer(replica, local_node, node_actions, peer_client),
+
+    # -- the parts of the front -------------------------------------------------------------------------------------
+
+    def _create_lock(self) -> None:
+        """Create the services that check passwords, tokens and share links."""
+        replica, local_node, clock, peers = self.replica, self.local_node, self.clock, self._peer_client
+        self.owner_token = secrets.token_hex(32)
+        self.authenticator = authenticator = Authenticator(local_node, clock, self.owner_token)
+        guess_limit = GuessLimit("password", self.adapters.data_folder, clock)
+        self.lock = LockService(
+            replica, local_node, self.node_status, authenticator, self.credentials, peers, clock, guess_limit
         )
-        self.event_hub = EventHub(replica, node_status, local_node, self.cluster_status, task_actions, history)
-        self.counters = Counters(replica)
-        self.share_links = ShareLinks(
-            replica, clock, lambda: authenticator.lock.signing_key if authenticator.lock else adapters.cluster_key()
-        )
-        self.handoff_source = HandoffSource(replica, adapters.storage, lambda task_id: self.worker.writes(task_id))
-        sources = {
-            **dict.fromkeys((FilesKind.STORED, FilesKind.SUSPECT, FilesKind.PROVEN), self.folder_reconciler.source),
-            **dict.fromkeys((FilesKind.CONTENT, FilesKind.PROVEN_CONTENT), self.content_lookup.own_source),
-            FilesKind.RUNNING: self.task_files.running_source,
-            FilesKind.PARTIAL: self.handoff_source.source,
-        }
-        self.transfer_server = TransferServer(replica, self.bandwidth, sources, self.folder_reconciler.pass_on)
+
+        def signing_key() -> bytes | None:
+            return authenticator.lock.signing_key if authenticator.lock else self.adapters.cluster_key()
+
+        self.share_links = ShareLinks(replica, clock, signing_key)

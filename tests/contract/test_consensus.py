@@ -23,6 +23,7 @@ from ariacluster.domain.errors import (
 )
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus
+from ariacluster_node.raft.thread import RaftConfig
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.ports import free_port
 from tests.support.raft.certificates import tls_of
@@ -73,8 +74,7 @@ class Site:
                 compact_entries=compact_entries,
             )
         else:
-            node = PySyncObjConsensus(
-                machine,
+            config = RaftConfig(
                 me=name,
                 listen=socket.create_server(("127.0.0.1", self._ports[name])),
                 cluster_id="c" * 16,
@@ -83,8 +83,8 @@ class Site:
                 bootstrap=bootstrap,
                 folder=self._folder / name,
                 compact_entries=compact_entries,
-                on_failure=self.failures.append,
             )
+            node = PySyncObjConsensus(machine, config, on_failure=self.failures.append)
         await node.start()
         self.nodes[name], self.ledgers[name] = node, machine
         return node

@@ -17,8 +17,10 @@ from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
 from ariacluster_node.extras.all import set_up_extras
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_probe import Probe
+from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.raft.interface import ConsensusStatus
@@ -37,7 +39,7 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.lifecycle import keep_running
-from ariacluster_node.wiring import Adapters, Wiring
+from ariacluster_node.wiring import Adapters, Engine, Wiring
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.downloader import FakeDownloader
 from tests.support.fakes.machine import FakeMachine
@@ -156,9 +158,15 @@ class Node(Wiring):
         self.storage._folder.problem()  # which finds the marker
         self.peers = _Peers(machine)
         self.hardware = FakeMachine()
+        engine = Engine(
+            OriginNetwork(Resolver().addresses),
+            machine.cluster.new_downloader(machine.cluster, self.process),
+            FakeOriginProbe(dict(machine.cluster.probes)),
+            machine.cluster.origin.lister,
+            FakeSmallFiles(machine.cluster.origin.small_files).open,
+        )
         adapters = Adapters(
             clock=ClusterClock(Clock()),
-            downloader=machine.cluster.new_downloader(machine.cluster, self.process),
             storage=self.storage,
             stored_files=self.storage.files,
             data_folder=DataFolder(machine.data),
@@ -166,13 +174,10 @@ class Node(Wiring):
             peer_tls=PeerTls(identity_of("unused")),
             peer_addresses=PeerAddresses(),
             discovery=None,
-            lister=machine.cluster.origin.lister,
-            small_files=FakeSmallFiles(machine.cluster.origin.small_files).open,
-            origin_probe=FakeOriginProbe(dict(machine.cluster.probes)),
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),
+            create_engine=lambda *_: engine,
             create_machine=lambda _: self.hardware,
-            current_addresses=None,
         )
         me = Member(
             id=machine.id,
@@ -194,7 +199,7 @@ class Node(Wiring):
         self.replica.attach(self.consensus)
 
     async def run(self) -> None:
-        await self.adapters.downloader.start()
+        await self.engine.downloader.start()
         await self.consensus.start()
         services: tuple[Any, ...] = (
             self.task_scheduler,

@@ -18,7 +18,9 @@ from ariacluster_node.aria2.interface import Job
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, _SavedMembership
 from ariacluster_node.extras.all import set_up_extras
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.interface import SmallFileClients
+from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.node import Node
 from ariacluster_node.peers.access import Access
 from ariacluster_node.peers.address_check import PeerAddresses
@@ -29,7 +31,7 @@ from ariacluster_node.raft.thread import RaftThread
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.wiring import Adapters, Wiring
+from ariacluster_node.wiring import Adapters, Engine, Wiring
 from tests.file_simulation.loop import PROCESS
 from tests.support.control_file import control_file
 from tests.support.fakes.downloader import FakeDownloader
@@ -196,9 +198,15 @@ class HomeNode(Node):
         self._data_folder = DataFolder(data)
         self._storage = LocalDownloadStorage(downloads, machine.id, data, machine.name)
         self._storage._folder.problem()  # which finds the marker
+        engine = Engine(
+            OriginNetwork(Resolver().addresses),
+            self.downloader,
+            FakeOriginProbe(),
+            self.home.origin.lister,
+            machine.small_files(),
+        )
         adapters = Adapters(
             clock=ClusterClock(_Clock(self.process)),
-            downloader=self.downloader,
             storage=self._storage,
             stored_files=self._storage.files,
             data_folder=self._data_folder,
@@ -206,13 +214,10 @@ class HomeNode(Node):
             peer_tls=PeerTls(identity_of(machine.id)),
             peer_addresses=self._peer_addresses,
             discovery=None,
-            lister=self.home.origin.lister,
-            small_files=machine.small_files(),
-            origin_probe=FakeOriginProbe(),
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),
+            create_engine=lambda *_: engine,
             create_machine=lambda _: machine.gauge(),
-            current_addresses=None,
         )
         me = Member(
             id=machine.id,

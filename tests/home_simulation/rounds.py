@@ -356,7 +356,6 @@ class Round(Timeline):
         patch.setattr(thread, "Disk", lambda *_: current_node().machine.log_disk)
         patch.setattr(missing_paths, "LASTING_AFTER_S", LASTING_S)
         patch.setattr(logind, "watch_sleep", watch_sleep)
-        compacting = partial(consensus.PySyncObjConsensus, compact_entries=COMPACT_ENTRIES)
-        patch.setattr(node_module, "PySyncObjConsensus", compacting)
+        patch.setattr(node_module, "RaftConfig", partial(thread.RaftConfig, compact_entries=COMPACT_ENTRIES))
         self.loop.set_exception_handler(self._on_exception)
         patch.setattr(self.loop, "set_exception_handler", lambda _: None)  # Raft expects a loop of its own

@@ -16,7 +16,7 @@ async def site() -> FakeSite:
 
 @pytest.fixture(params=["m", "n"], ids=["leader", "follower"])
 def policies(site: FakeSite, request: pytest.FixtureRequest) -> SettingsService:
-    return site.nodes[request.param].services.settings
+    return site.nodes[request.param].services.cluster_settings
 
 
 async def test_patch_changes_only_given_settings(site: FakeSite, policies: SettingsService) -> None:
@@ -25,7 +25,7 @@ async def test_patch_changes_only_given_settings(site: FakeSite, policies: Setti
     known = await policies.change(SettingsPatch(origin_connections=9))
     assert known == ClusterSettings(strategy=Strategy.TAGS, origin_connections=9, origin_limits={}, min_free=5)
     await site.settled()
-    assert all(node.services.settings.show() == known for node in site.nodes.values())
+    assert all(node.services.cluster_settings.show() == known for node in site.nodes.values())
     last = site.consensus.last
     assert await policies.change(SettingsPatch(strategy="tags")) == await policies.change(SettingsPatch()) == known
     assert site.consensus.last == last, "no change needs no log entry"
@@ -38,7 +38,7 @@ async def test_origin_limits_are_merged(policies: SettingsService) -> None:
 
 
 async def test_simultaneous_changes_are_all_kept(site: FakeSite) -> None:
-    m, n = (node.services.settings for node in site.nodes.values())
+    m, n = (node.services.cluster_settings for node in site.nodes.values())
     patches = SettingsPatch(strategy="tags"), SettingsPatch(min_free=5), SettingsPatch(origin_limits={"a": 1})
     others = SettingsPatch(max_attempts=9), SettingsPatch(slots=3), SettingsPatch(origin_limits={"b": 2})
     await asyncio.gather(*map(m.change, patches), *map(n.change, others))
@@ -122,12 +122,12 @@ async def test_retry_delay_above_maximum_is_refused(
 )
 async def test_invalid_text_names_its_field(site: FakeSite, field: str, text: str) -> None:
     with pytest.raises(InvalidInput) as caught:
-        await site.leader().services.settings.change(SettingsPatch(**{field: text}))
+        await site.leader().services.cluster_settings.change(SettingsPatch(**{field: text}))
     assert caught.value.field == field
 
 
 async def test_full_disk_is_reported_unless_the_user_turns_it_off(site: FakeSite) -> None:
-    settings = site.leader().services.settings
+    settings = site.leader().services.cluster_settings
     assert "node_problem" in (await settings.change(SettingsPatch(notify="ntfy://first"))).notify_on
     await settings.change(SettingsPatch(notify_on="task_completed,task_failed,node_lost"))
     assert "node_problem" not in (await settings.change(SettingsPatch(notify="ntfy://second"))).notify_on
@@ -136,7 +136,9 @@ async def test_full_disk_is_reported_unless_the_user_turns_it_off(site: FakeSite
 async def test_slow_hours_are_in_the_time_zone_of_the_cluster(site: FakeSite) -> None:
     node, hour = site.leader(), (site.clock.now() // 3_600_000 + 9) % 24
     for zone, slow in (("Asia/Tokyo", True), ("UTC", False)):
-        await node.services.settings.change(SettingsPatch(slow_hours=f"{hour:02}:00-{hour + 1:02}:00", time_zone=zone))
+        await node.services.cluster_settings.change(
+            SettingsPatch(slow_hours=f"{hour:02}:00-{hour + 1:02}:00", time_zone=zone)
+        )
         assert node.cluster_status.status().slow_mode is slow
 
 
@@ -144,7 +146,7 @@ async def test_slow_mode_that_is_switched_off_returns_with_the_next_slow_hours(
     site: FakeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, hour = site.leader(), site.clock.now() // 3_600_000
-    settings = node.services.settings
+    settings = node.services.cluster_settings
     hours = ", ".join(f"{begin % 24:02}:00-{begin % 24 + 1:02}:00" for begin in (hour, hour + 2))
     await settings.change(SettingsPatch(slow_hours=hours, time_zone="UTC"))
     assert (await settings.change(SettingsPatch(slow_mode="off"))).slow_mode_until == (hour + 1) * 3_600_000
@@ -168,7 +170,7 @@ async def test_slow_mode_that_is_switched_off_returns_with_the_next_slow_hours(
     ],
 )
 async def test_notification_target_shows_only_its_server(site: FakeSite, url: str, shown: str) -> None:
-    settings = site.leader().services.settings
+    settings = site.leader().services.cluster_settings
     saved = await settings.change(SettingsPatch(notify=url))
     assert saved.notify[:-6] == shown
     assert await settings.change(SettingsPatch(notify=saved.notify)) == saved

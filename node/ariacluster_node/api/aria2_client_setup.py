@@ -26,7 +26,7 @@ async def show(request: web.Request) -> web.Response:
     """Return the host, port, kind of secret and folders to enter in an aria2 client."""
     check_query(request, "fresh")
     services = await read_services(request)
-    return read_response(services, _describe(services, request.app[GUARD]))
+    return read_response(request, _describe(services, request.app[GUARD]))
 
 
 @routes.operation(
@@ -46,7 +46,7 @@ async def set_seeding(request: web.Request) -> web.Response:
     ratio = 0.0 if seeding.ratio is None and seeding.minutes else seeding.ratio
     limits = zip(SEEDING, (ratio, seeding.minutes), strict=True)
     wanted = {name: str(round(limit, 3)) for name, limit in limits if limit is not None}
-    await services.settings.change_rpc_options(
+    await services.cluster_settings.change_rpc_options(
         lambda options: {name: value for name, value in options.items() if name not in SEEDING} | wanted
     )
     return json_response(_describe(services, request.app[GUARD]))

@@ -123,7 +123,7 @@ async def list_files(request: web.Request) -> web.Response:
     services = await read_services(request)
     task = services.task_actions.find(request.match_info["id"])
     with client_limits.forwarding(request):
-        return read_response(services, await services.file_pages.page(task, query, forwarded=forwarded))
+        return read_response(request, await services.file_pages.page(task, query, forwarded=forwarded))
 
 
 @routes.operation(

@@ -102,9 +102,7 @@ async def show_hub(request: web.Request) -> web.Response:
     """Return the address of Hugging Face, or of the hub mirror that a new model would come from."""
     check_query(request, "hub", "fresh")
     services = await read_services(request)
-    return read_response(
-        services, HubResource(address=services.groups.hub_choice.address(request.query.get("hub", "")))
-    )
+    return read_response(request, HubResource(address=services.groups.hub_choice.address(request.query.get("hub", ""))))
 
 
 async def _parse_create(request: web.Request) -> GroupCreate:

@@ -41,7 +41,7 @@ async def history(request: web.Request) -> web.Response:
         before=int_param(request, BEFORE) or None,
         limit=int_param(request, LIMIT),
     )
-    return read_response(services, fitting(entries))
+    return read_response(request, fitting(entries))
 
 
 @routes.operation(
@@ -55,7 +55,7 @@ async def statistics(request: web.Request) -> web.Response:
     """Return the traffic of each day, and how much of each data cap is used."""
     check_query(request, "fresh")
     services = await read_services(request)
-    return read_response(services, services.usage.statistics())
+    return read_response(request, services.usage.statistics())
 
 
 @routes.operation(
@@ -69,4 +69,4 @@ async def speeds(request: web.Request) -> web.Response:
     """Return the download and upload speeds for each second of the last five minutes."""
     check_query(request, "fresh")
     services = await read_services(request)
-    return read_response(services, services.speeds.resource())
+    return read_response(request, services.node_status.speeds.resource())

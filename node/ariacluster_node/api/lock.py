@@ -114,7 +114,7 @@ async def plan(request: web.Request) -> web.Response:
     principal_of(request).require_owner()
     check_query(request, "fresh")
     services = await read_services(request)
-    return read_response(services, services.lock.plan())
+    return read_response(request, services.lock.plan())
 
 
 @routes.operation(
@@ -164,7 +164,7 @@ async def list_tokens(request: web.Request) -> web.Response:
     """List the tokens with their scopes, but without their secrets."""
     check_query(request, "fresh")
     services = await read_services(request)
-    return read_response(services, services.lock.tokens())
+    return read_response(request, services.lock.tokens())
 
 
 @routes.operation(

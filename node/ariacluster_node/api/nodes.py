@@ -55,7 +55,7 @@ async def nodes(request: web.Request) -> web.Response:
     limit = int_param(request, NODE_LIMIT)
     page = fitting(remaining[offset : offset + limit])
     cursor = _sort_key(page[-1]) if page and len(remaining) > offset + len(page) else None
-    return read_response(services, page, paging_headers(request, len(all_nodes), cursor))
+    return read_response(request, page, paging_headers(request, len(all_nodes), cursor))
 
 
 @routes.operation(
@@ -72,7 +72,7 @@ async def node(request: web.Request) -> web.Response:
     services = await read_services(request)
     if bool_param(request, "check_copies"):
         await request.app[FILES].refresh_shared(services.node_actions.find(request.match_info["id"]).folder)
-    return read_response(services, services.cluster_status.node(request.match_info["id"], before_stop=True))
+    return read_response(request, services.cluster_status.node(request.match_info["id"], before_stop=True))
 
 
 @routes.operation(

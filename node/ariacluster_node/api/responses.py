@@ -11,7 +11,7 @@ from ariacluster.messages import choose_language, to_text
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster.protocol.error_documents import CONTENT_TYPE, problem_of
-from ariacluster_node.api.services import Services
+from ariacluster_node.api.services import SERVICES, SYNC_FAILED
 
 ERROR_FORMS = web.AppKey("error_forms", dict[str, Callable[[AriaClusterError], web.Response]])
 """By the prefix of a path: the function that writes its errors, if its clients expect no problem document."""
@@ -57,9 +57,9 @@ def json_response(value: object, *, status: int = 200, headers: dict[str, str] |
     )
 
 
-def read_response(services: Services, value: object, headers: Mapping[str, str] | None = None) -> web.Response:
+def read_response(request: web.Request, value: object, headers: Mapping[str, str] | None = None) -> web.Response:
     """Return a value from this node's copy of the state as JSON, with a header that says whether it may be stale."""
-    stale = services.possibly_stale or services.replica.stale
+    stale = request.get(SYNC_FAILED) or request.app[SERVICES].replica.stale
     return json_response(value, headers={**(headers or {}), paths.STALE: "true" if stale else "false"})
 
 

@@ -1,6 +1,6 @@
 """Give handlers the node's services, once its copy of the state is fresh enough for the read or write."""
 
-from dataclasses import dataclass, replace
+from typing import Protocol
 
 from aiohttp import web
 
@@ -17,7 +17,6 @@ from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.node_removal import NodeRemoval
-from ariacluster_node.cluster.speed_history import SpeedHistory
 from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
@@ -39,9 +38,8 @@ from ariacluster_node.worker.status_reporting import StatusReporter
 from ariacluster_node.worker.usage_meter import UsageMeter
 
 
-@dataclass(frozen=True)
-class Services:
-    """The services that handlers use."""
+class Services(Protocol):
+    """The services of a node that its handlers may use. `wiring.py` creates them."""
 
     task_actions: TaskActions
     node_actions: NodeActions
@@ -58,7 +56,7 @@ class Services:
     member_links: MemberLinks
     home_networks: HomeNetworks
     status_reporter: StatusReporter
-    settings: SettingsService
+    cluster_settings: SettingsService
     history: HistoryService
     known_keys: KnownKeys
     task_query: TaskQuery
@@ -70,18 +68,18 @@ class Services:
     file_pages: FilePages
     leadership: LeadershipTransfer
     usage: UsageMeter
-    speeds: SpeedHistory
     notifications: Notifications
     peer_addresses: PeerAddresses
     authenticator: Authenticator
     lock: LockService
     owner_token: str
     """The secret that proves that a request comes from the node's own user; see `routes.OWNER_TOKEN`."""
-    possibly_stale: bool = False
-    """True if this node could not confirm in time that its copy has all committed writes."""
 
 
-SERVICES: web.AppKey[Services] = web.AppKey("services", Services)
+SERVICES: web.AppKey[Services] = web.AppKey("services")
+
+SYNC_FAILED: web.RequestKey[bool] = web.RequestKey("sync_failed", bool)
+"""True if this node could not confirm in time that its copy has all committed writes."""
 
 STALE_READ: web.RequestKey[bool] = web.RequestKey("stale_read", bool)
 """True if the request is answered from a state that no leader has confirmed."""
@@ -96,9 +94,8 @@ async def read_services(request: web.Request) -> Services:
     fresh = bool_param(request, "fresh") if "fresh" in request.query else None
     if fresh:
         await services.replica.sync()
-    elif fresh is None and not await services.replica.try_sync():
-        services = replace(services, possibly_stale=True)
-    request[STALE_READ] = fresh is False or services.possibly_stale or services.replica.stale
+    request[SYNC_FAILED] = fresh is None and not await services.replica.try_sync()
+    request[STALE_READ] = fresh is False or request[SYNC_FAILED] or services.replica.stale
     await services.status_reporter.refresh()
     return services
 

@@ -21,7 +21,7 @@ routes = Routes()
 async def show(request: web.Request) -> web.Response:
     """Return the cluster's settings, without the values of their secrets."""
     services = await read_services(request)
-    return read_response(services, services.settings.show())
+    return read_response(request, services.cluster_settings.show())
 
 
 @routes.operation(
@@ -37,7 +37,7 @@ async def change(request: web.Request) -> web.Response:
     """Change the settings that the body names, and return all settings."""
     patch = await parse_body(request, SettingsPatch)
     services = await write_services(request)
-    return json_response(await services.settings.change(patch))
+    return json_response(await services.cluster_settings.change(patch))
 
 
 @routes.operation(

@@ -99,7 +99,7 @@ EXAMPLE_TASK = {"url": "https://example.com/file.iso", "dir": "iso", "priority":
 async def status(request: web.Request) -> web.Response:
     """Return the overview of the cluster: its nodes, task counts, speeds and problems."""
     services = await read_services(request)
-    return read_response(services, services.cluster_status.status())
+    return read_response(request, services.cluster_status.status())
 
 
 @routes.operation(
@@ -238,14 +238,14 @@ async def list_tasks(request: web.Request) -> web.Response:
         offset=int_param(request, OFFSET),
         limit=int_param(request, LIMIT),
     )
-    return read_response(services, page.tasks, paging_headers(request, page.total, page.cursor))
+    return read_response(request, page.tasks, paging_headers(request, page.total, page.cursor))
 
 
 @routes.operation("get", paths.TASK, "Get a task", task_resources.TaskResource, pattern=ANY_TASK, scope="downloads")
 async def show(request: web.Request) -> web.Response:
     """Return one task with its live progress. A unique prefix of its id is enough."""
     services = await read_services(request)
-    return read_response(services, services.task_actions.show(request.match_info["id"]))
+    return read_response(request, services.task_actions.show(request.match_info["id"]))
 
 
 @routes.operation(
@@ -264,7 +264,7 @@ async def live(request: web.Request) -> web.Response:
     forwarded = is_from_member(request)
     services = request.app[SERVICES] if forwarded else await read_services(request)
     with client_limits.forwarding(request):
-        return read_response(services, await services.live_details.fetch(request.match_info["id"], forwarded=forwarded))
+        return read_response(request, await services.live_details.fetch(request.match_info["id"], forwarded=forwarded))
 
 
 @routes.operation(

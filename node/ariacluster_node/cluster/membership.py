@@ -11,6 +11,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
 from ariacluster.domain.member import DRAINED_AT_START, MAX_ADDRESSES, MachineKind, Member, host_port
+from ariacluster.node_settings import Settings
 from ariacluster_node.cluster.cluster_choice import amount_of_use, joins_by_itself
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
@@ -37,8 +38,13 @@ RETRY_DELAY_S = 0.5
 """Seconds between attempts to register."""
 
 
-def _access_without_cluster(*, expects_lock: bool) -> Access:
-    """Return the access rules of a new node: no members, and with `expects_lock` a lock that no password opens."""
+ObserveMachine = Callable[[], Awaitable[tuple[tuple[str, ...], MachineKind]]]
+"""A function that returns this machine's current IP addresses, the main one first, and its kind."""
+
+
+def _access_without_cluster(settings: Settings) -> Access:
+    """Return the access rules of a new node: no members, and if its cluster will be locked, a lock that no password opens."""
+    expects_lock = any([settings.password, settings.join_secret, *settings.join_codes.values()])
     return Access(lock=create_lock(None) if expects_lock else None)
 
 
@@ -48,7 +54,7 @@ class LocalNode:
     def __init__(
         self,
         member: Member,
-        cluster_name: str,
+        settings: Settings,
         membership: Membership | None,
         replica: Replica,
         discovered: DiscoveredNodes,
@@ -56,25 +62,17 @@ class LocalNode:
         peer_tls: PeerTls,
         links: LinkTable,
         *,
-        current_addresses: Callable[[], Awaitable[tuple[str, ...]]] | None = None,
-        current_kind: Callable[[], MachineKind] | None = None,
-        invited: bool = False,
-        is_temporary: bool = False,
-        expects_lock: bool = False,
+        observe_machine: ObserveMachine | None,
+        is_temporary: bool,
     ) -> None:
         """Start with the saved `membership`, or with None on a new node.
 
-        Args:
-            current_addresses: Returns this machine's IP addresses, the main one first. None if they can't change.
-            current_kind: Returns whether this machine is a server, desktop or laptop. None if that can't change.
-            invited: Whether this node only joins a cluster, and never creates one.
-            is_temporary: Whether this node runs only for a short time, so that no other node should join it.
-            expects_lock: Whether to refuse all clients until this node has a cluster, because that cluster will be locked.
+        `is_temporary` says that this node runs only for a short time, so that no other node should join it.
         """
         self.member = member
         self.run_id = secrets.token_hex(8)
         """A random id for this run of the node. It tells this process from a node with a copy of the same data folder."""
-        self.cluster_name = cluster_name
+        self.cluster_name = settings.cluster
         self.membership = membership
         """The id, key and addresses of this node's cluster; None while the node has no cluster."""
         self.leaving = False
@@ -85,11 +83,10 @@ class LocalNode:
         self._discovered = discovered
         self._data_folder = data_folder
         self._save_lock = asyncio.Lock()
-        self._current_addresses = current_addresses
-        self._current_kind = current_kind
+        self._observe_machine = observe_machine
         self._is_suspending = False
         self._record_changed = WakeEvent()
-        self._invited = invited
+        self._invited = settings.only_joins
         self._is_temporary = is_temporary
         self._links = links
         self._learned: Membership | None = None
@@ -102,7 +99,7 @@ class LocalNode:
         self._unsaved_reason = ""
         self._wake = WakeEvent()
         self.peer_tls = peer_tls
-        self.access = membership.access if membership else _access_without_cluster(expects_lock=expects_lock)
+        self.access = membership.access if membership else _access_without_cluster(settings)
         """The newest member list and lock that this node has seen, which it enforces.
 
         The lock in the state can't be used for that: while the log is replayed, the state passes through older versions.
@@ -469,7 +466,7 @@ class LocalNode:
         last_reason = ""
         while True:
             await self._record_changed.wait(until_next(ADDRESS_INTERVAL_S))
-            await self._observe_machine()
+            await self._update_member()
             known = self._replica.committed.members.get(self.member.id)
             if known is None or not self.has_registered or self._is_suspending:
                 continue
@@ -484,15 +481,18 @@ class LocalNode:
                 await asyncio.sleep(RETRY_DELAY_S)
                 self._record_changed()
 
-    async def _observe_machine(self) -> None:
+    async def _update_member(self) -> None:
         """Update this machine's address and kind in `member`.
 
         DHCP can change the address at any time, and a desktop seems to be a server until it first sleeps.
         """
-        if self._current_kind is not None and (kind := self._current_kind()) != self.member.machine:
+        if self._observe_machine is None:
+            return
+        addresses, kind = await self._observe_machine()
+        if kind != self.member.machine:
             log.info("kind of machine changed", before=self.member.machine, now=kind)
             self.member = msgspec.structs.replace(self.member, machine=kind)
-        if self._current_addresses and (addresses := await self._current_addresses()) != self.member.addresses:
+        if addresses != self.member.addresses:
             log.info("addresses changed", before=self.member.addresses, now=addresses)
             raft_address = host_port(addresses[0], self.member.raft_port)
             self.member = msgspec.structs.replace(

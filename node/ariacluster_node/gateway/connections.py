@@ -139,6 +139,8 @@ class OriginNetwork:
         proxies: The node's own proxies.
         ca_file: Certificates to trust besides those of the system. Raises `ConfigError` if the file has none.
         check_certificate: Whether the certificates of servers are verified.
+        known_keys: The keys of SFTP servers. Without them, any key is accepted.
+        logins: The cluster's remembered logins.
     """
 
     def __init__(
@@ -149,15 +151,15 @@ class OriginNetwork:
         proxies: ProxySettings | None = None,
         ca_file: Path | None = None,
         check_certificate: bool = True,
+        known_keys: KnownKeys | None = None,
+        logins: RememberedLogins | None = None,
     ) -> None:
         self.proxies = proxies or ProxySettings()
         self.usual_reach = Reach.ANY if allow_local else Reach.OTHER_MACHINES
         self.block_bytes = MAX_BLOCK_BYTES
         self.group_cookies = GroupCookies()
-        self.known_keys: KnownKeys | None = None
-        """The keys of SFTP servers. The node sets this once it has its state; without it, any key is accepted."""
-        self.logins: RememberedLogins | None = None
-        """The cluster's remembered logins. The network is created before the replica, so it gets them later."""
+        self.known_keys = known_keys
+        self.logins = logins
         self._lookup = lookup
         self._ca_file, self._check_certificate = ca_file, check_certificate
         self._tls = {True: _create_tls_context(ca_file, check_certificate)} if ca_file else {}

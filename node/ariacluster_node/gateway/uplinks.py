@@ -358,10 +358,9 @@ class Part:
 class UplinkBalancer:
     """Spreads the connections of all downloads of this node over its own uplink and those of relays."""
 
-    def __init__(self) -> None:
-        self.relays: Relays | None = None
-        """Finds and calls the relays; None means that none are used. It is set after construction, because it needs the
-        cluster's state, which the node creates later than the downloader and this balancer."""
+    def __init__(self, relays: Relays | None = None) -> None:
+        self.relays = relays
+        """Finds and calls the relays; None means that none are used."""
         self.load: Counter[str] = Counter()
         """The number of open parts on each uplink, by its node id or `DIRECT`."""
         self.relayed_files = SpeedMeter()

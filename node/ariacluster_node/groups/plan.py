@@ -7,6 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_url, secret_fields
+from ariacluster.domain import path_patterns
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_types import type_of
@@ -19,6 +20,7 @@ from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.task_resources import SkippedResource
 from ariacluster_node.groups.preview import Tree
 from ariacluster_node.sources.interface import Listing
+from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.tasks.listings import Listings
 
 SPOOLED_BYTES = 1 << 20
@@ -363,3 +365,19 @@ class Plan:
             absent=self.absent.paths(),
             superseded_folder=superseded_folder(self.spec.path) if is_update else "",
         )
+
+
+def group_of(spec: TaskSpec) -> GroupSpec:
+    """Return the spec's `group`, or an empty one."""
+    return spec.group or GroupSpec()
+
+
+def source_of(group: TaskSpec) -> list[str]:
+    """Return the group's link in a normalized form, for comparing groups. The list is empty for a named list."""
+    return [normalize_url(url).rstrip("/") for url in group.urls]
+
+
+def has_same_selection(first: TaskSpec, second: TaskSpec) -> bool:
+    """Return whether the patterns of two groups select the same files."""
+    groups = group_of(first), group_of(second)
+    return path_patterns.covers(*groups) and path_patterns.covers(*reversed(groups))

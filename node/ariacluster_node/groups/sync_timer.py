@@ -85,7 +85,7 @@ class SyncTimer:
             return False
         mounted = (copy for copy in group.copies if copy.folder in keepers and copy.state is not CopyState.AWAY)
         nodes = (folders[copy.folder].node_for(group) for copy in mounted)
-        return all(node.folder_away or not self._groups.node_status.is_reachable(node.id) for node in nodes)
+        return all(node.folder_away or not self._groups.targets.node_status.is_reachable(node.id) for node in nodes)
 
     async def check(self, group: Task) -> None:
         """Synchronize the group if its source has changed, and record the result of the check.

@@ -2,10 +2,8 @@
 
 import asyncio
 import contextlib
-import socket
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -20,16 +18,11 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
     UnsupportedCommand,
 )
-from ariacluster.protocol.allowed_networks import Admission
-from ariacluster_node.peers.address_check import PeerAddresses
-from ariacluster_node.peers.mutual_tls import PeerTls
-from ariacluster_node.raft.compaction import COMPACT_ENTRIES
 from ariacluster_node.raft.core_interfaces import Outcome, Status
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus, ConsensusStatus, Follower, StateMachine
 from ariacluster_node.raft.pysyncobj_patch import check_version, now
 from ariacluster_node.raft.store.snapshots import SnapshotMeta
 from ariacluster_node.raft.thread import Listener, LoopBridge, RaftConfig, RaftThread
-from ariacluster_node.raft.timing import Timing
 
 log = structlog.get_logger()
 
@@ -46,43 +39,14 @@ class PySyncObjConsensus(Consensus, Listener):
     """Implements `Consensus`: passes requests to the Raft thread, and applies the committed entries on the event loop."""
 
     def __init__(
-        self,
-        machine: StateMachine,
-        *,
-        me: str,
-        listen: socket.socket,
-        cluster_id: str,
-        tls: PeerTls,
-        addresses: Mapping[str, str],
-        bootstrap: bool,
-        folder: Path,
-        compact_entries: int = COMPACT_ENTRIES,
-        timing: Timing | None = None,
-        on_failure: Callable[[str], None] = lambda reason: None,
-        admission: Admission | None = None,
-        peers: PeerAddresses | None = None,
-        data_folder: Path | None = None,
+        self, machine: StateMachine, config: RaftConfig, on_failure: Callable[[str], None] = lambda reason: None
     ) -> None:
-        """Prepare the member `me` of the cluster `cluster_id`, whose log drives `machine`.
+        """Prepare a member of a cluster whose log drives `machine`.
 
-        `on_failure` is called on the event loop after a fatal error, and should end the process. `RaftConfig` explains the
-        other arguments.
+        `on_failure` is called on the event loop after a fatal error, and should end the process.
         """
         self._machine = machine
-        self._config = RaftConfig(
-            me=me,
-            listen=listen,
-            cluster_id=cluster_id,
-            tls=tls,
-            addresses=dict(addresses),
-            bootstrap=bootstrap,
-            folder=folder,
-            compact_entries=compact_entries,
-            timing=timing or Timing(),
-            admission=admission,
-            peers=peers,
-            data_folder=data_folder,
-        )
+        self._config = config
         self._on_failure = on_failure
         self._thread: RaftThread | None = None
         self._waiting: set[asyncio.Future[Answer]] = set()
@@ -94,7 +58,7 @@ class PySyncObjConsensus(Consensus, Listener):
         """Set whenever the Raft thread reports a new status."""
         self._changing = False
         self._status = ConsensusStatus(
-            me=me, leader=None, term=0, voters=(), applied=0, has_quorum=False, ready=False, replayed=False
+            me=config.me, leader=None, term=0, voters=(), applied=0, has_quorum=False, ready=False, replayed=False
         )
 
     async def start(self) -> None:

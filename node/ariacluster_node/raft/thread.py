@@ -20,6 +20,7 @@ from ariacluster.domain.errors import StartFailed
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
+from ariacluster_node.raft.compaction import COMPACT_ENTRIES
 from ariacluster_node.raft.core import Core
 from ariacluster_node.raft.core_interfaces import Outcome, Status
 from ariacluster_node.raft.pysyncobj_patch import now
@@ -123,7 +124,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """
     folder: Path
     """The folder with the log and the snapshots."""
-    compact_entries: int
+    compact_entries: int = COMPACT_ENTRIES
     """The number of applied entries after which a snapshot is made."""
     timing: Timing = Timing()
     admission: Admission | None = None

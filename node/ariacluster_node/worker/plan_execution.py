@@ -67,7 +67,10 @@ class ActionRunner:
     Its only state is which downloads were resumed, and which batches failed.
     """
 
-    def __init__(self, context: WorkerContext, completion: Completion) -> None:
+    def __init__(
+        self, context: WorkerContext, completion: Completion, on_staging_deleted: Callable[[list[str]], None]
+    ) -> None:
+        """`on_staging_deleted` gets the ids of tasks after the worker has tried to delete their staging folders."""
         self._errors = context.errors
         self._replica = context.replica
         self._aria2 = context.aria2
@@ -80,7 +83,7 @@ class ActionRunner:
         self._suspects: dict[str, float] = {}
         """The tasks of failed batches, each with the loop time until which it runs alone. That reveals the task at fault."""
         self._completion = completion
-        self._on_deleted = context.on_staging_deleted
+        self._on_deleted = on_staging_deleted
         self._wake_worker = context.wake
         self._handlers: dict[type, Callable[[Any], Awaitable[list[Outcome]]]] = {
             AddDownload: self._add_downloads,

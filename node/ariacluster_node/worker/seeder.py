@@ -22,6 +22,7 @@ from ariacluster.timing import loop_time
 from ariacluster_node.state.commands import Command, RecordSeeding, StopSeeding
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
+from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.worker.aria2_state import PreparedTask
 from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.usage_meter import UsageMeter
@@ -73,12 +74,14 @@ class Seeder:
     longer seed.
     """
 
-    def __init__(self, context: WorkerContext, credentials: CredentialStore, usage: UsageMeter) -> None:
+    def __init__(
+        self, context: WorkerContext, credentials: CredentialStore, usage: UsageMeter, check_schedule: CheckSchedule
+    ) -> None:
         self._replica = context.replica
         self._aria2 = context.aria2
         self._storage = context.storage
         self._errors = context.errors
-        self._schedule = context.check_schedule
+        self._schedule = check_schedule
         self._credentials = credentials
         self._usage = usage
         self._seeds: dict[str, _Seed] = {}

@@ -1,6 +1,7 @@
 """Send this node's status report to the leader once a second, and exchange the reports of the other nodes.
 
-A node that needs the reports of the others asks the leader for them, and gets them as an `Overview`.
+`OwnReport` gathers a report, `StatusReporter` sends it, and a `LeaderStream` receives it. A node that needs the reports of the
+others asks the leader for them, and gets them as an `Overview`.
 """
 
 import asyncio
@@ -8,6 +9,8 @@ import contextlib
 import math
 import secrets
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import msgspec
 import structlog
@@ -105,6 +108,103 @@ class PeakSpeed:
         return round(self._peak)
 
 
+class Speeds(NamedTuple):
+    """The speeds of a node in bytes per second, as in `StatusReport`."""
+
+    download: int
+    relayed: int
+    upload: int
+    peak: int
+
+
+@dataclass(frozen=True)
+class Traffic:
+    """Adds up the traffic of this node: its own downloads, those that it relays, and its copies from other nodes."""
+
+    downloader: Downloader
+    usage: UsageMeter
+    relay: RelayServer
+    bandwidth: Bandwidth
+    _peak: PeakSpeed = field(default_factory=PeakSpeed, init=False)
+
+    def measure(self, now: float) -> Speeds:
+        """Return the speeds at the monotonic time `now`, in seconds."""
+        totals = self.downloader.totals()
+        relayed_speed = min(totals.relayed_speed, totals.download_speed)
+        own_speed = self.usage.take_counted_speed() or totals.download_speed - relayed_speed
+        uplink_speed = own_speed + self.relay.sent.speed
+        peak_speed = self._peak.update(uplink_speed, now)
+        return Speeds(uplink_speed + self.bandwidth.speed, relayed_speed, totals.upload_speed, peak_speed)
+
+
+@dataclass(kw_only=True)
+class OwnReport:
+    """Asks the services of this node for the fields of its `StatusReport`."""
+
+    replica: Replica
+    node_status: NodeStatuses
+    clock: ClusterClock
+    machine: Machine
+    traffic: Traffic
+    worker: Worker
+    reconciler: FolderReconciler
+    reserve: ReserveKeeper
+    member_links: MemberLinks
+    cache_problem: Callable[[], str]
+
+    def __post_init__(self) -> None:
+        self._started_at = self.clock.monotonic()
+        self._stats: SystemStats | None = None
+        self._stats_index = 0
+        """The index of the last applied log entry at the time of the previous report."""
+        self._idle_reports = 0
+
+    async def create(self, last: StatusReport | None) -> StatusReport:
+        """Return a new report without the clocks, which are read when it is sent. `last` is the previous report."""
+        stats = await self._machine_stats(last)
+        now = self.clock.monotonic()
+        speeds = self.traffic.measure(now)
+        files = self.reconciler.fetcher.context.files
+        return StatusReport(
+            node=self.replica.node_id,
+            download_speed=speeds.download,
+            relayed_speed=speeds.relayed,
+            upload_speed=speeds.upload,
+            peak_speed=speeds.peak,
+            disk_free=stats.disk_free,
+            disk_total=stats.disk_total,
+            disk_reserved=await files.account.reserved_besides_tasks(),
+            disks=files.disks,
+            evictable=files.account.evictable,
+            cpu=stats.cpu,
+            memory=stats.memory,
+            uptime=now - self._started_at,
+            aria2_version=self.traffic.downloader.version,
+            problem=self.reserve.problem or self.worker.problem,
+            evacuate=self.worker.evacuate,
+            completion_rate=self.worker.completion_rate,
+            tasks=self.worker.progress(),
+            spares=self.worker.spares,
+            copies=self.reconciler.fetcher.progress(),
+            undeleted=next(iter(self.reconciler.removals.undeleted.values()), ""),
+            cache_problem=self.cache_problem(),
+            routes=self.member_links.routes(),
+        )
+
+    async def _machine_stats(self, last: StatusReport | None) -> SystemStats:
+        """Return the machine's load and disk space.
+
+        The values may be a few seconds old while the node is idle and unwatched.
+        """
+        index = self.replica.consensus.status().applied
+        is_busy = last is None or last.tasks or last.copies or last.problem or index != self._stats_index
+        self._stats_index = index
+        self._idle_reports = 0 if is_busy or self.node_status.is_watched else self._idle_reports + 1
+        if self._stats is None or self._idle_reports % IDLE_STATS_REPORTS == 0:
+            self._stats = await self.machine.stats()
+        return self._stats
+
+
 class LeaderStream:
     """The leader's end of the connection over which one other node sends its status reports.
 
@@ -186,47 +286,25 @@ class StatusReporter:
         replica: Replica,
         node_status: NodeStatuses,
         local_node: LocalNode,
-        worker: Worker,
-        downloader: Downloader,
-        machine: Machine,
         peers: PeerClient,
         clock: ClusterClock,
-        reconciler: FolderReconciler,
-        bandwidth: Bandwidth,
-        relay: RelayServer,
-        usage: UsageMeter,
-        reserve: ReserveKeeper,
-        cache_problem: Callable[[], str],
+        worker: Worker,
+        own_report: OwnReport,
         speed_shares: SpeedShares,
         upload_shares: UploadShares,
-        member_links: MemberLinks,
         check_schedule: CheckSchedule,
     ) -> None:
-        self._check_schedule = check_schedule
-        self._member_links = member_links
-        self._cache_problem = cache_problem
-        self._usage = usage
-        self._reserve = reserve
-        self._relay = relay
-        self._reconciler = reconciler
-        self._bandwidth = bandwidth
         self._replica = replica
         self._node_status = node_status
         self._local_node = local_node
-        self._worker = worker
-        self._downloader = downloader
-        self._machine = machine
         self._peers = peers
         self._clock = clock
-        self._started_at = clock.monotonic()
+        self._worker = worker
+        self._own_report = own_report
         self._speed_shares = speed_shares
         self._upload_shares = upload_shares
-        self._peak = PeakSpeed()
+        self._check_schedule = check_schedule
         self._report: StatusReport | None = None
-        self._stats: SystemStats | None = None
-        self._stats_index = 0
-        """The index of the last applied log entry at the time of the previous report."""
-        self._idle_reports = 0
         self._last_usage: DayUsage | None = None
         self._traffic_at = float("-inf")
         """When the cluster's traffic statistics (`_last_usage`) last changed, in monotonic seconds."""
@@ -276,7 +354,7 @@ class StatusReporter:
         while True:
             self._check_lead()
             self._check_clock()
-            self._report = await self._own_report()
+            self._report = self._with_time(await self._own_report.create(self._report))
             self._node_status.update(self._report)
             if _has_work(self._report) or self._report.cache_problem:
                 self._check_schedule.note_activity()
@@ -301,53 +379,6 @@ class StatusReporter:
             replica.knows_time.set()
         elif not replica.knows_time.is_set():
             asyncio.get_running_loop().call_later(FIRST_COMPARISON_S, replica.knows_time.set)
-
-    async def _machine_stats(self) -> SystemStats:
-        """Return the machine's load and disk space.
-
-        The values may be a few seconds old while the node is idle and unwatched.
-        """
-        last, index = self._report, self._replica.consensus.status().applied
-        is_busy = last is None or last.tasks or last.copies or last.problem or index != self._stats_index
-        self._stats_index = index
-        self._idle_reports = 0 if is_busy or self._node_status.is_watched else self._idle_reports + 1
-        if self._stats is None or self._idle_reports % IDLE_STATS_REPORTS == 0:
-            self._stats = await self._machine.stats()
-        return self._stats
-
-    async def _own_report(self) -> StatusReport:
-        stats = await self._machine_stats()
-        totals = self._downloader.totals()
-        now = self._clock.monotonic()
-        relayed_speed = min(totals.relayed_speed, totals.download_speed)
-        own_speed = self._usage.take_counted_speed() or totals.download_speed - relayed_speed
-        uplink_speed = own_speed + self._relay.sent.speed
-        report = StatusReport(
-            node=self._replica.node_id,
-            download_speed=uplink_speed + self._bandwidth.speed,
-            relayed_speed=relayed_speed,
-            upload_speed=totals.upload_speed,
-            disk_free=stats.disk_free,
-            disk_total=stats.disk_total,
-            disk_reserved=await self._reconciler.fetcher.context.files.account.reserved_besides_tasks(),
-            disks=self._reconciler.fetcher.context.files.disks,
-            evictable=self._reconciler.fetcher.context.files.account.evictable,
-            cpu=stats.cpu,
-            memory=stats.memory,
-            uptime=now - self._started_at,
-            aria2_version=self._downloader.version,
-            problem=self._reserve.problem or self._worker.problem,
-            evacuate=self._worker.evacuate,
-            peak_speed=self._peak.update(uplink_speed, now),
-            completion_rate=self._worker.completion_rate,
-            tasks=self._worker.progress(),
-            spares=self._worker.spares,
-            copies=self._reconciler.fetcher.progress(),
-            undeleted=next(iter(self._reconciler.removals.undeleted.values()), ""),
-            cache_problem=self._cache_problem(),
-            routes=self._member_links.routes(),
-        )
-        return self._with_time(report)
 
     def _with_time(self, report: StatusReport) -> StatusReport:
         agreed_time = self._clock.now() if self._clock.is_agreed else 0
@@ -401,7 +432,8 @@ class StatusReporter:
             watching = (self._node_status.is_watched or needs_clocks or self._needs_speeds()) and answered.is_set()
             if watching:
                 answered.clear()
-            await stream.send(ReportFrame(self._with_time(self._report or await self._own_report()), watching))
+            report = self._report or await self._own_report.create(None)
+            await stream.send(ReportFrame(self._with_time(report), watching))
             # The timeout makes the node repeat its last report if a hanging disk delays the next one.
             await self._report_due.wait(2 * REPORT_INTERVAL_S)
 

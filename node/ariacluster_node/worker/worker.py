@@ -34,6 +34,7 @@ from ariacluster_node.worker import attempt_results, reconcile
 from ariacluster_node.worker.checkpoints import Checkpoints
 from ariacluster_node.worker.completion import CompletionRate
 from ariacluster_node.worker.context import WorkerContext
+from ariacluster_node.worker.download_space import DownloadSpace
 from ariacluster_node.worker.plan_execution import ActionRunner, PlanResult
 from ariacluster_node.worker.reconcile import (
     Action,
@@ -68,6 +69,8 @@ class Worker:
         self,
         context: WorkerContext,
         runner: ActionRunner,
+        seeder: Seeder,
+        space: DownloadSpace,
         credentials: CredentialStore,
         usage: UsageMeter,
         me: Member,
@@ -91,12 +94,12 @@ class Worker:
         self._checks = context.checks
         self._transfers = context.transfers
         self._staging = context.staging
-        self._space = context.space
+        self._space = space
         self._errors = context.errors
         self._runner = runner
         self._credentials = credentials
         self._usage = usage
-        self._seeder = Seeder(context, credentials, usage)
+        self._seeder = seeder
         self._cap_problem = ""
         """A message while this node's uplink has reached its data cap; else empty."""
         self._round_problem = ""
@@ -117,7 +120,6 @@ class Worker:
         self._on_completed = on_completed
         self._wake()
         context.replica.watch(self._on_applied)
-        context.downloader.on_change(self._wake)
 
     # -- public --------------------------------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ from ariacluster_node.peers.mutual_tls import Identity, PeerTls
 from ariacluster_node.raft import compaction, thread
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.store.disk import Data, Disk, File
+from ariacluster_node.raft.thread import RaftConfig
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from tests.bench.raft.load import Load, measured, task
@@ -166,8 +167,7 @@ class Node:
             mock.patch.object(compaction, "COMPACT_BYTES", 8 * 1024 * 1024).start()
         tls = PeerTls(msgspec.convert(identity, Identity))
         tls.trust(msgspec.convert(members, dict[str, bytes]))
-        self._consensus = PySyncObjConsensus(
-            self._machine,
+        config = RaftConfig(
             me=name,
             listen=listening,
             cluster_id="bench",
@@ -176,8 +176,8 @@ class Node:
             bootstrap=bootstrap,
             folder=Path(folder),
             compact_entries=compact_entries,
-            on_failure=_end,
         )
+        self._consensus = PySyncObjConsensus(self._machine, config, on_failure=_end)
         if watched:
             self._pulse.start()
         await self._consensus.start()

@@ -34,6 +34,7 @@ from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.store.disk import Disk
 from ariacluster_node.raft.store.snapshots import SnapshotMeta, Snapshots
 from ariacluster_node.raft.store.wal import Wal
+from ariacluster_node.raft.thread import RaftConfig
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.raft.transport.connection import Hello
 from ariacluster_node.raft.transport.connection_pool import MAX_UNAUTHENTICATED
@@ -589,8 +590,7 @@ async def starts_or_refuses(node: Watched) -> None:
 async def test_other_pysyncobj_version_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pysyncobj_patch, "VERSION", "0.3.14")
     listen = socket.create_server(("127.0.0.1", 0))
-    consensus = PySyncObjConsensus(
-        Ledger(),
+    config = RaftConfig(
         me="a",
         listen=listen,
         cluster_id="c" * 16,
@@ -599,6 +599,7 @@ async def test_other_pysyncobj_version_is_refused(tmp_path: Path, monkeypatch: p
         bootstrap=True,
         folder=tmp_path / "raft",
     )
+    consensus = PySyncObjConsensus(Ledger(), config)
     try:
         with pytest.raises(StartFailed, match=r"0\.3\.17 is needed, and 0\.3\.14 is installed.*pip install"):
             await consensus.start()

@@ -16,7 +16,7 @@ import msgspec
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509 import CertificateBuilder
 
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import MachineKind, Member
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.node_settings import Settings
@@ -25,6 +25,8 @@ from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.extras.all import set_up_extras
+from ariacluster_node.gateway.connections import OriginNetwork
+from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import Identity, PeerTls, create_identity
 from ariacluster_node.peers.node_info import Membership
@@ -34,7 +36,7 @@ from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.disk_space import DiskSpace
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.wiring import Adapters, Wiring
+from ariacluster_node.wiring import Adapters, Engine, Wiring
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast
@@ -125,9 +127,11 @@ class SiteNode(Wiring):
         self.disk.files.account.measure = lambda _: DiskSpace(self.machine.now.disk_free, self.machine.now.disk_total)
         _deletions.append(weakref.finalize(self, _delete, data, self.disk))
         self.small_files = FakeSmallFiles()
+        engine = Engine(
+            OriginNetwork(Resolver().addresses), self.downloader, self.origin_probe, FakeLister(), self.small_files.open
+        )
         adapters = Adapters(
             clock=self.clock,
-            downloader=self.downloader,
             storage=self.storage,
             stored_files=self.disk.files,
             data_folder=self.data_folder,
@@ -135,13 +139,11 @@ class SiteNode(Wiring):
             peer_tls=PeerTls(identity_of(me.id)),
             peer_addresses=PeerAddresses(),
             discovery=self.discovery,
-            lister=FakeLister(),
-            small_files=self.small_files.open,
-            origin_probe=self.origin_probe,
             notification_sender=site.notification_sender,
             cluster_key=self._key,
+            create_engine=lambda *_: engine,
             create_machine=lambda _: self.machine,
-            current_addresses=self._current_addresses,
+            observe_machine=self._observe_machine,
         )
         base = Settings(data=str(data), dir=str(self.download_folder), mdns=site.multicast, join=list(invited_by))
         super().__init__(msgspec.structs.replace(base, allow_local=True, **settings), adapters, me, membership, {})
@@ -152,8 +154,8 @@ class SiteNode(Wiring):
     def _key(self) -> bytes | None:
         return bytes.fromhex(self.local_node.membership.key) if self.local_node.membership else None
 
-    async def _current_addresses(self) -> tuple[str, ...]:
-        return (self.address,)
+    async def _observe_machine(self) -> tuple[tuple[str, ...], MachineKind]:
+        return (self.address,), self.local_node.member.machine
 
     async def submit(self, create: TaskCreate, key: str | None = None) -> TaskResource:
         """Submit a task as `POST /tasks` does."""

@@ -32,6 +32,7 @@ from ariacluster_node.peers.mutual_tls import Identity, PeerTls
 from ariacluster_node.raft import thread
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.core import Core
+from ariacluster_node.raft.thread import RaftConfig
 
 ROWS = 256
 """Rows in one chunk of a snapshot."""
@@ -68,7 +69,7 @@ LATE = ("concurrent.futures.thread", "cryptography.hazmat.backends.openssl.backe
 
 
 class Setup(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of one node. Most are arguments of `PySyncObjConsensus`."""
+    """The settings of one node. Most are fields of `RaftConfig`."""
 
     identity: Identity
     members: dict[str, bytes]
@@ -313,8 +314,7 @@ async def running(setup: Setup, ended: "asyncio.Future[str]") -> AsyncIterator[N
     table = Table(record)
     tls = PeerTls(setup.identity)
     tls.trust(setup.members)
-    consensus = PySyncObjConsensus(
-        table,
+    config = RaftConfig(
         me=setup.me,
         listen=socket.create_server(("127.0.0.1", setup.port)),
         cluster_id=setup.cluster_id,
@@ -323,7 +323,9 @@ async def running(setup: Setup, ended: "asyncio.Future[str]") -> AsyncIterator[N
         bootstrap=setup.bootstrap,
         folder=folder / "raft",
         compact_entries=setup.compact_entries,
-        on_failure=lambda reason: None if ended.done() else ended.set_result(reason),
+    )
+    consensus = PySyncObjConsensus(
+        table, config, on_failure=lambda reason: None if ended.done() else ended.set_result(reason)
     )
     if setup.audit:
         watch(Path(setup.audit))

@@ -1,6 +1,7 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -368,7 +369,9 @@ async def test_woken_node_registers_with_its_new_kind(monkeypatch: pytest.Monkey
             await until(lambda: voting(site) == "m")
             assert not leader.node_status.view(sleeper.me.id).online, "it gets no more tasks"
             await site.commit(SetFolder(sleeper.me.id, "new disk", False))
-            monkeypatch.setattr(sleeper.local_node, "_current_kind", lambda: "desktop")
+            monkeypatch.setattr(
+                sleeper.local_node, "_observe_machine", AsyncMock(return_value=(sleeper.me.addresses, "desktop"))
+            )
             sleeper.local_node.set_suspending(False)
             await until(lambda: voting(site) == "mno", timeout=1)
         member = leader.replica.state.members[sleeper.me.id]

@@ -119,7 +119,7 @@ async def test_history_of_a_task_has_neither_name_nor_reason_of_another(
 
 async def test_changed_settings_are_named_by_their_labels(site: FakeSite) -> None:
     services = site.leader().services
-    await services.settings.change(SettingsPatch(slow_mode="on", slow_hours="08:00-09:00"))
+    await services.cluster_settings.change(SettingsPatch(slow_mode="on", slow_hours="08:00-09:00"))
     assert services.history.query()[0].text == (
         "Settings were changed: “Slow mode” is now on; “Weekly schedule” is now 08:00-09:00."
     )
@@ -127,13 +127,13 @@ async def test_changed_settings_are_named_by_their_labels(site: FakeSite) -> Non
 
 async def test_setting_without_a_shown_value_is_a_sentence(site: FakeSite) -> None:
     services = site.leader().services
-    await services.settings.change(SettingsPatch(origin_limits={"a.example": 2}))
+    await services.cluster_settings.change(SettingsPatch(origin_limits={"a.example": 2}))
     assert services.history.query()[0].text.endswith("“Servers with their own limit” has a new value.")
 
 
 async def test_event_about_settings_has_no_secret_and_the_kinds_of_users(site: FakeSite) -> None:
     services = site.leader().services
     patch = SettingsPatch(notify="https://example.org/secret", notify_on="download_failed,task_lost")
-    assert (await services.settings.change(patch)).notify_on == "task_failed,task_lost"
+    assert (await services.cluster_settings.change(patch)).notify_on == "task_failed,task_lost"
     text = services.history.query()[0].text
     assert text.endswith("is now download_failed,download_lost.") and "https" not in text

@@ -18,7 +18,7 @@ async def site() -> FakeSite:
     site = FakeSite()
     m, n = await site.up("mn")
     await site.commit(MarkLost(m.me.id, 1))
-    await m.services.settings.change(SettingsPatch(notify=f"{HOOK} {TOPIC}"))
+    await m.services.cluster_settings.change(SettingsPatch(notify=f"{HOOK} {TOPIC}"))
     await site.commit(MarkLost(n.me.id, 1), Submit("a" * 16, SPEC))
     return site
 
@@ -41,8 +41,8 @@ async def test_next_leader_retries_only_the_target_that_failed(site: FakeSite) -
 
 async def test_hidden_target_can_be_kept(site: FakeSite) -> None:
     services = site.leader().services
-    shown = services.settings.show().notify
+    shown = services.cluster_settings.show().notify
     assert "secret" not in shown + services.replica.state.settings.notify
-    await services.settings.change(SettingsPatch(notify=shown.split()[1]))
+    await services.cluster_settings.change(SettingsPatch(notify=shown.split()[1]))
     await services.notifications.send_pending()
     assert [url for url, _ in site.notification_sender.sent] == [TOPIC]

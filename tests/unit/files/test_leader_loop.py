@@ -71,7 +71,7 @@ async def test_only_delivery_of_completed_task_can_change(site: FakeSite) -> Non
 
 async def test_setting_applies_unless_task_has_its_own(site: FakeSite) -> None:
     node = site.nodes["m"]
-    await node.services.settings.change(SettingsPatch(deliver_to="all"))
+    await node.services.cluster_settings.change(SettingsPatch(deliver_to="all"))
     assert (await node.submit(TaskCreate(url="http://o/new"))).deliver_to == "all"
     assert (await node.submit(TaskCreate(url="http://o/other", deliver_to=""))).deliver_to == ""
 
@@ -86,7 +86,7 @@ async def test_impossible_delivery_is_refused(site: FakeSite, fields: dict[str, 
 @pytest.mark.parametrize("fields", [{"deliver_to": "nas"}, {"delivery_rules": "kind=film: nas"}])
 async def test_setting_with_unknown_node_is_refused(site: FakeSite, fields: dict[str, Any]) -> None:
     with pytest.raises(InvalidInput) as refused:
-        await site.nodes["m"].services.settings.change(SettingsPatch(**fields))
+        await site.nodes["m"].services.cluster_settings.change(SettingsPatch(**fields))
     assert refused.value.field in fields
 
 

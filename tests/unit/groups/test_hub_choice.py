@@ -157,7 +157,7 @@ async def test_hub_gets_its_own_token_but_not_that_of_the_cluster(
         listed.append(spec)
         raise ListingFailed("The test needs only the request.")
 
-    monkeypatch.setattr(api.node.services.groups.lister, "list_files", list_files)
+    monkeypatch.setattr(api.node.engine.lister, "list_files", list_files)
     await set_lock(api)
     await change(owner, hf_token="hf_only_for_the_mirror")
     token = (await owner.create_token("laptop")).token if is_cluster_token else TOKEN

@@ -64,7 +64,7 @@ class Home(FakeSite):
         self.listings[f"{HUB}/o/d/tree/main"] = FakeListing("huggingface", "d", entries, commit)
 
     async def files(self) -> set[str]:
-        return {entry.path async for entry in self.node.groups.downloaded.entries(self.group) if not entry.is_dropped}
+        return {entry.path async for entry in self.node.downloaded_files.entries(self.group) if not entry.is_dropped}
 
     async def add(self, link: str = LINK, sync_every: int | None = DAY, **fields: Any) -> None:
         await self.node.groups.add(GroupCreate(url=link, sync_every=sync_every, **fields), by_owner=False)
@@ -72,7 +72,7 @@ class Home(FakeSite):
     async def download(self, name: str = "d") -> None:
         group = self.node.task_actions.find(name)
         attempt = group.attempt + 1
-        entries = [entry async for entry in self.node.groups.downloaded.entries(group)]
+        entries = [entry async for entry in self.node.downloaded_files.entries(group)]
         for number, entry in enumerate(entries, 1):
             path = f"{name}/{entry.path}"
             file = ManifestFile(name=path, path=path, size=entry.size or 0, modified=0, changed_at=entry.changed_at)
@@ -112,8 +112,8 @@ async def home(monkeypatch: pytest.MonkeyPatch) -> Home:
         pass
 
     for node in await home.up("ab"):
-        assert isinstance(node.groups.lister, FakeLister)
-        node.groups.lister.listings = home.listings
+        assert isinstance(node.engine.lister, FakeLister)
+        node.engine.lister.listings = home.listings
         monkeypatch.setattr(node.task_files, "rows", rows_of)
         monkeypatch.setattr(node.task_files, "refresh", do_nothing)
         monkeypatch.setattr(node.sync_timer, "_refresh_reports", do_nothing)
@@ -355,14 +355,14 @@ async def test_silent_server_holds_up_no_other_group(home: Home, monkeypatch: py
     for link, name in (("http://silent/s/", "s"), (LINK, "d")):
         await home.add(link)
         await home.download(name)
-    list_files = home.node.groups.lister.list_files
+    list_files = home.node.engine.lister.list_files
 
     async def list_slowly(spec: TaskSpec, **options: Any) -> Listing:
         if spec.out == "s":
             await asyncio.Event().wait()
         return await list_files(spec, **options)
 
-    monkeypatch.setattr(home.node.groups.lister, "list_files", list_slowly)
+    monkeypatch.setattr(home.node.engine.lister, "list_files", list_slowly)
     home.clock.advance(DAY)
     async with background_tasks(home.node.sync_timer.run()):
         await until(lambda: home.group.sync_check is not None)

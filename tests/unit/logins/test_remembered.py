@@ -59,7 +59,7 @@ class Home:
     async def change(self, logins: dict[str, ServerLogin | None]) -> ClusterSettings:
         token = IS_TRUSTED.set(True)
         try:
-            return await self.node.services.settings.change(SettingsPatch(logins=logins))
+            return await self.node.services.cluster_settings.change(SettingsPatch(logins=logins))
         finally:
             IS_TRUSTED.reset(token)
 
@@ -100,7 +100,7 @@ async def home() -> AsyncIterator[Home]:
 async def test_login_is_stored_encrypted_and_not_shown(home: Home) -> None:
     [stored] = home.node.replica.state.settings.logins.values()
     assert "right" not in repr(stored) and "ada" not in repr(stored)
-    assert home.node.services.settings.show().logins == {home.server.url: replace(stored, secret="***")}
+    assert home.node.services.cluster_settings.show().logins == {home.server.url: replace(stored, secret="***")}
 
 
 async def test_login_follows_a_redirect_only_while_that_stays_on_its_server(home: Home) -> None:
@@ -315,7 +315,7 @@ async def test_open_cluster_has_no_logins(home: Home) -> None:
 async def test_only_an_admin_changes_logins(home: Home) -> None:
     token = IS_TRUSTED.set(False)
     with pytest.raises(Forbidden):
-        await home.node.services.settings.change(SettingsPatch(logins={home.server.url: None}))
+        await home.node.services.cluster_settings.change(SettingsPatch(logins={home.server.url: None}))
     IS_TRUSTED.reset(token)
 
 

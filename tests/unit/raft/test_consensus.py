@@ -8,7 +8,7 @@ import pytest
 
 from ariacluster.domain.errors import UnsupportedCommand
 from ariacluster_node.raft.consensus import PySyncObjConsensus
-from ariacluster_node.raft.thread import LoopBridge
+from ariacluster_node.raft.thread import LoopBridge, RaftConfig
 from tests.support.raft.certificates import tls_of
 from tests.support.raft.ledger import Ledger
 
@@ -24,10 +24,10 @@ async def test_node_exits_if_only_it_cannot_apply_an_entry(error: Exception, end
 
     reasons: list[str] = []
     with socket.socket() as listen:
-        consensus = PySyncObjConsensus(
-            Machine(), me="a", listen=listen, cluster_id="c", tls=tls_of("a", "a"), addresses={}, bootstrap=True,
-            folder=tmp_path, on_failure=reasons.append,
-        )  # fmt: skip
+        config = RaftConfig(
+            me="a", listen=listen, cluster_id="c", tls=tls_of("a", "a"), addresses={}, bootstrap=True, folder=tmp_path
+        )
+        consensus = PySyncObjConsensus(Machine(), config, on_failure=reasons.append)
         consensus._inbox = LoopBridge(asyncio.get_running_loop())
         consensus.on_entry(1, b"")
     assert len(reasons) == ends

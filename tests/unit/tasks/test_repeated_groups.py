@@ -48,9 +48,9 @@ async def node(rows: Rows, monkeypatch: pytest.MonkeyPatch) -> SiteNode:
 async def add(
     node: SiteNode, url: str = LINK, *, names: Iterable[str] = "xy", size: int = 1, commit: str = "", **fields: Any
 ) -> GroupResult:
-    assert isinstance(node.groups.lister, FakeLister)
+    assert isinstance(node.engine.lister, FakeLister)
     entries = [Entry(path=name, url=url + commit + name, size=size, version=commit or "1") for name in names]
-    node.groups.lister.listings[url] = FakeListing("index", "d", entries, commit)
+    node.engine.lister.listings[url] = FakeListing("index", "d", entries, commit)
     return await node.groups.add(GroupCreate(url=url, **fields), by_owner=False)
 
 
@@ -65,7 +65,7 @@ def group(node: SiteNode) -> Task:
 async def entries(node: SiteNode) -> list[Entry]:
     listing = group(node).listing
     assert listing
-    return [entry async for page in node.groups.listings.pages(listing) for entry in page.values()]
+    return [entry async for page in node.listings.pages(listing) for entry in page.values()]
 
 
 async def paths(node: SiteNode) -> list[str]:
@@ -201,13 +201,13 @@ async def test_downloaded_file_leaves_if_it_is_in_the_way(node: SiteNode, rows: 
 async def test_sync_stores_only_the_pages_that_change(node: SiteNode, monkeypatch: pytest.MonkeyPatch) -> None:
     names = [f"{number:05}" for number in range(PAGE_ENTRIES + 1)]
     await add(node, names=names)
-    stored, store_page = [], node.groups.listings.store_page
+    stored, store_page = [], node.listings.store_page
 
     async def record(page: list[Entry]) -> str:
         stored.append(len(page))
         return await store_page(page)
 
-    monkeypatch.setattr(node.groups.listings, "store_page", record)
+    monkeypatch.setattr(node.listings, "store_page", record)
     await add(node, names=["0", *names])
     assert (stored, await paths(node)) == ([2], [*names, "0"])
 

@@ -22,9 +22,7 @@ from ariacluster.protocol.cluster_resources import (
     StatusResource,
 )
 from ariacluster.time_zones import to_datetime, week_minute
-from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
-from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
@@ -223,25 +221,14 @@ class ClusterStatus:
         node_actions: NodeActions,
         local_node: LocalNode,
         cluster_merge: ClusterMerge,
-        discovered: DiscoveredNodes,
         home_networks: HomeNetworks,
-        bootstrap: Bootstrap,
+        reachability: Reachability,
+        problems: ClusterProblems,
         clock: ClusterClock,
-        file_problems: Callable[[], list[str]] = list,
-        count_troubles: Callable[[], dict[Trouble, int]] = dict,
+        count_troubles: Callable[[], dict[Trouble, int]],
     ) -> None:
-        self.reachability = Reachability(replica, node_status, discovered)
-        self._problems = ClusterProblems(
-            replica,
-            node_status,
-            self.reachability,
-            local_node,
-            discovered,
-            home_networks,
-            bootstrap,
-            clock,
-            file_problems,
-        )
+        self.reachability = reachability
+        self._problems = problems
         self._count_troubles = count_troubles
         self._replica = replica
         self._drain_progress = DrainProgress(replica)

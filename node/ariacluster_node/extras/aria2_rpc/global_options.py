@@ -52,7 +52,7 @@ class GlobalOptions:
 
     def __init__(self, services: Services) -> None:
         self._replica = services.replica
-        self._settings = services.settings
+        self._settings = services.cluster_settings
 
     def show(self) -> dict[str, str]:
         """Return the answer to `getGlobalOption`."""

@@ -25,8 +25,8 @@ def set_up(node: Wiring) -> None:
 
 
 def _add_routes(node: Wiring, app: web.Application) -> None:
-    lists = TaskLists(node.replica, node.node_status, node.adapters.clock)
+    lists = TaskLists(node.replica, node.node_status, node.clock)
     status_reader = StatusReader(node.services, lists, node.contents)
-    secret = Secret(node.settings.rpc_secret, GuessLimit("rpc", node.adapters.data_folder, node.adapters.clock))
+    secret = Secret(node.settings.rpc_secret, GuessLimit("rpc", node.adapters.data_folder, node.clock))
     methods = Aria2Methods(node.services, lists, status_reader, secret)
     routes.add_routes(app, methods, Notifier(node.replica))

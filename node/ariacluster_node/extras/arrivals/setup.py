@@ -6,5 +6,5 @@ from ariacluster_node.wiring import Wiring
 
 def set_up(node: Wiring) -> None:
     """Register the service that runs the command."""
-    arrivals = Arrivals(node.settings, node.replica, node.adapters.stored_files, node.listings, node.adapters.clock)
+    arrivals = Arrivals(node.settings, node.replica, node.adapters.stored_files, node.listings, node.clock)
     node.hooks.node_services.append(arrivals.run)

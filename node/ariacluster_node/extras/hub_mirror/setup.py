@@ -18,7 +18,7 @@ from ariacluster_node.wiring import Wiring
 
 def set_up(node: Wiring) -> None:
     """Register the services and routes that answer the clients of Hugging Face and Ollama."""
-    replica, clock, hooks, default_hub = node.replica, node.adapters.clock, node.hooks, node.hub_choice.default_hub
+    replica, clock, hooks, default_hub = node.replica, node.clock, node.hooks, node.hub_choice.default_hub
 
     cache = MirrorCache(replica, node.adapters.stored_files, node.listings, node.folder_reconciler, clock, default_hub)
     hooks.cluster_services.append(cache.run)
@@ -27,8 +27,8 @@ def set_up(node: Wiring) -> None:
     known = KnownModels(replica, node.listings, node.content_lookup, default_hub)
     hooks.stored_listings.append(partial(list_stored, known, node.listings))
 
-    hub_client = HubClient(node.hub_choice, node.adapters.network, node.required_permits, clock)
-    catalog = HubCatalog(hub_client, node.adapters.lister, known, clock)
+    hub_client = HubClient(node.hub_choice, node.engine.network, node.required_permits, clock)
+    catalog = HubCatalog(hub_client, node.engine.lister, known, clock)
     downloads = HubMirrorDownloads(
         replica=replica,
         local_node=node.local_node,

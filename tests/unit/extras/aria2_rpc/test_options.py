@@ -101,7 +101,7 @@ async def test_global_secrets_are_hidden_and_survive_a_copy_and_a_merge(rpc: Cli
     assert (copied.options, copied.headers) == (plain.options, plain.headers)
     merged = rpc.node.credentials.reencrypt(take(rpc.node.replica.state), rpc.node._key() or b"", b"new")
     there = CredentialStore(lambda: b"new").decrypt(TaskSpec(urls=(), options=merged.settings.rpc_options))
-    assert there.options == rpc.node.services.settings.rpc_options()
+    assert there.options == rpc.node.services.cluster_settings.rpc_options()
 
 
 async def test_another_proxy_gets_no_global_secrets(rpc: Client) -> None:
