@@ -117,8 +117,8 @@ class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_de
     """Whether the entries contain logins, tokens or secret headers, which a new proxy could read."""
     replace_asked_at: int = 0
     """When a user last asked to replace changed files, as that sync's `listed_at`; see `Naming.replace_asked_at`."""
-    is_replace_trusted: bool = False
-    """Whether that request came from an owner or `admin`; see `Naming.moves_users_files`."""
+    may_move_users_files: bool = msgspec.field(default=False, name="is_replace_trusted")
+    """Whether that request came from an owner or `admin`; see `Naming.may_move_users_files`."""
     skipped: Skipped = Skipped()
     """The files and folders of the source that the listing has left out."""
 

@@ -28,7 +28,7 @@ class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     It may replace the files that it has taken over from removed groups of the same source, if those were listed before that
     time.
     """
-    moves_users_files: bool = False
+    may_move_users_files: bool = msgspec.field(default=False, name="moves_users_files")
     """For a model: whether files that the user has put there move aside, if they have the content of an earlier commit."""
     keeps_older: bool = False
     """For a group: whether this folder's file stays if another node has downloaded newer bytes for the same entry."""
@@ -53,9 +53,9 @@ def naming_of(task: Task, *, is_destination: bool, is_temporary: bool = False) -
     renames = spec.options.get("auto-file-renaming") != "false"
     if task.listing:
         asked_at = task.listing.replace_asked_at
-        moves_users_files = task.is_model and asked_at > 0 and task.listing.is_replace_trusted
+        may_move = task.is_model and asked_at > 0 and task.listing.may_move_users_files
         return replace(
-            naming, overwrites=overwrites, renames=False, replace_asked_at=asked_at, moves_users_files=moves_users_files
+            naming, overwrites=overwrites, renames=False, replace_asked_at=asked_at, may_move_users_files=may_move
         )
     # aria2's RPC method `addMetalink` makes one task per file, so these tasks must be able to share their folders.
     is_part = spec.from_rpc and spec.document is not None and spec.document.kind == "metalink"

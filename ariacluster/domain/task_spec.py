@@ -159,8 +159,16 @@ class SyncSchedule(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     interval_s: int
     replaces: bool = False
     """Whether the syncs download changed files again."""
-    spares_users_files: bool = False
-    """Whether somebody other than an owner or `admin` has set `replaces`; see `Naming.moves_users_files`."""
+    _may_not_move_users_files: bool = msgspec.field(default=False, name="spares_users_files")
+
+    @property
+    def may_move_users_files(self) -> bool:
+        """False if somebody other than an owner or `admin` has set `replaces`; see `Naming.may_move_users_files`."""
+        return not self._may_not_move_users_files
+
+    def with_replaces(self, replaces: bool, *, may_move_users_files: bool) -> "SyncSchedule":
+        """Return the schedule with a user's new choice of `replaces`, and with that user's permission."""
+        return SyncSchedule(self.interval_s, replaces, replaces and not may_move_users_files)
 
 
 class SyncCheck(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):

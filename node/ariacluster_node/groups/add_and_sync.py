@@ -154,7 +154,7 @@ class Groups:
                 spec=spec,
                 draft=draft,
                 replaces=request.replace,
-                is_trusted=IS_TRUSTED.get(),
+                may_move_users_files=IS_TRUSTED.get(),
                 may_use_logins=self._may_use_logins(group),
                 # A user who excludes files wants fewer of them, and not the moved ones back.
                 drops_moved_files=bool(request.exclude),
@@ -189,7 +189,7 @@ class Groups:
                 spec=spec,
                 draft=draft,
                 replaces=schedule.replaces,
-                is_trusted=not schedule.spares_users_files,
+                may_move_users_files=schedule.may_move_users_files,
                 may_use_logins=self._may_use_logins(group),
                 drops_moved_files=True,
             )
@@ -227,7 +227,7 @@ class Groups:
                 target=target,
                 is_target_implied=not spec.deliver_to,
                 replaces=request.replace,
-                is_trusted=IS_TRUSTED.get(),
+                may_move_users_files=IS_TRUSTED.get(),
                 may_use_logins=self._may_use_logins(known),
                 tree=tree,
             )

@@ -135,7 +135,7 @@ class FolderPlanner:
         The request's own patterns can't hold a file back, because a model takes a commit as a whole.
         """
         plan, old = self._plan, file.entry
-        if file.is_borrowed and not plan.is_trusted:
+        if file.is_borrowed and not plan.may_move_users_files:
             raise Conflict("group.users_commit", id=plan.id, folder=superseded_folder(plan.spec.path))
         plan.has_gaps = True
         is_unwanted = (old.is_dropped and not old.is_superseded) or self._is_given_up(file)

@@ -91,7 +91,7 @@ class Draft:
         self.files = Tally()
         """Counts the entries that are not dropped."""
         self.replace_asked_at = old.replace_asked_at
-        self.is_replace_trusted = old.is_replace_trusted
+        self.may_move_users_files = old.may_move_users_files
         self.skipped = SkippedTally()
         self._replaced_at = old.replaced_at
         self._has_secrets = False
@@ -160,7 +160,7 @@ class Draft:
             replaced_at=self._replaced_at,
             has_secrets=self._has_secrets,
             replace_asked_at=self.replace_asked_at,
-            is_replace_trusted=self.is_replace_trusted,
+            may_move_users_files=self.may_move_users_files,
             skipped=self.skipped.for_log(),
         )
 
@@ -207,8 +207,8 @@ class Plan:
     """Whether the cluster is locked now, and a stranger may have added or edited the existing group, and chosen its proxy."""
     replaces: bool = False
     """Whether files that have changed at the source are downloaded again."""
-    is_trusted: bool = False
-    """Whether the request comes from an owner or `admin`."""
+    may_move_users_files: bool = False
+    """Whether the request comes from an owner or `admin`; see `Naming.may_move_users_files`."""
     may_use_logins: bool = False
     """See `TaskSpec.may_use_logins`."""
     drops_moved_files: bool = False
@@ -246,7 +246,7 @@ class Plan:
     def __post_init__(self) -> None:
         if self.replaces:
             self.draft.replace_asked_at = self.draft.listed_at
-            self.draft.is_replace_trusted = self.is_trusted
+            self.draft.may_move_users_files = self.may_move_users_files
         # By canceling the group, the user has withdrawn any earlier request to replace changed files.
         elif self.known and self.known.state is TaskState.CANCELED:
             self.draft.replace_asked_at = 0

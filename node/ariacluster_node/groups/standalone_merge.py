@@ -64,7 +64,7 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
         listing,
         replaced_at=max(listing.replaced_at, own.listing.replaced_at),
         replace_asked_at=asking.replace_asked_at,
-        is_replace_trusted=asking.is_replace_trusted,
+        may_move_users_files=asking.may_move_users_files,
         skipped=later.listing.skipped,
     )
     for stored in reversed((*later.commits, *earlier.commits)):

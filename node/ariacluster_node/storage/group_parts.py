@@ -290,7 +290,7 @@ class PartPublisher:
             if is_own and head.naming.keeps_older and owners[0].file.has_entry_of(row):
                 return self._yield_to_older(head, file, owners[0])
             return replace(row, replaces=replaces)
-        if head.naming.moves_users_files:
+        if head.naming.may_move_users_files:
             self._superseded.move_aside(head, [row.path])
         # The name is free if its file has just moved aside, or has been deleted with a removed task.
         if not os.path.lexists(target):

@@ -93,6 +93,6 @@ def may_supersede(head: Manifest, owner: Owner) -> bool:
     """Return whether the model may take the place of a file that `SupersededFiles.unchanged_at` has found."""
     if is_used_by_others(head, [owner]):
         return False
-    if owner.file.is_borrowed and not head.naming.moves_users_files:
+    if owner.file.is_borrowed and not head.naming.may_move_users_files:
         return False
     return owner.belongs_to(head) or owner.predates_request_of(head)

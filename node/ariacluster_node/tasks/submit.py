@@ -570,10 +570,8 @@ def patched_schedule(spec: TaskSpec, patch: TaskPatch) -> SyncSchedule | None:
     if not MIN_SYNC_INTERVAL_S <= interval_s <= MAX_SYNC_INTERVAL_S:
         raise InvalidInput("sync.bad_interval", field="sync_every")
     if patch.sync_replaces is UNSET:
-        return SyncSchedule(interval_s, old.replaces, old.spares_users_files)
-    return SyncSchedule(
-        interval_s, patch.sync_replaces, spares_users_files=patch.sync_replaces and not IS_TRUSTED.get()
-    )
+        return msgspec.structs.replace(old, interval_s=interval_s)
+    return SyncSchedule(interval_s).with_replaces(patch.sync_replaces, may_move_users_files=IS_TRUSTED.get())
 
 
 def _check_group_edit(old: TaskSpec, new: TaskSpec) -> None:
