@@ -30,7 +30,7 @@ class _Needs:
     all_overlaps: int = 0
     """The bytes that are freed when all replaced files are gone: the sum of their overlaps (see `GroupSpace`)."""
     largest_overlap: int = 0
-    keeps_older: bool = False
+    has_older_files: bool = False
     """Whether a file from an earlier download stays beside its new version. Replacing it would need less space."""
 
 
@@ -65,7 +65,7 @@ class GroupSpace:
         try:
             await self.reservation.grow_to(least)
         except NoRoom as refusal:
-            if needs.keeps_older:
+            if needs.has_older_files:
                 refusal.advise_replacing(self._group.id)
             raise
         self._overlap_room = needs.largest_overlap
@@ -102,7 +102,7 @@ class GroupSpace:
         needs.new_files -= len(forecast.inherited) + len(forecast.overlaps)
         needs.all_overlaps += sum(forecast.overlaps.values())
         needs.largest_overlap = max([needs.largest_overlap, *forecast.overlaps.values()])
-        needs.keeps_older |= forecast.keeps_older or any(row.yields_to_older for row in rows.values())
+        needs.has_older_files |= forecast.has_older_files or any(row.yields_to_older for row in rows.values())
 
     async def forecast(self, lacking: Mapping[int, Entry]) -> Forecast:
         """Predict which existing files at the paths of these entries will be inherited, replaced or left in place."""

@@ -557,8 +557,8 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
         available = [message("waiting.available", node=name, size=format_size(size)) for name, size in free.items()]
         size = min(dict(task.needed_space).get(candidate.id, task.size) for candidate in usable)
         reason = message("waiting.disk", size=format_size(size), nodes=available)
-        keeps_older = blames_older_files(task.reason)
-        return message("storage.no_room_beside_older", error=reason, id=task.id) if keeps_older else reason
+        has_older_files = blames_older_files(task.reason)
+        return message("storage.no_room_beside_older", error=reason, id=task.id) if has_older_files else reason
     suitable = [candidate for candidate in with_space if stays_on(state, task, candidate, now)] or with_space
     with_room = [candidate for candidate in suitable if candidate.accepts(task)]
     nodes = {candidate.id for candidate in with_room or suitable}

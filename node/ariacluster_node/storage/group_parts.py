@@ -66,7 +66,7 @@ class Forecast:
     """The numbers of the new files that need not be fetched, because a removed group has left the same content."""
     overlaps: dict[int, int] = field(default_factory=dict)
     """By number: the bytes that are freed when a new file is published, because it or the existing file is deleted then."""
-    keeps_older: bool = False
+    has_older_files: bool = False
     """Whether a file of an earlier download stays beside its new version, because nobody has asked to replace it."""
 
 
@@ -176,7 +176,7 @@ class PartPublisher:
                 elif may_be_identical or self._publisher.replaceable(path, head, own_name=row.name):
                     forecast.overlaps[number] = min(size, row.size)
                 elif is_left_over:
-                    forecast.keeps_older = True
+                    forecast.has_older_files = True
         return forecast
 
     def _is_left_over(self, head: Manifest, owners: list[Owner]) -> bool:

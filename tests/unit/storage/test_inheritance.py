@@ -120,9 +120,9 @@ def row(name: str, size: int, checksum: str = "") -> ManifestFile:
     ("head", "wanted", "expected"),
     [
         (HEIR, row("c", 3, "md5=1"), Forecast(inherited={1})),
-        (HEIR, row("c", 3, "md5=2"), Forecast(keeps_older=True)),
+        (HEIR, row("c", 3, "md5=2"), Forecast(has_older_files=True)),
         (HEIR, row("c", 3), Forecast(overlaps={1: 3})),
-        (HEIR, row("c", 9), Forecast(keeps_older=True)),
+        (HEIR, row("c", 9), Forecast(has_older_files=True)),
         (REPLACING, row("c", 9), Forecast(overlaps={1: 3})),
         (STRANGER, row("c", 9), Forecast()),
         (REPLACING, row("a", 3), Forecast()),
