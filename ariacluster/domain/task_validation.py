@@ -371,7 +371,7 @@ def is_document(url: str) -> bool:
     return parts.scheme in ("magnet", "urn") or lower(parts.path).endswith(DOCUMENTS)
 
 
-def is_followed(url: str, options: Mapping[str, Any]) -> bool:
+def is_followed_document(url: str, options: Mapping[str, Any]) -> bool:
     """Return whether the URL is a torrent or Metalink whose files the task downloads, instead of the document itself."""
     link = split(url)
     kind = "torrent" if lower(link.path).endswith(".torrent") else "metalink"
@@ -383,7 +383,7 @@ def _checksum(checksum: str, urls: Sequence[str], options: Mapping[str, Any], li
     kind, _, digest = normalize_checksum(checksum).partition("=")
     if DIGESTS.get("sha-1" if kind == GIT_BLOB else kind) != len(digest) or not re.fullmatch(r"[0-9a-f]+", digest):
         raise InvalidInput("input.checksum", types=", ".join(DIGESTS), field="checksum")
-    if not listed and any(is_followed(url, options) for url in urls):
+    if not listed and any(is_followed_document(url, options) for url in urls):
         # The checksum would be compared with the torrent or Metalink, not with the downloaded files.
         raise InvalidInput("input.own_checksums", field="checksum")
     return f"{kind}={digest}"

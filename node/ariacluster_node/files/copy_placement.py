@@ -20,7 +20,7 @@ from ariacluster_node.state.file_locations import (
     is_awaited,
     is_awaited_in,
     is_delivered,
-    is_followed,
+    is_followed_by_keepers,
     readers_of,
     size_of,
     stored_keepers,
@@ -69,7 +69,7 @@ def may_fetch(task: Task) -> bool:
         return False
     if task.is_group or task.result:
         return True
-    return task.state is TaskState.DOWNLOADING and is_followed(task)
+    return task.state is TaskState.DOWNLOADING and is_followed_by_keepers(task)
 
 
 def _needless_jobs(task: Task, folders: Folders, stored: set[str], paths: DeliveryPaths) -> list[Copy]:

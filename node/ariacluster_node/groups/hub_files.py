@@ -14,7 +14,7 @@ from ariacluster.domain.hub_links import may_be_hub_file, parse_address, parse_l
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import Task, name_of
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.domain.task_validation import is_followed
+from ariacluster.domain.task_validation import is_followed_document
 from ariacluster.protocol.groups import MAX_TREE_ENTRIES, Changes, GroupCreate, GroupPreview, SingleFile, TreeEntry
 from ariacluster_node.groups.plan import Plan
 from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, blocking_duplicates
@@ -106,7 +106,7 @@ class HubFiles:
         file = SingleFile(
             url=url, out=defaults.out, checksum=defaults.checksum, deliver_to=target, force=defaults.force
         )
-        if is_followed(url, defaults.options):  # A torrent or Metalink has its own names and checksums.
+        if is_followed_document(url, defaults.options):  # A torrent or Metalink has its own names and checksums.
             return file
         file = replace(file, out=file.out or entry.path, checksum=file.checksum or entry.checksum)
         if is_part:  # Programs find the parts by their names, and would load an older file that has one of them.

@@ -121,7 +121,7 @@ class ListPlanner:
             headers=create.headers,
             checksum=create.checksum,
         )
-        if any(task_validation.is_followed(url, spec.options) for url in spec.urls):
+        if any(task_validation.is_followed_document(url, spec.options) for url in spec.urls):
             raise InvalidInput("group.line_document")
         name = spec.out or to_file_name(name_of_url(redact_url(spec.urls[0]))) or DEFAULT_NAME
         return Entry(

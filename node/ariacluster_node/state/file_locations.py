@@ -140,7 +140,7 @@ def senders_of(task: Task, folders: Folders, no_path_to: Collection[str] = ()) -
     return [reader for reader in readers if not (_is_lost(reader) or reader.vote_released or reader.folder in away)]
 
 
-def is_followed(task: Task) -> bool:
+def is_followed_by_keepers(task: Task) -> bool:
     """Return whether the task's keepers copy its unfinished files while it downloads, so that these survive its node.
 
     The files of a torrent or Metalink have no `Generation`, and so are copied only once they are complete.
@@ -150,7 +150,7 @@ def is_followed(task: Task) -> bool:
 
 def followers_of(task: Task, folders: Folders) -> list[str]:
     """Return the ids of the available nodes that have followed the task's partial download."""
-    names = task.following_folders if is_followed(task) else []
+    names = task.following_folders if is_followed_by_keepers(task) else []
     available = (folders[name] for name in names if name in folders and folders[name].takes_files)
     others = (folder for folder in available if all(member.id != task.data_node for member in folder.members))
     return [folder.node_for(task).id for folder in others]

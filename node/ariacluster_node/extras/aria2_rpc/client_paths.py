@@ -12,7 +12,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import is_absolute, output_path
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import ClientPaths, TaskSpec
-from ariacluster.domain.task_validation import MAX_PATH_CHARS, is_followed, validate_folder
+from ariacluster.domain.task_validation import MAX_PATH_CHARS, is_followed_document, validate_folder
 from ariacluster_node.extras.aria2_rpc.errors import RpcError
 from ariacluster_node.state.cluster_state import ClusterState
 
@@ -62,7 +62,7 @@ def _below(root: str, names: Sequence[str], spelling: str) -> ClientPaths:
 
 def names_its_files(urls: Sequence[str], options: Mapping[str, str]) -> bool:
     """Return whether the download is a torrent or Metalink, which names its own files, so that `out` does not apply."""
-    return not urls or is_followed(urls[0], options)
+    return not urls or is_followed_document(urls[0], options)
 
 
 def path_fields(
