@@ -219,14 +219,10 @@ def to_file_name(text: str) -> str:
     return "" if name in (".", "..") else fit(name)
 
 
-def portable(name: str) -> str:
-    """Replace the characters that FAT, exFAT, NTFS and Windows shares don't allow."""
-    return re.sub(r'[<>:"|?*]', "_", name)
-
-
 def exported_name(name: str) -> str:
     """Return the name for a file that leaves the cluster, for example to a browser. Every system can save a file under it."""
-    name = fit(re.sub(r"[/\\]", "_", _UNPRINTABLE.sub("_", portable(name))))
+    name = re.sub(r'[/\\<>:"|?*]', "_", name)  # FAT, exFAT, NTFS and Windows shares don't allow these characters.
+    name = fit(_UNPRINTABLE.sub("_", name))
     if _DEVICE.match(name):
         name = fit(f"_{name}")
     kept = name.rstrip(". ")  # Windows drops trailing dots and spaces, so `.. ` would be the parent folder.
