@@ -509,11 +509,20 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return self.spec.group is not None and bool(self.spec.group.revision)
 
     @property
+    def has_arrived(self) -> bool:
+        """Whether a keeper has had all files at some time. A group may have run again since."""
+        return any(copy.arrived_at for copy in self.copies)
+
+    def lacks_update(self, copy: Copy) -> bool:
+        """Return whether the folder has had all files, but not since a sync asked for another version of one."""
+        return self.listing is not None and 0 < copy.arrived_at < self.listing.replaced_at
+
+    @property
     def has_canceled_update(self) -> bool:
         """Whether the task is a model that was canceled during an update, so that a keeper may have files of two commits."""
-        if self.listing is None or not self.is_model or self.state is not TaskState.CANCELED:
+        if not self.is_model or self.state is not TaskState.CANCELED:
             return False
-        return any(copy.is_keeper and 0 < copy.arrived_at < self.listing.replaced_at for copy in self.copies)
+        return any(copy.is_keeper and self.lacks_update(copy) for copy in self.copies)
 
     @property
     def is_for_hub_mirror(self) -> bool:

@@ -128,7 +128,7 @@ def _is_stranded(task: Task, folders: Folders) -> bool:
     is_wanted = any(
         copy.job in (CopyJob.DELIVERY, CopyJob.RULE) and is_awaited_in(copy, folders) for copy in task.copies
     )
-    is_first_delivery = not any(copy.arrived_at for copy in task.copies)
+    is_first_delivery = not task.has_arrived
     if not (needs_download(task, folders) and (is_wanted or (is_first_delivery and is_awaited(task, folders)))):
         return False
     nodes = (folder.members[0] for folder in folders.values() if folder.takes_files)

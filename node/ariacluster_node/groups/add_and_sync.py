@@ -263,7 +263,7 @@ class Groups:
         self._absorb_twins(plan, known)
         added = Selection(tuple(request.include), tuple(request.exclude))
         # The patterns of a group that has had all its files must stay, so that a sync still compares those files.
-        if known.state is TaskState.CANCELED and not any(copy.arrived_at for copy in known.copies):
+        if known.state is TaskState.CANCELED and not known.has_arrived:
             plan.group = replace(plan.group, include=added.include, exclude=added.exclude, earlier=())
         else:
             plan.group = path_patterns.extended(plan.group, added)
@@ -427,7 +427,7 @@ def _patch_of(request: GroupCreate, requested: TaskSpec) -> TaskPatch:
 
 def _has_lost_its_keepers(group: Task, folders: Folders) -> bool:
     """Return whether the group's files are only on nodes that have left the cluster."""
-    return any(copy.arrived_at for copy in group.copies) and not keeping_folders(group, folders)
+    return group.has_arrived and not keeping_folders(group, folders)
 
 
 def _user_of(group: TaskSpec) -> str:

@@ -265,11 +265,11 @@ def _update_problem(task: Task) -> str:
     """Return a message if a keeper of a model has files of another commit until the user acts; else an empty string."""
     if task.has_canceled_update:
         return message("sync.canceled_update", id=task.id)
-    if task.listing is None or not task.is_model or task.state not in DOWNLOADED:
+    if not task.is_model or task.state not in DOWNLOADED:
         return ""
     for copy in task.copies:
         # Unlike a folder that only lacks files, a model is of no use if the disk has filled up halfway through its update.
-        is_left_behind = task.state is TaskState.COMPLETED and 0 < copy.arrived_at < task.listing.replaced_at
+        is_left_behind = task.state is TaskState.COMPLETED and task.lacks_update(copy)
         cause = cause_of(copy.error)
         if copy.job and (cause is Cause.OTHER_COMMIT or (is_left_behind and cause is Cause.NO_ROOM)):
             return copy.error

@@ -290,7 +290,7 @@ class LocalTable:
             return command.node == self._me.id and self.runs(task)
         if isinstance(command, Remove) and command.data and task.copy_in(self._me.folder) is None:
             # This node has nothing to delete, and must not delete the files of others.
-            has_files_elsewhere = any(copy.arrived_at for copy in task.copies) or bool(folders_with_files(task))
+            has_files_elsewhere = task.has_arrived or bool(folders_with_files(task))
             return self.is_own(task) and not has_files_elsewhere
         return self.is_own(task)
 

@@ -263,7 +263,7 @@ def _release_copy(state: ClusterState, task: Task, command: ReleaseCopy, at: int
 def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
     """Cancel the pending copies, moves and deliveries of a task that was completed before. Return False if there are none."""
     folders = folders_of(state.members)
-    has_failed_later = task.is_group and task.state is TaskState.FAILED and any(copy.arrived_at for copy in task.copies)
+    has_failed_later = task.is_group and task.state is TaskState.FAILED and task.has_arrived
     if task.state is TaskState.COMPLETED:
         requests = [copy for copy in task.copies if copy.job >= CopyJob.USER]
     elif task.state is TaskState.DELIVERING or has_failed_later:
@@ -284,7 +284,7 @@ def _was_completed(task: Task, folders: Folders) -> bool:
     if task.state is TaskState.COMPLETED:
         return True
     # With `copies`, the files may have reached other keepers before the first target.
-    had_arrived = not task.spec.copies and any(copy.arrived_at for copy in task.copies)
+    had_arrived = not task.spec.copies and task.has_arrived
     is_target_awaited = any(folders[folder].takes_files for folder in due_targets(task, folders))
     return task.is_group and had_arrived and is_target_awaited
 
@@ -297,7 +297,7 @@ def _is_later_request(task: Task, copy: Copy, folders: Folders) -> bool:
         return False
     if copy.folder in target_folders(task, folders):
         return _was_completed(task, folders)
-    return is_awaited_in(copy, folders) and any(other.arrived_at for other in task.copies)
+    return is_awaited_in(copy, folders) and task.has_arrived
 
 
 def _cancel_copy(state: ClusterState, task: Task, command: CancelCopy, at: int) -> Outcome:
@@ -396,7 +396,7 @@ def _finish_delivery(state: ClusterState, task: Task, _command: FinishDelivery, 
         return None
     # If a single download has reached a keeper before, it fails instead of being downloaded and delivered a second time.
     # A group can always run again, because it fetches only the missing files.
-    is_final = not task.is_group and any(copy.arrived_at for copy in task.copies)
+    is_final = not task.is_group and task.has_arrived
     return _fail_delivery(state, task, 0, "failure.undelivered", at, is_final=is_final)
 
 
