@@ -60,12 +60,14 @@ async def _recognize_users_files(context: TransferContext, group: Task, head: Ma
 
 def _other_model_in_folder(context: TransferContext, group: Task) -> Task | None:
     """Return the download that was first in the model's folder on this node, if it is at another commit."""
-    state, keepers = context.replica.state, []
+    state = context.replica.state
+    models, arrived_at = [], {}
     for model in (state.tasks[task_id] for task_id in state.groups):
         copy = model.copy_in(context.files.folder)
         if model.is_model and model.spec.path == group.spec.path and copy and copy.is_keeper:
-            keepers.append((copy.arrived_at or inf, model.seq, model))
-    first = min(keepers)[-1] if keepers else group
+            models.append(model)
+            arrived_at[model.id] = copy.arrived_at or inf
+    first = min(models, key=lambda model: (arrived_at[model.id], model.seq), default=group)
     assert first.spec.group is not None
     assert group.spec.group is not None
     return first if first.id != group.id and first.spec.group.revision != group.spec.group.revision else None
