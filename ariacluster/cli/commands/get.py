@@ -484,7 +484,9 @@ async def _read(
     After an interruption, this keeps trying to resume for `MAX_OUTAGE_S`. If no node has verified the task's checksum yet,
     this does, and raises `_WrongChecksum` after the last block.
     """
-    hashed, expected = start_hash(task.checksum, info.length) if task.checksum and not task.result else (None, "")
+    hashed = None
+    if task.checksum and not task.result:
+        hashed, expected = start_hash(task.checksum, info.length)
     while hashed and partial_file and (block := partial_file.read(READ_BYTES)):
         hashed.update(block)
     done = partial_file.seek(0, os.SEEK_END) if partial_file else 0
