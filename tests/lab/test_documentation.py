@@ -237,6 +237,9 @@ def look_up(table: dict[str, str], command: str) -> str | None:
 
 async def run_example(terminal: Terminal, command: str, page: str = "") -> str:
     """Run a command. If `page` shows its output, compare that with the real one."""
+    # The guide to folders adds the example folder itself.
+    if re.search(" photos[ /]", command) and page != "docs/folders.md":
+        await terminal.run(ADD_PHOTOS)
     output = await _run(terminal, command)
     if page and command in outputs_of(page):
         compare(outputs_of(page)[command], terminal)
@@ -412,8 +415,6 @@ async def test_guides(home: Home) -> None:
         if page == "docs/troubleshooting.md":
             await terminal.run("ariacluster add --watch https://example.org/failed.zip", 1)
         for command in commands_of(page):
-            if command.startswith("ariacluster get photos/"):
-                await terminal.run(ADD_PHOTOS)
             if not re.search(f"{CHANGES_THE_SYSTEM}|{OF_OLLAMA}", command):
                 await run_example(terminal, command, page)
 
@@ -445,8 +446,6 @@ async def test_examples_of_the_reference(home: Home) -> None:
             continue
         if re.search(ABOUT_THE_EXAMPLE, command):
             await home.replace_tasks(look_up(TASK_STATES, command) or "downloading")
-        if re.search(" photos[ /]", command):
-            await terminal.run(ADD_PHOTOS)
         if "completion zsh" in command:
             command = f"zsh -fc 'autoload compinit && compinit -u && {command}'"
         shell = elsewhere if command.startswith("ariacluster up") else terminal
