@@ -17,7 +17,6 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotR
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
-from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import reachable_copies
@@ -27,7 +26,7 @@ from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport, Tra
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.files.proven_deletion import ProvenDeletion, current_task, unchanged_report
 from ariacluster_node.peers.status_report import Progress
-from ariacluster_node.state.commands import ReportCopy, Sync
+from ariacluster_node.state.commands import ReportCopy, Sync, SyncKind
 from ariacluster_node.state.file_locations import (
     INCOMPLETE,
     MIN_FOLLOWED_BYTES,
@@ -350,7 +349,7 @@ class CopyFetcher:
         This is done once per file and attempt. After that, `found` is raised if the group has a result.
         """
         if (key := (group.id, found.file.name, found.file.attempt)) not in self._run_for:
-            await self._replica.change(Sync(group.id, group.spec, spec_hash(group.spec)))
+            await self._replica.change(Sync.of_kind(SyncKind.REQUESTED, group, group.spec))
             self._run_for.add(key)
         elif group.result:
             raise found

@@ -29,7 +29,7 @@ from ariacluster_node.groups.preview import Tree
 from ariacluster_node.groups.targets import Targets
 from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import INACTIVE
-from ariacluster_node.state.commands import Command, Edit, RecordSyncCheck, Submit, Sync
+from ariacluster_node.state.commands import Command, Edit, RecordSyncCheck, Submit, Sync, SyncKind
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import ALL, with_defaults
 from ariacluster_node.state.file_locations import Folders, is_wanted_in, keeping_folders, named_folders
@@ -203,7 +203,7 @@ class Groups:
             plan.group = replace(plan.group, listing=await draft.store(self.listings))
         stored = replace(group.spec, group=plan.group)
         task_validation.validate_size(stored)
-        return [record, Sync(group.id, stored, record.expected_hash, is_scheduled=True)]
+        return [record, Sync.of_kind(SyncKind.SCHEDULED, group, stored)]
 
     # -- planning -----------------------------------------------------------------------------------------------
 

@@ -11,11 +11,10 @@ from msgspec.structs import replace
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotReady
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
-from ariacluster.domain.task_spec import spec_hash
 from ariacluster.timing import loop_time
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.plan import Draft
-from ariacluster_node.state.commands import Sync
+from ariacluster_node.state.commands import Sync, SyncKind
 from ariacluster_node.state.file_locations import accepts_moved_files, copies_with_files, folders_of, keepers_of
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
@@ -90,5 +89,5 @@ class MovedFiles:
                 return False
             listing = replace(await draft.store(self._downloaded.listings), skipped=old.skipped)
         spec = replace(group.spec, group=replace(group.spec.group, listing=listing))
-        await self._replica.change(Sync(group.id, spec, spec_hash(group.spec), is_scheduled=True, only_drops=True))
+        await self._replica.change(Sync.of_kind(SyncKind.DROP_MOVED_FILES, group, spec))
         return True

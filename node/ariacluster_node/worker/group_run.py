@@ -342,7 +342,7 @@ class GroupRun:
             downloads.create_task(self._download(number, lacking[number], has_failed=number in failed_before))
 
     async def _follow_listing(self, downloads: asyncio.TaskGroup) -> None:
-        """Start the files that are added to the group while it runs (see `Sync.only_adds`), until all downloads have ended."""
+        """Start the files that are added to the group while it runs (`SyncKind.ADD_FILES`), until all downloads have ended."""
         while True:
             current = self._replica.state.tasks.get(self._group.id, self._group)
             is_same_attempt = current.outdated_attempt < current.attempt == self._group.attempt

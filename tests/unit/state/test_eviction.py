@@ -16,7 +16,7 @@ MIRRORED = replace(listed(1), is_for_hub_mirror=True)
 def eviction(group: Task, files_left: int = 1, commits: tuple[StoredCommit, ...] = ()) -> c.Sync:
     listing = replace(listed(2).listing, file_count=files_left, total_bytes=3 * files_left)
     spec = replace(group.spec, group=replace(MIRRORED, listing=listing, commits=commits))
-    return c.Sync(group.id, spec, spec_hash(group.spec), is_scheduled=True, only_drops=True)
+    return c.Sync.of_kind(c.SyncKind.EVICT_FILES, group, spec)
 
 
 def test_group_stays_completed_with_its_new_size_and_goes_with_its_last_file() -> None:

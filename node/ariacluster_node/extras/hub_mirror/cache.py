@@ -18,14 +18,13 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.task import CopyState, Task
-from ariacluster.domain.task_spec import spec_hash
 from ariacluster_node.extras.hub_mirror.known_models import records_of
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.group_transfer import head_of
 from ariacluster_node.groups.model_trust import genuine_repository
 from ariacluster_node.groups.plan import Draft
 from ariacluster_node.peers.status_report import disk_for
-from ariacluster_node.state.commands import Sync
+from ariacluster_node.state.commands import Sync, SyncKind
 from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -427,7 +426,7 @@ class MirrorCache:
             listing = await draft.store(self._listings)
         commits = group.spec.group.commits if listing.file_count or keeps_commits else ()
         spec = replace(group.spec, group=replace(group.spec.group, listing=listing, commits=commits))
-        return Sync(group.id, spec, spec_hash(group.spec), is_scheduled=True, only_drops=True)
+        return Sync.of_kind(SyncKind.EVICT_FILES, group, spec)
 
     async def _delete(self, group_id: str, dropped: dict[int, ManifestFile]) -> None:
         """Delete files that have left their group, and their rows. One that somebody has begun to read is left for later."""

@@ -39,7 +39,7 @@ from ariacluster_node.groups.plan import Draft
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.sources.paths import clean_path
-from ariacluster_node.state.commands import Cancel, Edit, Submit, Sync
+from ariacluster_node.state.commands import Cancel, Edit, Submit, Sync, SyncKind
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import targets
 from ariacluster_node.state.keepers import refuse_taken_folder
@@ -455,7 +455,8 @@ class HubMirrorDownloads:
         listing = await self._extended_listing(known, group, files, only_adds=only_adds)
         spec = replace(self.credentials.decrypt(known.spec), headers=self._headers_for(caller))
         spec = self.credentials.encrypt(replace(spec, group=replace(group, listing=listing)))
-        await self.replica.change(Sync(known.id, spec, spec_hash(known.spec), only_adds=only_adds))
+        kind = SyncKind.ADD_FILES if only_adds else SyncKind.REQUESTED
+        await self.replica.change(Sync.of_kind(kind, known, spec))
 
     async def _extended_listing(
         self, known: Task, group: GroupSpec, files: Mapping[str, Entry], *, only_adds: bool

@@ -92,6 +92,7 @@ from ariacluster_node.state.commands.task_commands import (
     UseSpare,
     Withdraw,
 )
+from ariacluster_node.state.commands.task_commands import SyncKind as SyncKind
 
 AttemptCommand = RecordDocument | HandoffDone | Start | Fail | Release | Withdraw | UseSpare | UseOrigin
 """Commands about the running attempt of a task. They are refused once that attempt has ended."""

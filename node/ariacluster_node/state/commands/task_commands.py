@@ -1,5 +1,7 @@
 """Commands that add, assign, run, change and end a task."""
 
+from enum import Enum, auto
+
 import msgspec
 
 from ariacluster.domain.task import (
@@ -8,8 +10,9 @@ from ariacluster.domain.task import (
     FailureKind,
     FileEntry,
     Result,
+    Task,
 )
-from ariacluster.domain.task_spec import Document, TaskSpec
+from ariacluster.domain.task_spec import Document, TaskSpec, spec_hash
 
 
 class Submit(msgspec.Struct, frozen=True, tag="submit"):
@@ -286,6 +289,21 @@ class Relink(msgspec.Struct, frozen=True, tag="relink"):
     """Whether the task loses its stored secrets even if the links lead to the same server."""
 
 
+class SyncKind(Enum):
+    """The purpose of a `Sync`."""
+
+    REQUESTED = auto()
+    """A user or a node asks for a new run."""
+    ADD_FILES = auto()
+    """A request that only adds files. A running attempt continues, and fetches the new files, too."""
+    SCHEDULED = auto()
+    """The group's schedule asks for a run. It is refused if the schedule no longer applies."""
+    DROP_MOVED_FILES = auto()
+    """A scheduled sync that only drops the files that a user has moved away. It may interrupt a run."""
+    EVICT_FILES = auto()
+    """The hub mirror drops files. Its group doesn't run again, and is removed if it has neither files nor commits left."""
+
+
 class Sync(msgspec.Struct, frozen=True, tag="sync"):
     """Run a group again, whatever its state, so that every folder that keeps it gets the files of the listing in `spec`."""
 
@@ -306,16 +324,32 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
 
     They are removed, and this group gets their keepers and files.
     """
+    # The log stores the `SyncKind` as these flags. Only `of_kind` and `kinds_for` know them.
     is_scheduled: bool = False
-    """Whether the sync comes from the group's schedule and not from a user. It is refused if the schedule no longer applies."""
     only_adds: bool = False
-    """Whether the new listing only adds files. A running attempt then continues, and fetches the new files, too."""
     only_drops: bool = False
-    """For a scheduled sync: whether it only drops the files that a user has moved away. It may then interrupt a run.
 
-    For a group of the hub mirror, it drops files that are about to be evicted. That group doesn't run again, and is removed
-    if it has neither files nor commits left.
-    """
+    @classmethod
+    def of_kind(cls, kind: SyncKind, group: Task, spec: TaskSpec) -> "Sync":
+        """Return the command that gives `group` this spec, unless its own has changed in the meantime."""
+        only_drops = kind in (SyncKind.DROP_MOVED_FILES, SyncKind.EVICT_FILES)
+        return cls(
+            group.id,
+            spec,
+            spec_hash(group.spec),
+            is_scheduled=kind is SyncKind.SCHEDULED or only_drops,
+            only_adds=kind is SyncKind.ADD_FILES,
+            only_drops=only_drops,
+        )
+
+    def kinds_for(self, group: Task) -> set[SyncKind]:
+        """Return the kinds whose rules apply: `REQUESTED` or `SCHEDULED`, and any special case that the command names."""
+        kinds = {SyncKind.SCHEDULED if self.is_scheduled else SyncKind.REQUESTED}
+        if self.only_adds:
+            kinds.add(SyncKind.ADD_FILES)
+        if self.only_drops:
+            kinds.add(SyncKind.EVICT_FILES if group.is_for_hub_mirror else SyncKind.DROP_MOVED_FILES)
+        return kinds
 
 
 class RecordSyncCheck(msgspec.Struct, frozen=True, tag="record_sync_check"):

@@ -54,6 +54,7 @@ from ariacluster_node.state.commands import (
     StopSeeding,
     Submit,
     Sync,
+    SyncKind,
     UseSpare,
     Withdraw,
 )
@@ -405,13 +406,14 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     old, new = task.spec, msgspec.structs.replace(command.spec, deliver_to=task.spec.deliver_to)
     if spec_hash(old) != command.expected_hash or not _is_same_group(old, new):
         return Refusal("conflict", "group.changed")
-    if command.only_drops and task.is_for_hub_mirror:
+    kinds = command.kinds_for(task)
+    if SyncKind.EVICT_FILES in kinds:
         return _drop_evicted(state, task, new)
-    if not command.is_scheduled:
+    if SyncKind.REQUESTED in kinds:
         task = without_sync_problem(task)
-    elif not _takes_scheduled_sync(state, task, command):
+    elif not _takes_scheduled_sync(state, task, kinds):
         return Refusal("conflict", "group.changed")
-    if command.only_adds and new.group and task.assigned_to and not _must_restart(state, task, new):
+    if SyncKind.ADD_FILES in kinds and new.group and task.assigned_to and not _must_restart(state, task, new):
         state.put(msgspec.structs.replace(task, spec=new, size=max(0, new.group.listing.total_bytes)))
         return None
     is_paused = command.paused or task.state is TaskState.PAUSED
@@ -423,7 +425,7 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
         if absorbed_id != task.id and (absorbed := state.tasks.get(absorbed_id)) and _is_same_group(absorbed.spec, new):
             task = keepers.with_keepers(task, keeping_folders(absorbed, folders), at)
             state.drop(absorbed)
-    if not command.only_drops:
+    if SyncKind.DROP_MOVED_FILES not in kinds:
         task = keepers.with_request(task, named_folders(command.deliver_to, folders), at)
     _run_again(state, task, at)
     return state.transition(state.tasks[task.id], "pause", at, reason=pause_reason, not_before=0) if is_paused else None
@@ -446,11 +448,11 @@ def _drop_evicted(state: ClusterState, group: Task, new: TaskSpec) -> Outcome:
     return None
 
 
-def _takes_scheduled_sync(state: ClusterState, group: Task, command: Sync) -> bool:
+def _takes_scheduled_sync(state: ClusterState, group: Task, kinds: set[SyncKind]) -> bool:
     """Return whether the group may be synced without a user's request."""
     if state.lock and trust.needs_review(group, state.members):
         return False
-    if command.only_drops:
+    if SyncKind.DROP_MOVED_FILES in kinds:
         return group.state not in (TaskState.PAUSED, TaskState.CANCELED)
     return group.state in SYNCED_ON_SCHEDULE
 
