@@ -140,7 +140,7 @@ def test_steps_converge_with_missing_paths(nodes: list[PeerStatus], is_lasting: 
 
     def seen_by(leader: str) -> list[PeerStatus]:
         silent = {"connected": False, "silent_for": REPLACE_S, "steady_for": 0.0}
-        return [msgspec.structs.replace(s, **silent) if leader in s.no_path_to else s for s in nodes]
+        return [msgspec.structs.replace(s, **silent) if leader in s.no_path_at_home else s for s in nodes]
 
     assume(majority(seen_by(LEADER)))
     leader, seen = LEADER, set()

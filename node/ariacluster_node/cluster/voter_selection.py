@@ -56,10 +56,10 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     booted_at: int = 0
     away: bool = False
     """Whether the node is a laptop away from home, whose tunnel is too unreliable for a voter."""
-    no_path_to: frozenset[str] = frozenset()
+    no_path_at_home: frozenset[str] = frozenset()
     """The members at home to which the node has no path."""
     lasting_no_path_to: frozenset[str] = frozenset()
-    """The members in `no_path_to` for which that is more than a short outage."""
+    """The members in `no_path_at_home` for which that is more than a short outage."""
     no_path_to_away: frozenset[str] = frozenset()
     """The laptops away from home to which the node has no path. They count for the lead, but promote no learner."""
     is_barred: bool = False
@@ -129,7 +129,7 @@ def with_paths(peers: list[PeerStatus], missing: Collection[MissingPath]) -> lis
         msgspec.structs.replace(
             peer,
             away=peer.node in away,
-            no_path_to=ends[peer.node] - away,
+            no_path_at_home=ends[peer.node] - away,
             lasting_no_path_to=lasting_ends[peer.node] - away,
             no_path_to_away=ends[peer.node] & away,
         )
@@ -151,7 +151,7 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
         (peer for peer in voters if peer not in chosen), key=lambda peer: (peer.connected, -peer.silent_for)
     )
     successors = (peer for peer in chosen if _could_lead(peer, voters, leader))
-    successor = min(successors, key=lambda peer: len(peer.no_path_to), default=None)
+    successor = min(successors, key=lambda peer: len(peer.no_path_at_home), default=None)
     for voter in surplus:
         if voter.node == leader and successor is not None:
             return TransferLeadership(successor.node, _removal_reason(voter, wanted))
@@ -192,12 +192,12 @@ def _bar_one_of_each_pair(nodes: list[PeerStatus], leader: str) -> list[PeerStat
 
     def rank(peer: PeerStatus) -> tuple[int, ...]:
         is_silent = not _is_responsive(peer, leader)
-        return not peer.voter, is_silent, len(peer.no_path_to), _ABSENCE[peer.machine], peer.node != leader
+        return not peer.voter, is_silent, len(peer.no_path_at_home), _ABSENCE[peer.machine], peer.node != leader
 
     allowed: set[str] = set()
     barred: set[str] = set()
-    for peer in sorted((peer for peer in nodes if peer.is_eligible and peer.no_path_to), key=rank):
-        rivals = peer.lasting_no_path_to if peer.voter else peer.no_path_to
+    for peer in sorted((peer for peer in nodes if peer.is_eligible and peer.no_path_at_home), key=rank):
+        rivals = peer.lasting_no_path_to if peer.voter else peer.no_path_at_home
         if rivals.isdisjoint(allowed):
             allowed.add(peer.node)
         else:
@@ -207,7 +207,7 @@ def _bar_one_of_each_pair(nodes: list[PeerStatus], leader: str) -> list[PeerStat
 
 def _better_leader(voters: list[PeerStatus], leader: str) -> PeerStatus | None:
     """Return a voter that reaches all members that the leader reaches, and more. So the lead never moves in a circle."""
-    cut_off = {peer.node: peer.no_path_to | peer.no_path_to_away for peer in voters}
+    cut_off = {peer.node: peer.no_path_at_home | peer.no_path_to_away for peer in voters}
     better = (peer for peer in voters if cut_off[peer.node] < cut_off.get(leader, frozenset()))
     return next((peer for peer in better if _is_responsive(peer, leader) and peer.steady_for >= STABLE_S), None)
 
@@ -231,7 +231,7 @@ def _single_voter(nodes: Collection[PeerStatus], leader: str) -> PeerStatus:
     current = next(peer for peer in nodes if peer.node == leader)
 
     def rank(peer: PeerStatus) -> tuple[int, ...]:
-        obstacles = (not peer.member, not peer.is_eligible, len(peer.no_path_to - current.no_path_to))
+        obstacles = (not peer.member, not peer.is_eligible, len(peer.no_path_at_home - current.no_path_at_home))
         # A learner gains nothing by reaching more away laptops, or the vote would move whenever one of them wakes up.
         laptops_cut_off = peer.no_path_to_away if peer.voter else peer.no_path_to_away | current.no_path_to_away
         drawbacks = (_ABSENCE[peer.machine], len(peer.lasting_no_path_to), len(laptops_cut_off), peer.booted_at)
@@ -256,7 +256,7 @@ def _several_voters(nodes: Collection[PeerStatus], leader: str, wanted: int) -> 
             _ABSENCE[peer.machine],
         )
         if not peer.voter:
-            return (*absence, True, len(peer.no_path_to))
+            return (*absence, True, len(peer.no_path_at_home))
         # If a missing path shrinks five voters to three, it must not cost both of its ends their votes.
         return (*absence, False, peer.node != leader, not peer.lasting_no_path_to)
 
@@ -301,7 +301,7 @@ def _could_lead(peer: PeerStatus, voters: Collection[PeerStatus], leader: str) -
     """Return whether the node is a responsive voter that no missing path keeps from a majority."""
     if not (peer.voter and _is_responsive(peer, leader)):
         return False
-    cut_off = peer.no_path_to | peer.no_path_to_away
+    cut_off = peer.no_path_at_home | peer.no_path_to_away
     reached = sum(_is_responsive(voter, leader) and voter.node not in cut_off for voter in voters)
     return not cut_off or 2 * reached > len(voters)
 
