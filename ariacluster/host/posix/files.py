@@ -220,7 +220,8 @@ def _can_link(source: Path) -> bool:
 
     If so, no placeholders are used there, and an empty file at the target is somebody else's file.
     """
-    link = source.with_name(".ariacluster-link")  # No download may have a name that begins like this.
+    # No download's name may begin with `file_names.STAGING`. Importing that module would slow down the CLI's start.
+    link = source.with_name(".ariacluster-link")
     try:
         link.unlink(missing_ok=True)
         os.link(source, link, follow_symlinks=False)
