@@ -192,10 +192,10 @@ def describe_filter(matching: TaskFilter) -> str:
     return ", ".join(words)
 
 
-def parse_pairs(pairs: Iterable[str], hint: str) -> dict[str, str]:
-    """Parse `KEY=VALUE` pairs."""
+def parse_pairs(pairs: Iterable[str] | None, hint: str) -> dict[str, str]:
+    """Parse the `KEY=VALUE` pairs of the option `hint`, which are None if the user has left it out."""
     found = {}
-    for text in pairs:
+    for text in pairs or ():
         key, equals, value = text.partition("=")
         if not equals or not key:
             raise typer.BadParameter(f"{text!r} is not KEY=VALUE.", param_hint=hint)

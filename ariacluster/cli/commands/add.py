@@ -83,6 +83,18 @@ class Added(NamedTuple):
     """The requests for files that the cluster already has, but only on offline nodes."""
 
 
+class _Plan(NamedTuple):
+    """The downloads that the checked options of `add` ask for."""
+
+    requests: list[TaskRequest]
+    common: TaskCreate
+    list_name: str | None
+    """The name from `--as-folder`. With it, the links are added as one group, from `list_text`."""
+    list_text: str
+    choose_files: bool
+    watch: bool
+
+
 def add_to(app: typer.Typer) -> None:
     """Register the command `add`."""
     examples = [
@@ -118,8 +130,8 @@ async def add(
         ),
     ] = None,
     folder: Annotated[
-        str | None, typer.Option("--dir", metavar="SUBDIR", help="Folder inside the node's download folder.")
-    ] = None,
+        str, typer.Option("--dir", metavar="SUBDIR", help="Folder inside the node's download folder.")
+    ] = "",
     out: Annotated[
         str | None, typer.Option("--out", "-O", metavar="NAME", help="Name of the file or folder (single URL only).")
     ] = None,
@@ -302,13 +314,13 @@ async def add(
         )
     common = TaskCreate(
         out=out,
-        dir=folder or "",
-        options=parse_pairs(option or [], "--option"),
+        dir=folder,
+        options=parse_pairs(option, "--option"),
         headers=header or [],
         checksum=checksum,
         priority=priority.lower(),
-        tags=parse_pairs(tag or [], "--tag"),
-        prefer_tags=parse_pairs(prefer_tag or [], "--prefer-tag"),
+        tags=parse_pairs(tag, "--tag"),
+        prefer_tags=parse_pairs(prefer_tag, "--prefer-tag"),
         node=node,
         deliver_to=deliver_to,
         copies=parse_copies(copies),
@@ -317,36 +329,32 @@ async def add(
         paused=paused,
         force=force,
     )
-    requests = requests_for_urls(urls or [], mirror or [], common)
-    text = "" if input_file is None else read_list(input_file)
+    urls = urls or []
+    requests = requests_for_urls(urls, mirror, common)
+    text = ""
     if input_file is not None:
-        requests.extend(requests_from_list(text, input_file, common))
+        text = read_list(input_file)
+        requests += requests_from_list(text, input_file, common)
     sync_every = None if every is None else parse_interval(every)
-    if sync_every and group is not None:
-        raise typer.BadParameter(to_text("sync.no_folder"), param_hint="--every")
-    recursive = recursive or bool(include or exclude or sync_every)
-    if group is not None and (recursive or replace or out or mirror or choose_files):
-        raise typer.BadParameter(
-            "This is for plain links to files. To name a folder, use `--out`.", param_hint="--as-folder"
-        )
-    if group is not None and (hf_token or hf_endpoint):
-        raise typer.BadParameter(
-            "A list takes no `--hf-token` or `--hf-endpoint`. Use `ariacluster add hf://ORG/NAME --include PATTERN`, or send "
-            "the token to all its links with `--header 'Authorization: Bearer TOKEN'`.",
-            param_hint="--as-folder",
-        )
-    if choose_files:
-        requests = [item._replace(task=_paused_for_choice(item.task)) for item in requests]
-    if not requests and input_file is None:
-        raise typer.BadParameter("Give a URL or a .torrent file, or a list with `--input-file`.", param_hint="URL")
-    if len(requests) > 1 and (out is not None or checksum is not None):
-        raise typer.BadParameter("Can't be used with several URLs.", param_hint="--out" if out else "--checksum")
-    if not requests:
-        invocation.output.note("The list is empty. Nothing was added.")
-    output = invocation.output
+    recursive = any((recursive, include, exclude, sync_every))
+    if group is not None:
+        if sync_every:
+            raise typer.BadParameter(to_text("sync.no_folder"), param_hint="--every")
+        if any((recursive, replace, out, mirror, choose_files)):
+            raise typer.BadParameter(
+                "This is for plain links to files. To name a folder, use `--out`.", param_hint="--as-folder"
+            )
+        if hf_token or hf_endpoint:
+            raise typer.BadParameter(
+                "A list takes no `--hf-token` or `--hf-endpoint`. Use `ariacluster add hf://ORG/NAME --include PATTERN`, or "
+                "send the token to all its links with `--header 'Authorization: Bearer TOKEN'`.",
+                param_hint="--as-folder",
+            )
+    _check_link_count(len(requests), common, has_input_file=input_file is not None)
+
     hub = hf_endpoint or os.environ.get("HF_ENDPOINT", "")
     groups = GroupAdder(
-        output=output,
+        output=invocation.output,
         common=GroupCreate(
             include=include or [], exclude=exclude or [], replace=replace, hub=hub, sync_every=sync_every
         ),
@@ -355,42 +363,71 @@ async def add(
         dry_run=dry_run,
         verbose=not watch,
     )
-    async with invocation.client(sends_password=any(groups.has_token_for(item.task) for item in requests)) as client:
-        if deliver_to == HERE:
-            here = await node_on_this_machine(client)
-            common = msgspec.structs.replace(common, deliver_to=here)
-            requests = [item._replace(task=msgspec.structs.replace(item.task, deliver_to=here)) for item in requests]
-        if group is not None and requests:
-            # The entries of `--input-file` come first in the text, so that the line numbers in errors match that file.
-            await groups.add_list(client, group, "\n".join(filter(None, [text, *(urls or [])])), common)
-            requests = []
-        is_discovered = client.url != locate(invocation.url_option, os.environ)
-        await groups.prepare(client, [item.task for item in requests], is_discovered=is_discovered)
-        requests = [
-            item._replace(task=task)
-            for item in requests
-            for task in await groups.take_folder(client, item.task, item.source)
-        ]
-        if sum(not (item.task.torrent or item.task.metalink) for item in requests) >= LONG_LIST:
-            output.note("Each link becomes its own download. To add a long list as one, use --as-folder NAME.")
-        return_tasks = watch or output.format == "json"
-        send = partial(
-            submit, client, output=output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
-        )
-        added = await send(requests)
-        if groups.out_of_reach or added.out_of_reach:
-            added = await _download_offline_files_again(client, groups, added, send)
-        added = Added([*groups.tasks, *added.tasks], added.code or groups.code, {**groups.targets, **added.targets})
-        if choose_files and output.for_people and added.code == ExitCode.DONE:
+    # The entries of `--input-file` come first in the text, so that the line numbers in errors match that file.
+    list_text = "\n".join(filter(None, [text, *urls]))
+    return await _execute(invocation, _Plan(requests, common, group, list_text, choose_files, watch), groups)
+
+
+def _check_link_count(count: int, common: TaskCreate, *, has_input_file: bool) -> None:
+    if not count and not has_input_file:
+        raise typer.BadParameter("Give a URL or a .torrent file, or a list with `--input-file`.", param_hint="URL")
+    if count > 1 and (common.out is not None or common.checksum is not None):
+        raise typer.BadParameter("Can't be used with several URLs.", param_hint="--out" if common.out else "--checksum")
+
+
+async def _execute(invocation: Invocation, plan: _Plan, groups: GroupAdder) -> int:
+    """Add the groups and then the files, watch or print them, and return the exit code."""
+    output = invocation.output
+    if not plan.requests:
+        output.note("The list is empty. Nothing was added.")
+    sends_token = any(groups.has_token_for(item.task) for item in plan.requests)
+    async with invocation.client(sends_password=sends_token) as client:
+        files = await _add_groups(invocation, client, plan, groups)
+        added = await _add_files(client, files, groups, watch=plan.watch)
+        if plan.choose_files and output.for_people and added.code == ExitCode.DONE:
             task_id = added.tasks[0].id if len(added.tasks) == 1 else "ID"
             output.note(f"To see the files once it has paused: ariacluster show {task_id}")
-        if watch and added.tasks:
+        if plan.watch and added.tasks:
             return await watch_tasks(invocation, client, added.tasks, targets=added.targets) or added.code
-    if dry_run and not output.for_people:
+    if groups.dry_run and not output.for_people:
         output.document(groups.previews)
     elif output.format == "json":
         output.document(added.tasks)
     return added.code
+
+
+async def _add_groups(invocation: Invocation, client: NodeClient, plan: _Plan, groups: GroupAdder) -> list[TaskRequest]:
+    """Add the named list, or the links that are folders or models. Return the other requests, which are for files."""
+    requests, common = plan.requests, plan.common
+    if plan.choose_files:
+        requests = [item._replace(task=_paused_for_choice(item.task)) for item in requests]
+    if common.deliver_to == HERE:
+        here = await node_on_this_machine(client)
+        common = msgspec.structs.replace(common, deliver_to=here)
+        requests = [item._replace(task=msgspec.structs.replace(item.task, deliver_to=here)) for item in requests]
+    if plan.list_name is not None and requests:
+        await groups.add_list(client, plan.list_name, plan.list_text, common)
+        return []
+    is_discovered = client.url != locate(invocation.url_option, os.environ)
+    await groups.prepare(client, [item.task for item in requests], is_discovered=is_discovered)
+    return [
+        item._replace(task=task)
+        for item in requests
+        for task in await groups.take_folder(client, item.task, item.source)
+    ]
+
+
+async def _add_files(client: NodeClient, requests: list[TaskRequest], groups: GroupAdder, *, watch: bool) -> Added:
+    """Submit the requests for files, and return the result of the whole command, including its groups."""
+    output = groups.output
+    if sum(not (item.task.torrent or item.task.metalink) for item in requests) >= LONG_LIST:
+        output.note("Each link becomes its own download. To add a long list as one, use --as-folder NAME.")
+    return_tasks = watch or output.format == "json"
+    send = partial(submit, client, output=output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch)
+    added = await send(requests)
+    if groups.out_of_reach or added.out_of_reach:
+        added = await _download_offline_files_again(client, groups, added, send)
+    return Added([*groups.tasks, *added.tasks], added.code or groups.code, {**groups.targets, **added.targets})
 
 
 async def _download_offline_files_again(

@@ -33,7 +33,7 @@ class TaskRequest(NamedTuple):
     """The options in the list's entry that are ignored, because the cluster sets them itself."""
 
 
-def requests_for_urls(sources: Sequence[str], mirrors: Sequence[str], common: TaskCreate) -> list[TaskRequest]:
+def requests_for_urls(sources: Sequence[str], mirrors: Sequence[str] | None, common: TaskCreate) -> list[TaskRequest]:
     """Return a request for each link or file on the command line. With `mirrors`, all links make up one request."""
     if mirrors:
         if len(sources) != 1 or _document_kind(sources[0]):
