@@ -203,6 +203,11 @@ def parse_pairs(pairs: Iterable[str] | None, hint: str) -> dict[str, str]:
     return found
 
 
+def parse_changed_pairs(pairs: Iterable[str], hint: str) -> dict[str, str | None]:
+    """Parse `KEY=VALUE` pairs for a patch. `KEY=` becomes None, which removes the key."""
+    return {key: value or None for key, value in parse_pairs(pairs, hint).items()}
+
+
 def parse_copies(text: str | None) -> Copies | None:
     """Parse the value of `--copies`."""
     if not text:

@@ -28,9 +28,9 @@ from ariacluster.cli.task_options import (
     EveryOption,
     describe_filter,
     node_on_this_machine,
+    parse_changed_pairs,
     parse_copies,
     parse_interval,
-    parse_pairs,
     parse_start_time,
 )
 from ariacluster.cli.task_selection import (
@@ -342,38 +342,25 @@ async def edit(
 
     A running download keeps its partial file. To change its link, use `relink`; for a password, use `login`.
     """
-    changes: dict[str, Any] = {}
-    if out is not None:
-        changes["out"] = out or None
-    if folder is not None:
-        changes["dir"] = folder
-    if checksum is not None:
-        changes["checksum"] = checksum or None
-    if header is not None:
-        changes["headers"] = [line for line in header if line]
-    for key, values, hint in (
-        ("options", option, "--option"),
-        ("tags", set_tag, "--set-tag"),
-        ("prefer_tags", prefer_tag, "--prefer-tag"),
-    ):
-        if values:
-            changes[key] = {name: value or None for name, value in parse_pairs(values, hint).items()}
-    if priority is not None:
-        changes["priority"] = priority.lower()
-    if max_attempts is not None:
-        changes["max_attempts"] = max_attempts
-    if not_before is not None:
-        changes["not_before"] = None if not_before == "now" else parse_start_time(not_before, "--not-before")
-    if deliver_to is not None:
-        changes["deliver_to"] = deliver_to or None
-    if copies is not None:
-        changes["copies"] = parse_copies(copies)
-    if set_node is not None:
-        changes["node"] = None if set_node in ("any", "") else set_node
-    if every is not None:
-        changes["sync_every"] = parse_interval(every)
-    if replaces is not None:
-        changes["sync_replaces"] = replaces
+    # Each row has a field of the API, the value of its option, and the function that converts that value.
+    fields: list[tuple[str, Any, Callable[[Any], object]]] = [
+        ("out", out, lambda name: name or None),
+        ("dir", folder, str),
+        ("checksum", checksum, lambda text: text or None),
+        ("headers", header, lambda lines: list(filter(None, lines))),
+        ("options", option, partial(parse_changed_pairs, hint="--option")),
+        ("tags", set_tag, partial(parse_changed_pairs, hint="--set-tag")),
+        ("prefer_tags", prefer_tag, partial(parse_changed_pairs, hint="--prefer-tag")),
+        ("priority", priority, str.lower),
+        ("max_attempts", max_attempts, int),
+        ("not_before", not_before, lambda text: None if text == "now" else parse_start_time(text, "--not-before")),
+        ("deliver_to", deliver_to, lambda node: node or None),
+        ("copies", copies, parse_copies),
+        ("node", set_node, lambda node: None if node in ("any", "") else node),
+        ("sync_every", every, parse_interval),
+        ("sync_replaces", replaces, bool),
+    ]
+    changes: dict[str, Any] = {field: convert(value) for field, value, convert in fields if value is not None}
     if not changes:
         raise typer.BadParameter("Nothing to change. Example: --priority high.", param_hint="OPTIONS")
 

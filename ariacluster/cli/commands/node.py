@@ -14,7 +14,7 @@ from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import node_state
-from ariacluster.cli.task_options import parse_pairs
+from ariacluster.cli.task_options import parse_changed_pairs
 from ariacluster.cli.typer_setup import Invocation, command, group
 from ariacluster.cli.views.cluster_view import drain_sentence, drain_warning_lines, node_details, node_table
 from ariacluster.client.client import NodeClient
@@ -219,7 +219,7 @@ def _parse_tags(pairs: list[str]) -> dict[str, str | None] | None:
         return None
     if "own" in pairs:
         raise typer.BadParameter("Give 'own' alone, and set other tags with a second command.", param_hint="--tag")
-    return {key: value or None for key, value in parse_pairs(pairs, "--tag").items()}
+    return parse_changed_pairs(pairs, "--tag")
 
 
 def _parse_speed(text: str, hint: str) -> int:
