@@ -1,4 +1,4 @@
-"""The part of `login` that is about servers: find the one that the user means, and change its remembered login or keys."""
+"""The steps of `login`: find the server and the downloads that the user means, and change their logins or keys."""
 
 import asyncio
 import sys
@@ -12,14 +12,16 @@ from rich.text import Text
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import ask_secret, confirm_or_exit
 from ariacluster.cli.safe_text import plain
+from ariacluster.cli.task_selection import Selection, select
 from ariacluster.cli.views.task_view import list_names
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.causes import Cause, cause_of, causes_in
 from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, InvalidInput, Unauthorized
+from ariacluster.domain.task import TaskState
 from ariacluster.domain.url_parser import server_of, split
 from ariacluster.host.terminal import is_terminal, quote
 from ariacluster.messages import message, to_text
-from ariacluster.protocol.requests import ServerLogin, SettingsPatch, TaskFilter
+from ariacluster.protocol.requests import ServerLogin, SettingsPatch, TaskFilter, TrustRequest
 from ariacluster.protocol.task_resources import TaskResource
 
 VERDICT_TIMEOUT_S = 10.0
@@ -69,7 +71,19 @@ def common_server(tasks: Collection[TaskResource]) -> str:
     return servers.pop()
 
 
-async def select_at_server(output: Output, client: NodeClient, server: str, yes: bool) -> dict[str, str]:
+async def select_for_login(output: Output, client: NodeClient, selection: Selection, yes: bool) -> dict[str, str]:
+    """Return the downloads that get a login, in the form of `select`."""
+    if server := named_server(selection.names):
+        return await _select_at_server(output, client, server, yes)
+    question = "Give the login to {}?"
+    targets = await select(output, client, selection, applies=lambda task: task.lacks_login, question=question, yes=yes)
+    if not selection.names:  # Anybody can add a download from their own server that the user's filter then matches.
+        tasks = (await client.tasks_by_id(targets)).values()
+        check_one_server({server for task in tasks for server in task.servers}, "Name the downloads instead.")
+    return targets
+
+
+async def _select_at_server(output: Output, client: NodeClient, server: str, yes: bool) -> dict[str, str]:
     """Return the names of the server's downloads that need a login, by id, once the user has confirmed them.
 
     Downloads with mirrors elsewhere are left out, because those would get the login, too.
@@ -82,6 +96,16 @@ async def select_at_server(output: Output, client: NodeClient, server: str, yes:
     # Anybody may have added one of them, and would get its file.
     confirm_or_exit(output, [], f"Give the login to {list_names(tasks)}?", yes)
     return {task.id: task.name for task in tasks}
+
+
+async def give_login(client: NodeClient, request: TrustRequest, task_id: str, *, is_remembered: bool) -> TaskResource:
+    """Give a download the login as its own, unless it gets the remembered one anyway. Return the download."""
+    # A download that may be a stranger's, or that has a wrong login of its own, doesn't get the remembered one.
+    # Such a single download has failed. A folder may be complete, and need the login for its next sync.
+    task = await client.task(task_id)
+    if is_remembered and task.status != TaskState.FAILED and task.group is None:
+        return task
+    return await client.trust(task_id, request)
 
 
 async def check_may_remember(client: NodeClient) -> None:

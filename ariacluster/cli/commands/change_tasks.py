@@ -41,6 +41,7 @@ from ariacluster.cli.task_selection import (
     find_task,
     for_each,
     has_files,
+    print_json,
     read_references,
     select,
     with_selection,
@@ -84,6 +85,8 @@ DELETE = Action("delete", "removed")
 
 EDIT_ARGUMENTS = ARGUMENTS | {"node": "--set-node", "tags": "--set-tag"}
 """The option of `edit` for each field of the API whose name differs from it."""
+
+LOGIN_ARGUMENTS = ARGUMENTS | {"user": "--user", "options": "--host"}
 
 
 def add_to(app: typer.Typer) -> None:
@@ -512,67 +515,66 @@ async def login(
 
     With `--remember`, a locked cluster keeps the login for that server. Everybody who may add downloads can then fetch from it.
     """
+    has_several_options = sum(map(bool, (user, header, hosts, remember, forget, retry, accept_key))) > 1
     if accept_key:
-        if user or header or hosts or remember or forget or retry or not selection.is_single:
+        if has_several_options or not selection.is_single:
             raise typer.BadParameter("Name one server as sftp://HOST, without a login.", param_hint="--accept-key")
         async with invocation.client() as client:
             await server_logins.accept_keys(invocation.output, client, selection.names[0], accept_key)
         return ExitCode.DONE
-    output, server = invocation.output, server_logins.named_server(selection.names)
+    server = server_logins.named_server(selection.names)
     if forget or retry:
-        if not server or (forget and retry) or remember or user or header or hosts:
+        if has_several_options or not server:
             option = "--forget" if forget else "--retry"
             raise typer.BadParameter(
                 "Give only the server's address, as `ariacluster settings` lists it.", param_hint=option
             )
         async with invocation.client() as client:
-            await server_logins.change_login(output, client, server, None if forget else ServerLogin())
+            await server_logins.change_login(invocation.output, client, server, None if forget else ServerLogin())
         return ExitCode.DONE
     if not (user or header):
         raise typer.BadParameter("Give a login with `--user NAME` or `--header 'Name: value'`.", param_hint="--user")
-    if remember and hosts:
+    request = TrustRequest(hosts=hosts or [], user=user, headers=header or [])
+    if remember:
+        return await _remember_login(invocation, selection, request, yes)
+    return await _give_own_login(invocation, selection, request, yes)
+
+
+async def _give_own_login(invocation: Invocation, selection: Selection, request: TrustRequest, yes: bool) -> int:
+    """Ask for the password that `request` lacks, and give the login to the selected downloads only."""
+    async with invocation.client() as client:
+        targets = await server_logins.select_for_login(invocation.output, client, selection, yes)
+        if targets:
+            request = replace(request, password=server_logins.ask_login(request.user, request.headers).password)
+        give_login = partial(server_logins.give_login, client, request, is_remembered=False)
+        return await _change_each(invocation.output, targets, give_login, LOGIN_ARGUMENTS)
+
+
+async def _remember_login(invocation: Invocation, selection: Selection, request: TrustRequest, yes: bool) -> int:
+    """Ask for the password that `request` lacks, and remember the login for the named server or that of the downloads."""
+    if request.hosts:
         raise typer.BadParameter("A remembered login goes only to its own server.", param_hint="--host")
-    async with invocation.client(sends_password=remember) as client:
-        if remember:
-            await server_logins.check_may_remember(client)
-        if remember and server:
-            await server_logins.change_login(output, client, server, server_logins.ask_login(user, header or []))
+    output = invocation.output
+    async with invocation.client(sends_password=True) as client:
+        await server_logins.check_may_remember(client)
+        if server := server_logins.named_server(selection.names):
+            entered = server_logins.ask_login(request.user, request.headers)
+            await server_logins.change_login(output, client, server, entered)
             return ExitCode.DONE
-        if server:
-            targets = await server_logins.select_at_server(output, client, server, yes)
-        else:
-            targets = await _select_for_login(output, client, selection, yes)
-        if remember and targets:
-            server = server_logins.common_server([await client.task(task_id) for task_id in targets])
-        entered = server_logins.ask_login(user if targets else "", header or [])
-        waiting = await server_logins.save_login(output, client, server, entered) if remember and targets else []
-        request = TrustRequest(hosts=hosts or [], user=user, password=entered.password, headers=entered.headers)
-
-        async def give_login(task_id: str) -> TaskResource:
-            # A download that may be a stranger's, or that has a wrong login of its own, doesn't get the remembered one.
-            # Such a single download has failed. A folder may be complete, and need the login for its next sync.
-            task = await client.task(task_id)
-            if remember and task.status != TaskState.FAILED and task.group is None:
-                return task
-            return await client.trust(task_id, request)
-
-        code = await _change_each(output, targets, give_login, ARGUMENTS | {"user": "--user", "options": "--host"})
-        if remember and targets:
-            done = await server_logins.await_verdict(output, client, server, waiting)
-            if output.for_people:
-                output.sentence(Text(plain(done)))
+        targets = await server_logins.select_for_login(output, client, selection, yes)
+        if not targets:
+            print_json(output, selection, [])
+            return ExitCode.DONE
+        server = server_logins.common_server([await client.task(task_id) for task_id in targets])
+        entered = server_logins.ask_login(request.user, request.headers)
+        waiting = await server_logins.save_login(output, client, server, entered)
+        request = replace(request, password=entered.password)
+        give_login = partial(server_logins.give_login, client, request, is_remembered=True)
+        code = await _change_each(output, targets, give_login, LOGIN_ARGUMENTS)
+        done = await server_logins.await_verdict(output, client, server, waiting)
+        if output.for_people:
+            output.sentence(Text(plain(done)))
         return code
-
-
-async def _select_for_login(output: Output, client: NodeClient, selection: Selection, yes: bool) -> dict[str, str]:
-    """Return the downloads that get a login, in the form of `select`."""
-    question = "Give the login to {}?"
-    targets = await select(output, client, selection, applies=lambda task: task.lacks_login, question=question, yes=yes)
-    if not selection.names:  # Anybody can add a download from their own server that the user's filter then matches.
-        tasks = (await client.tasks_by_id(targets)).values()
-        servers = {server for task in tasks for server in task.servers}
-        server_logins.check_one_server(servers, "Name the downloads instead.")
-    return targets
 
 
 async def _run_action(invocation: Invocation, action: Action, selection: Selection, yes: bool) -> int:
