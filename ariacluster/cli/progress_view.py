@@ -375,7 +375,11 @@ def short_status(task: TaskResource) -> str:
 
 
 def print_result(output: Output, result: TaskResource | dict[str, str]) -> None:
-    """Print one line about a changed task, or the node's message about a removed one."""
+    """Print one line about a changed task, or the node's message about a removed one. With `-o json`, print nothing."""
+    if output.format == "ndjson":
+        output.record(result)
+    if not output.for_people:
+        return
     if isinstance(result, dict):
         output.sentence(Text(plain(result["message"] or result["id"])))
         return

@@ -555,10 +555,7 @@ async def _submit_one(
     if task.source and output.for_people:
         output.note("The cluster has this file. It is copied over the LAN unless it has changed on the server.")
     if verbose:
-        if output.for_people:
-            print_result(output, task)
-        elif output.format == "ndjson":
-            output.record(task)
+        print_result(output, task)
     return Added([task], ExitCode.DONE)
 
 
@@ -638,10 +635,7 @@ class _SubmitReport:
         if not self.lists_tasks:
             return
         for task in tasks:
-            if self._output.for_people:
-                print_result(self._output, task)
-            elif self._output.format == "ndjson":
-                self._output.record(task)
+            print_result(self._output, task)
 
     def refused(self, error: AriaClusterError, item: TaskRequest) -> None:
         self.refusals += 1

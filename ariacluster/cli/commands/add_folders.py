@@ -201,10 +201,8 @@ class GroupAdder:
             output.lines(change_lines(result.changes, replace=request.replace, new_keepers=result.new_keepers))
         elif output.for_people and result.changes.superseded_folder:
             output.say(superseded_note(result.changes))
-        if self.verbose and output.for_people:
+        if self.verbose:
             print_result(output, result.task)
-        elif self.verbose and output.format == "ndjson":
-            output.record(result.task)
         if output.for_people and result.suggests_hf_cache:
             output.say(to_text("hf_cache.hint"))
         if output.for_people and result.task.group and result.task.group.cache_problem:

@@ -774,10 +774,7 @@ async def _change_each(
 
     async def run_and_print(task_id: str) -> Any:
         result = await run(task_id)
-        if output.format == "ndjson":
-            output.record(result)
-        elif output.for_people:
-            print_result(output, result)
+        print_result(output, result)
         return result
 
     results, code = await for_each(output, targets, run_and_print, arguments)
