@@ -8,7 +8,7 @@ import ipaddress
 import os
 import re
 import tomllib
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from itertools import pairwise
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple
@@ -416,41 +416,51 @@ def _find_error(settings: Settings, file: Path) -> _Mistake | None:
         return _Mistake("cluster", NAME_ADVICE)
     if reason := _unsafe_download_folder(settings, file):
         return _Mistake("dir", reason)
-    if settings.hf_cache not in ("", "on", "off") and not os.path.isabs(os.path.expanduser(settings.hf_cache)):
-        return _Mistake("hf_cache", "Use on, off, or a full path that starts with /, ~/ or a drive.")
-    if (cache := settings.hf_cache_folder) and cache.resolve().is_relative_to(settings.download_folder.resolve()):
-        return _Mistake(
-            "hf_cache", f"A download could write any model into {cache}. Choose a place outside the download folder."
-        )
+    if reason := _unusable_hf_cache(settings):
+        return _Mistake("hf_cache", reason)
     if settings.only_joins and not (settings.join or settings.mdns):
         return _Mistake("join_secret", "Add a password to create a locked cluster, or --join to find one.")
     if settings.name and not is_name(settings.name):
         return _Mistake("name", NAME_ADVICE)
     if settings.proxy and not is_proxy(settings.proxy):
         return _Mistake("proxy", f"Use {to_text(PROXY.expected)}.")
+    return _find_certificate_error(settings) or _find_access_error(settings)
+
+
+def _find_certificate_error(settings: Settings) -> _Mistake | None:
     for key in ("tls_cert", "tls_key", "tls_port"):
         if getattr(settings, key) and not (settings.tls_cert and settings.tls_key):
             return _Mistake(key, "HTTPS needs a certificate and its key. Set both tls_cert and tls_key.")
     if settings.ca_certificate and not Path(settings.ca_certificate).expanduser().is_file():
         return _Mistake("ca_certificate", f"The file {settings.ca_certificate} does not exist.")
-    try:
-        for address in settings.join:
-            join_address(address)
-    except ConfigError as error:
-        return _Mistake("join", error.detail)
-    try:
-        if settings.password:
-            check_new_password(settings.password)
-    except InvalidInput as error:
-        return _Mistake("password", error.detail)
-    try:
-        Admission(settings.allow_network)
-    except InvalidInput as error:
-        return _Mistake("allow_network", error.detail)
+    return None
+
+
+def _find_access_error(settings: Settings) -> _Mistake | None:
+    """Return the first mistake in the settings that say whom the node joins, and who may use it."""
+    checks: dict[str, Callable[[Any], object]] = {
+        "join": lambda addresses: list(map(join_address, addresses)),
+        "password": check_new_password,
+        "allow_network": Admission,
+    }
+    for key, check in checks.items():
+        try:
+            if value := getattr(settings, key):
+                check(value)
+        except (ConfigError, InvalidInput) as error:
+            return _Mistake(key, error.detail)
     for origin in settings.allow_origin:
         if not parse_origin(origin):
             return _Mistake("allow_origin", f"{origin!r} is not an origin. Write SCHEME://HOST[:PORT], without a path.")
     return None
+
+
+def _unusable_hf_cache(settings: Settings) -> str:
+    if settings.hf_cache not in ("", "on", "off") and not os.path.isabs(os.path.expanduser(settings.hf_cache)):
+        return "Use on, off, or a full path that starts with /, ~/ or a drive."
+    if (cache := settings.hf_cache_folder) and cache.resolve().is_relative_to(settings.download_folder.resolve()):
+        return f"A download could write any model into {cache}. Choose a place outside the download folder."
+    return ""
 
 
 def _unsafe_download_folder(settings: Settings, file: Path) -> str:
