@@ -88,14 +88,9 @@ class TaskResources:
                 fields |= _download_progress(task, group, progress)
         if task.state is TaskState.DELIVERING:
             fields |= _delivery_check(task, fields.get("transfers", []))
-        if task.id in self._replica.unsynced:
-            fields["unsynced"] = True
-        if spared := spared_keepers(self._replica, task, self._folders):
-            fields["spared_keepers"] = spared
-            if task.is_group and task.state is TaskState.PAUSED and task.id in self._replica.unsynced:
-                reason = message("standalone.paused_here", nodes=spared)
-        if self._waits_for_unreachable_nodes(task):
-            reason, fields["can_retry_copies"] = "standalone.cut_off", True
+        standalone_reason, standalone_fields = self._describe_standalone(task)
+        reason = standalone_reason or reason
+        fields |= standalone_fields
         if trouble := self._attention.trouble_of(task, self._judge):
             fields["attention"] = trouble.value
         if trouble is Trouble.NO_TARGET:
@@ -110,6 +105,20 @@ class TaskResources:
             fields |= {"status": TaskState.PENDING.value, "node_id": None, "node_name": None, "worker_id": None}
         resource = task_resource(task, progress, self._names, reason, self._state.settings)
         return replace(resource, **fields) if fields else resource
+
+    def _describe_standalone(self, task: Task) -> tuple[str, dict[str, Any]]:
+        """Return a message about how standalone mode affects the task (empty if there is none), and the fields about it."""
+        reason = ""
+        fields: dict[str, Any] = {}
+        if is_unsynced := task.id in self._replica.unsynced:
+            fields["unsynced"] = True
+        if spared := spared_keepers(self._replica, task, self._folders):
+            fields["spared_keepers"] = spared
+            if task.is_group and task.state is TaskState.PAUSED and is_unsynced:
+                reason = message("standalone.paused_here", nodes=spared)
+        if self._waits_for_unreachable_nodes(task):
+            reason, fields["can_retry_copies"] = "standalone.cut_off", True
+        return reason, fields
 
     def _group(self, task: Task, spec: GroupSpec, progress: Progress | None) -> GroupResource:
         file_count = task.result.file_count if task.result else spec.listing.file_count
