@@ -2,6 +2,7 @@
 
 import re
 from datetime import UTC, datetime
+from typing import Any
 
 from ariacluster import credential_detection
 from ariacluster.domain.causes import details_of
@@ -30,7 +31,7 @@ from ariacluster_node.state.retry import (
 )
 
 DEFAULT_SETTINGS = ClusterSettings()
-
+_NO_PROGRESS = Progress(attempt=0)
 
 _CONVERTED = {"urls", "priority", "options", "max_attempts", "not_before", "document", "group"}
 """The fields that a task spec and its API resource both have, but in different forms."""
@@ -56,43 +57,20 @@ def task_resource(
 
     `names` maps node ids to names. `reason` is the message that explains the task's current state.
     """
-    done, total, speed = 0, 0, 0
-    if task.result is not None:
-        done = total = task.result_bytes
-    elif progress is not None and progress.attempt == task.attempt:
-        done, total, speed = progress.completed, progress.total, progress.speed
-        if task.torrent and task.size:  # aria2 counts whole pieces, which may include parts of unselected files.
-            done, total = min(done, task.size), task.size
-    total = total or task.size
-    live = progress is not None and task.state is TaskState.DOWNLOADING
     node = task.node if task.state is not TaskState.PENDING else None
-    upload = progress if progress and progress.attempt == task.attempt and (live or task.seeder) else None
-    checked = progress.checked if progress and progress.attempt == task.attempt and task.assigned_to else None
     return TaskResource(
-        **{name: getattr(task.spec, name) for name in _COPIED},
+        **_spec_fields(task.spec, names),
+        **_progress_fields(task, progress or _NO_PROGRESS),
         id=task.id,
-        url=credential_detection.redact_url(task.spec.urls[0]) if task.spec.urls else "",
-        urls=[credential_detection.redact_url(url) for url in task.spec.urls],
         name=name_of(task),
         status=task.state.value,
-        priority=task.spec.priority.name.lower(),
         node_id=node,
         worker_id=node,
         node_name=names.get(node, node) if node else None,
         aria2_gid=task.id,
-        options={key: credential_detection.display_option(key, value) for key, value in task.spec.options.items()},
-        progress=100.0 if task.result is not None else _percent(done, total),
-        completed_bytes=done,
-        total_bytes=total,
         internet_bytes=_internet_bytes(task),
         home_bytes=task.result.home_bytes if task.result else 0,
-        verifying=checked is not None,
-        verified_bytes=min(checked or 0, total),
-        download_speed=speed if live and checked is None else 0,
-        connections=progress.connections if progress is not None and (live or task.seeder) else 0,
         seeding=task.seeding.name.lower() if task.seeding else None,
-        uploaded_bytes=max(task.uploaded, upload.uploaded if upload else 0),
-        upload_speed=upload.upload_speed if upload else 0,
         error_message=to_text(task.reason) if task.state is TaskState.FAILED else None,
         attempt=task.attempt,
         max_attempts=max_attempts(task, settings),
@@ -104,14 +82,11 @@ def task_resource(
         else None,
         created_at=to_datetime(task.created_at),
         updated_at=to_datetime(task.updated_at),
-        not_before=to_datetime(task.spec.not_before) if task.spec.not_before else None,
         data_node=names.get(task.data_node, task.data_node) if task.data_node else None,
-        pinned_node_name=task.spec.node and names.get(task.spec.node, task.spec.node),
-        deliver_to_name=task.spec.deliver_to and names.get(task.spec.deliver_to, task.spec.deliver_to),
         file_type=file_type(task),
         source=task.source or None,
         file_choice=file_choice(task),
-        needs_link=_needs_link(task) and not (task.is_group or is_folder_link(task)),
+        needs_link=_needs_link(task),
         needs_login=needs_login(task),
         awaited_login=awaited_login(task) or None,
         is_folder_link=is_folder_link(task),
@@ -119,9 +94,52 @@ def task_resource(
         login_host=login_host(task),
         refused_key=ServerKey(*key) if (key := refused_key(task)) else None,
         info_hash=task.info_hash or None,
-        document=task.spec.document.kind if task.spec.document else None,
-        secrets=credential_detection.secret_fields(task.spec),
     )
+
+
+def _spec_fields(spec: TaskSpec, names: dict[str, str]) -> dict[str, Any]:
+    """Return the fields of the API resource that show the user's request, without its secrets."""
+    urls = list(map(credential_detection.redact_url, spec.urls))
+    return {name: getattr(spec, name) for name in _COPIED} | {
+        "url": urls[0] if urls else "",
+        "urls": urls,
+        "priority": spec.priority.name.lower(),
+        "options": {key: credential_detection.display_option(key, value) for key, value in spec.options.items()},
+        "not_before": to_datetime(spec.not_before) if spec.not_before else None,
+        "pinned_node_name": spec.node and names.get(spec.node, spec.node),
+        "deliver_to_name": spec.deliver_to and names.get(spec.deliver_to, spec.deliver_to),
+        "document": spec.document.kind if spec.document else None,
+        "secrets": credential_detection.secret_fields(spec),
+    }
+
+
+def _progress_fields(task: Task, progress: Progress) -> dict[str, Any]:
+    """Return the fields of the API resource that depend on the report of the task's node."""
+    current = progress if progress.attempt == task.attempt else _NO_PROGRESS
+    is_downloading = task.state is TaskState.DOWNLOADING
+    is_connected = is_downloading or task.seeder
+    upload = current if is_connected else _NO_PROGRESS
+    checked = current.checked if task.assigned_to else None
+    done, total = _done_and_total_bytes(task, current)
+    return {
+        "progress": 100.0 if task.result is not None else _percent(done, total),
+        "completed_bytes": done,
+        "total_bytes": total,
+        "verifying": checked is not None,
+        "verified_bytes": min(checked or 0, total),
+        "download_speed": current.speed if is_downloading and task.result is None and checked is None else 0,
+        "connections": progress.connections if is_connected else 0,
+        "uploaded_bytes": max(task.uploaded, upload.uploaded),
+        "upload_speed": upload.upload_speed,
+    }
+
+
+def _done_and_total_bytes(task: Task, progress: Progress) -> tuple[int, int]:
+    if task.result is not None:
+        return task.result_bytes, task.result_bytes or task.size
+    if task.size and task.torrent:  # aria2 counts whole pieces, which may include parts of unselected files.
+        return min(progress.completed, task.size), task.size
+    return progress.completed, progress.total or task.size
 
 
 def _percent(done: int, total: int) -> float:
@@ -138,7 +156,9 @@ def offline_message(node: str, reason: str, last_seen: datetime | None) -> str:
 
 def _needs_link(task: Task) -> bool:
     last = final_failure(task)
-    return last is not None and last.kind is FailureKind.LINK and last.code not in (LOCAL_SERVER, SSH_REFUSED)
+    if last is None or task.is_group or is_folder_link(task):
+        return False
+    return last.kind is FailureKind.LINK and last.code not in (LOCAL_SERVER, SSH_REFUSED)
 
 
 def can_keep(task: Task) -> bool:
