@@ -237,30 +237,17 @@ def status_of(
     state = aria2_status(task)
     progress = progress or _NO_PROGRESS
     current = progress if state == "active" else _NO_PROGRESS
-    has_arrived = task.state is TaskState.COMPLETED
-    if task.result is not None:
-        total = downloaded = task.result_bytes
-    else:
-        total = progress.total if progress.total and not task.torrent else task.size
-        downloaded = progress.completed
     torrent = contents.torrent if contents else None
+    total, completed = _lengths(task, progress)
     info_hash = task.info_hash
-    if not (total or has_arrived) and (task.result or task.document):
-        # Clients must not take an empty download for complete too early, so it gets one byte that `_arrived` holds back.
-        total = 1
-    completed = _arrived(task, downloaded, total)
-    piece_length = _piece_length(info_hash, torrent, live)
-    piece_count = -(-(torrent.size if torrent else total) // piece_length)
-    pieces = task.checkpoint.pieces.hex() if task.checkpoint else ""
-    if live and live.pieces and (state == "active" or not pieces):
-        pieces = live.pieces
+    piece_length, piece_count, shown_count = _piece_layout(info_hash, torrent, live, total)
     status: Struct = {
         "completedLength": str(completed),
         "connections": str(current.connections),
         "dir": client_dir(task),
         "downloadSpeed": str(current.speed),
         "gid": gid_of(task),
-        "numPieces": str(live.piece_count if live and live.piece_count and not torrent else piece_count),
+        "numPieces": str(shown_count),
         "pieceLength": str(piece_length),
         "status": state,
         "totalLength": str(total),
@@ -269,21 +256,11 @@ def status_of(
     }
     if task.failures or state not in WAITING:
         status |= error_fields(task)
-    if not wanted or "files" in wanted:
-        if contents and contents.files:
-            status["files"] = files = LazyList(partial(_content_files, task, contents, pieces))
-            if len(contents.files) > 1:
-                files.summary = Summary(
-                    _file(1, _path(task), total, completed, []), len(contents.files), contents.path_bytes
-                )
-        elif live or (task.result and task.result.file_count > 1):
-            status["files"] = LazyList(partial(_files, task, total, completed, live))
-        else:  # Most downloads have one file, and a plain list is encoded faster.
-            status["files"] = list(_files(task, total, completed, live))
-    if task.result and (not wanted or "bitfield" in wanted):
-        status["bitfield"] = _full_bitfield(piece_count)
-    elif pieces:
-        status["bitfield"] = pieces
+    keys = wanted or CONTENT_KEYS  # A client that names no keys gets the costly ones, too.
+    if "files" in keys:
+        status["files"] = _file_list(task, contents, live, total, completed)
+    if "bitfield" in keys and (bitfield := _bitfield(task, live, piece_count)) is not None:
+        status["bitfield"] = bitfield
     if current.checked:
         status["verifiedLength"] = str(min(current.checked, total))
     elif current.checked == 0:
@@ -293,8 +270,8 @@ def status_of(
     if info_hash:
         status |= {"infoHash": info_hash, "numSeeders": str(current.seeders)}
         if state not in STOPPED:
-            status["seeder"] = _flag(has_arrived)
-        if not wanted or "bittorrent" in wanted:
+            status["seeder"] = _flag(task.state is TaskState.COMPLETED)
+        if "bittorrent" in keys:
             status["bittorrent"] = _bittorrent(task, torrent)
     return _only(status, wanted)
 
@@ -315,6 +292,19 @@ def _only(status: Struct, wanted: frozenset[str]) -> Struct:
     return {key: value for key, value in status.items() if key in wanted} if wanted else status
 
 
+def _lengths(task: Task, progress: Progress) -> tuple[int, int]:
+    """Return the task's `totalLength` and `completedLength`."""
+    if task.result is not None:
+        total = downloaded = task.result_bytes
+    else:
+        total = progress.total if progress.total and not task.torrent else task.size
+        downloaded = progress.completed
+    if not total and (task.result or task.document) and task.state is not TaskState.COMPLETED:
+        # Clients must not take an empty download for complete too early, so it gets one byte that `_arrived` holds back.
+        total = 1
+    return total, _arrived(task, downloaded, total)
+
+
 def _arrived(task: Task, downloaded: int, length: int) -> int:
     """Return the `completedLength` of a file or task, which stays one byte short until the task is completed.
 
@@ -324,12 +314,33 @@ def _arrived(task: Task, downloaded: int, length: int) -> int:
     return downloaded if task.state is TaskState.COMPLETED or not length else min(downloaded, length - 1)
 
 
-def _piece_length(info_hash: str, torrent: Torrent | None, live: LiveResource | None) -> int:
+def _piece_layout(
+    info_hash: str, torrent: Torrent | None, live: LiveResource | None, total: int
+) -> tuple[int, int, int]:
+    """Return the piece length, the number of pieces that follows from it, and `numPieces`, which may come from aria2c."""
     if torrent is not None:
-        return torrent.piece_length
-    if live is not None and live.piece_length:
-        return live.piece_length
-    return METADATA_PIECE_LENGTH if info_hash else PIECE_LENGTH
+        count = -(-torrent.size // torrent.piece_length)
+        return torrent.piece_length, count, count
+    length = METADATA_PIECE_LENGTH if info_hash else PIECE_LENGTH
+    if live and live.piece_length:
+        length = live.piece_length
+    count = -(-total // length)
+    shown_count = live.piece_count if live and live.piece_count else count
+    return length, count, shown_count
+
+
+def _bitfield(task: Task, live: LiveResource | None, piece_count: int) -> str | None:
+    if task.result:
+        return _full_bitfield(piece_count)
+    return _finished_pieces(task, live) or None
+
+
+def _finished_pieces(task: Task, live: LiveResource | None) -> str:
+    """Return the last known bitfield of an unfinished download in hex; empty if there is none."""
+    recorded = task.checkpoint.pieces.hex() if task.checkpoint else ""
+    if live and live.pieces and (not recorded or is_active(task)):
+        return live.pieces
+    return recorded
 
 
 def _full_bitfield(pieces: int) -> str:
@@ -351,6 +362,21 @@ def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
     if 0 < torrent.created < 2**31:
         described["creationDate"] = torrent.created
     return described
+
+
+def _file_list(
+    task: Task, contents: Contents | None, live: LiveResource | None, total: int, completed: int
+) -> Iterable[Struct]:
+    if contents and contents.files:
+        files = LazyList(partial(_content_files, task, contents, _finished_pieces(task, live)))
+        if len(contents.files) > 1:
+            whole = _file(1, _path(task), total, completed, [])
+            files.summary = Summary(whole, len(contents.files), contents.path_bytes)
+        return files
+    if live or (task.result and task.result.file_count > 1):
+        return LazyList(partial(_files, task, total, completed, live))
+    # Most downloads have one file, and a plain list is encoded faster.
+    return list(_files(task, total, completed, live))
 
 
 def _content_files(task: Task, contents: Contents, pieces: str) -> Iterator[Struct]:
