@@ -5,7 +5,7 @@ import re
 import socket
 from collections.abc import Iterable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -72,6 +72,16 @@ async def node_on_this_machine(client: "NodeClient", hint: str = "--deliver-to")
     )
 
 
+def node_option(name: str, text: str, section: str | None = None) -> Any:
+    """Return an option whose value is a node. `text` is its help, and `section` its place in the command's help."""
+    return typer.Option(name, metavar="NODE", help=text, autocompletion=complete_nodes, rich_help_panel=section)
+
+
+def tag_option(name: str, text: str) -> Any:
+    """Return an option whose values are tags that choose where a download runs. `text` is its help."""
+    return typer.Option(name, metavar="KEY=VALUE", help=text, autocompletion=complete_tags, rich_help_panel=PLACEMENT)
+
+
 def _complete_states(incomplete: str) -> list[str]:
     before, comma, _ = incomplete.rpartition(",")
     return [f"{before}{comma}{state}" for state in (*STATES, UNFINISHED, ATTENTION)]
@@ -89,14 +99,7 @@ StateOption = Annotated[
     ),
 ]
 NodeOption = Annotated[
-    str | None,
-    typer.Option(
-        "--node",
-        metavar="NODE",
-        help="Downloads that run on this node or have files there.",
-        autocompletion=complete_nodes,
-        rich_help_panel=FILTER_SECTION,
-    ),
+    str | None, node_option("--node", "Downloads that run on this node or have files there.", FILTER_SECTION)
 ]
 TagOption = Annotated[
     list[str] | None,

@@ -20,7 +20,6 @@ from ariacluster.cli.commands.add_offline_duplicates import (
     folder_request_for,
     offer_new_download,
 )
-from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result, watch_tasks
@@ -35,10 +34,12 @@ from ariacluster.cli.task_options import (
     ReplaceOption,
     WatchOption,
     node_on_this_machine,
+    node_option,
     parse_copies,
     parse_interval,
     parse_pairs,
     parse_start_time,
+    tag_option,
 )
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.cli.views.task_view import locations
@@ -121,12 +122,10 @@ async def add(
     ] = None,
     deliver_to: Annotated[
         str | None,
-        typer.Option(
+        node_option(
             "--deliver-to",
-            metavar="NODE",
-            help="Where to save the files: a node, 'here' for this machine, KEY=VALUE for all nodes "
+            "Where to save the files: a node, 'here' for this machine, KEY=VALUE for all nodes "
             "with this tag, or 'all'.",
-            autocompletion=complete_nodes,
         ),
     ] = None,
     folder: Annotated[
@@ -270,36 +269,9 @@ async def add(
             rich_help_panel=TIMING,
         ),
     ] = None,
-    node: Annotated[
-        str | None,
-        typer.Option(
-            "--node",
-            metavar="NODE",
-            help="Run only on this node.",
-            autocompletion=complete_nodes,
-            rich_help_panel=PLACEMENT,
-        ),
-    ] = None,
-    tag: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--tag",
-            metavar="KEY=VALUE",
-            help="Run only on nodes with this tag.",
-            autocompletion=complete_tags,
-            rich_help_panel=PLACEMENT,
-        ),
-    ] = None,
-    prefer_tag: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--prefer-tag",
-            metavar="KEY=VALUE",
-            help="Prefer nodes with this tag.",
-            autocompletion=complete_tags,
-            rich_help_panel=PLACEMENT,
-        ),
-    ] = None,
+    node: Annotated[str | None, node_option("--node", "Run only on this node.", PLACEMENT)] = None,
+    tag: Annotated[list[str] | None, tag_option("--tag", "Run only on nodes with this tag.")] = None,
+    prefer_tag: Annotated[list[str] | None, tag_option("--prefer-tag", "Prefer nodes with this tag.")] = None,
 ) -> int:
     """Download files, folders, models and torrents.
 

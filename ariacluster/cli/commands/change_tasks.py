@@ -13,7 +13,7 @@ from rich.text import Text
 
 from ariacluster.cli import server_logins
 from ariacluster.cli.commands.remove_copy import remove_copies
-from ariacluster.cli.completion import complete_nodes, complete_tags, complete_tasks
+from ariacluster.cli.completion import complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
@@ -28,10 +28,12 @@ from ariacluster.cli.task_options import (
     EveryOption,
     describe_filter,
     node_on_this_machine,
+    node_option,
     parse_changed_pairs,
     parse_copies,
     parse_interval,
     parse_start_time,
+    tag_option,
 )
 from ariacluster.cli.task_selection import (
     NAMES_OR_FILTER,
@@ -57,9 +59,7 @@ from ariacluster.protocol.requests import ServerLogin, TaskFilter, TaskPatch, Tr
 from ariacluster.protocol.task_resources import BulkResult, TaskResource
 from ariacluster.units import format_count, format_size, plural
 
-TargetOption = Annotated[
-    str, typer.Option("--to", metavar="NODE", help="The target node.", autocompletion=complete_nodes)
-]
+TargetOption = Annotated[str, node_option("--to", "The target node.")]
 
 MAX_SHOWN = 10
 """Number of tasks that the question or the errors of a bulk action list one by one."""
@@ -203,12 +203,7 @@ async def rm(
     data: Annotated[bool, typer.Option("--data", help="Also delete the files, on all nodes. Asks to confirm.")] = False,
     source: Annotated[
         str | None,
-        typer.Option(
-            "--from",
-            metavar="NODE",
-            help="Delete only the copy on this node, or 'here'. The download and its other copies stay.",
-            autocompletion=complete_nodes,
-        ),
+        node_option("--from", "Delete only the copy on this node, or 'here'. The download and its other copies stay."),
     ] = None,
     yes: YesOption = False,
 ) -> int:
@@ -237,12 +232,7 @@ async def edit(
     selection: Selection,
     deliver_to: Annotated[
         str | None,
-        typer.Option(
-            "--deliver-to",
-            metavar="NODE",
-            help="Where to save the files; 'here' for this machine, '' for no other node.",
-            autocompletion=complete_nodes,
-        ),
+        node_option("--deliver-to", "Where to save the files; 'here' for this machine, '' for no other node."),
     ] = None,
     folder: Annotated[
         str | None, typer.Option("--dir", metavar="SUBDIR", help="Folder inside the download folder.")
@@ -309,35 +299,12 @@ async def edit(
             "--max-attempts", metavar="N", min=1, help="Attempts before the download fails.", rich_help_panel=TIMING
         ),
     ] = None,
-    set_node: Annotated[
-        str | None,
-        typer.Option(
-            "--set-node",
-            metavar="NODE",
-            help="Run only on this node, or on 'any'.",
-            autocompletion=complete_nodes,
-            rich_help_panel=PLACEMENT,
-        ),
-    ] = None,
+    set_node: Annotated[str | None, node_option("--set-node", "Run only on this node, or on 'any'.", PLACEMENT)] = None,
     set_tag: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--set-tag",
-            metavar="KEY=VALUE",
-            help="Run only on nodes with this tag; KEY= removes it.",
-            autocompletion=complete_tags,
-            rich_help_panel=PLACEMENT,
-        ),
+        list[str] | None, tag_option("--set-tag", "Run only on nodes with this tag; KEY= removes it.")
     ] = None,
     prefer_tag: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--prefer-tag",
-            metavar="KEY=VALUE",
-            help="Prefer nodes with this tag; KEY= removes it.",
-            autocompletion=complete_tags,
-            rich_help_panel=PLACEMENT,
-        ),
+        list[str] | None, tag_option("--prefer-tag", "Prefer nodes with this tag; KEY= removes it.")
     ] = None,
     yes: YesOption = False,
 ) -> int:
@@ -387,13 +354,7 @@ async def move(
     selection: Selection,
     to: TargetOption,
     source: Annotated[
-        str | None,
-        typer.Option(
-            "--from",
-            metavar="NODE",
-            help="The node that finished files leave. Default: their first location.",
-            autocompletion=complete_nodes,
-        ),
+        str | None, node_option("--from", "The node that finished files leave. Default: their first location.")
     ] = None,
     yes: YesOption = False,
 ) -> int:

@@ -5,8 +5,9 @@ from typing import Annotated, NamedTuple
 
 import typer
 
-from ariacluster.cli.completion import complete_nodes, complete_tasks
+from ariacluster.cli.completion import complete_tasks
 from ariacluster.cli.output import Output
+from ariacluster.cli.task_options import node_option
 from ariacluster.cli.task_selection import find_task
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.cli.views.event_view import event_lines
@@ -71,12 +72,7 @@ async def events(
         str,
         typer.Option("--download", metavar="NAME", help="Only events of this download.", autocompletion=complete_tasks),
     ] = "",
-    node: Annotated[
-        str,
-        typer.Option(
-            "--node", metavar="NODE", help="Only events of this node (name or id).", autocompletion=complete_nodes
-        ),
-    ] = "",
+    node: Annotated[str, node_option("--node", "Only events of this node (name or id).")] = "",
     kind: Annotated[
         list[str] | None,
         typer.Option(

@@ -8,7 +8,7 @@ from ariacluster.cli import prompt
 from ariacluster.cli.completion import complete_nodes
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
-from ariacluster.cli.task_options import node_on_this_machine
+from ariacluster.cli.task_options import node_on_this_machine, node_option
 from ariacluster.cli.task_watch import nodes_named
 from ariacluster.cli.typer_setup import Invocation
 from ariacluster.client.client import NodeClient
@@ -27,12 +27,10 @@ async def rm(
     node: Annotated[str, typer.Argument(metavar="NODE", help="Name or id of the node.", autocompletion=complete_nodes)],
     deliver_to: Annotated[
         str | None,
-        typer.Option(
+        node_option(
             "--deliver-to",
-            metavar="NODE",
-            help="Where its files go from now on: another node, '' to leave them where they are downloaded, or its own "
+            "Where its files go from now on: another node, '' to leave them where they are downloaded, or its own "
             "name to wait for a new node.",
-            autocompletion=complete_nodes,
         ),
     ] = None,
     force: Annotated[bool, typer.Option("--force", help="Remove it even if it is online.")] = False,
