@@ -131,7 +131,7 @@ class HubCatalog:
 
         async def from_hub() -> Answer | Commit:
             try:
-                answer = await self._client.ask(question, caller)
+                answer = await self._client.ask(question)
             except HubRefusal as refusal:
                 if not refusal.is_unknown_route:
                     raise

@@ -2,8 +2,8 @@
 
 import asyncio
 import re
-from collections.abc import Mapping
-from contextlib import ExitStack
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import ExitStack, aclosing
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -53,15 +53,12 @@ class Question(NamedTuple):
     """A request to the hub."""
 
     method: str
+    url: str
     hub: str
-    target: str
-    """The path and the query, percent-encoded."""
+    sender: Caller
+    """The caller whose token goes with the request."""
     headers: Headers = ()
     body: bytes = b""
-    takes_token: bool = True
-    """As in `HubRoute`."""
-    takes_hf_token: bool = True
-    """As in `HubRoute`."""
 
 
 class Answer(NamedTuple):
@@ -149,50 +146,49 @@ class HubClient:
             raise UntrustedHub("hub_mirror.untrusted_hub", hub=redact_url(hub))
         return OriginSession(self._network, self._clock, spec.urls, self.headers_for(caller), OPTIONS, local_servers)
 
-    async def ask(self, question: Question, caller: Caller) -> Answer:
+    async def ask(self, question: Question) -> Answer:
         """Return the hub's answer, or raise it as a `HubRefusal` if it is an error.
 
         A redirect within the hub is returned, so that the client's next request is checked like its first one.
         """
-        if not question.takes_token:
-            caller = Caller()
-        elif not question.takes_hf_token:
-            caller = Caller(own_token=caller.own_token)
-        session, url = await self.session(question.hub, caller), question.hub + question.target
-        for _ in range(MAX_REDIRECTS):
-            answer = await self._send(session, url, question)
-            if not answer.location or answer.location.startswith(f"{without_login(question.hub)}/"):
-                return answer
-            url = answer.location
-        raise Unavailable("failure.redirects")
+        async with aclosing(self._answers(question)) as answers:
+            async for answer in answers:
+                if answer.location.startswith(f"{without_login(question.hub)}/"):
+                    break
+        return answer
 
     async def read(self, url: str, hub: str, caller: Caller, headers: Headers = ()) -> bytes:
         """Return the body at a link of the hub, after all redirects. Raises `HubRefusal`."""
-        session = await self.session(hub, caller)
-        for _ in range(MAX_REDIRECTS):
-            answer = await self._send(session, url, Question("GET", hub, "", headers))
-            if not answer.location:
-                return answer.body
-            url = answer.location
-        raise Unavailable("failure.redirects")
+        async for answer in self._answers(Question("GET", url, hub, caller, headers)):
+            last_body = answer.body
+        return last_body
 
     async def describe(self, file: HubFolder, caller: Caller) -> tuple[str, Entry] | None:
         """Return the commit and the entry of a file that the hub would send to the caller. Raises `HubRefusal`.
 
         Return None if the headers of the hub's answer don't tell the commit, the digest and the size.
         """
-        session, url = await self.session(file.hub, caller), file.link("resolve")
-        commit = digest = ""
+        commit = digest = size = ""
+        async with aclosing(self._answers(Question("HEAD", file.link("resolve"), file.hub, caller))) as answers:
+            async for answer in answers:
+                # The other headers of a redirect describe its own text, and the ETag of a CDN is no digest.
+                plain = {} if answer.location else answer.headers
+                if not digest and "X-Repo-Commit" in answer.headers:
+                    commit = answer.headers["X-Repo-Commit"]
+                    digest = answer.headers.get("X-Linked-Etag") or plain.get("ETag", "")
+                size = answer.headers.get("X-Linked-Size") or plain.get("Content-Length", "")
+                if size:
+                    break
+        return _described(file, commit, digest, size)
+
+    async def _answers(self, question: Question) -> AsyncGenerator[Answer, None]:
+        """Yield each redirect, and then the last answer. A redirect is followed only when the next answer is wanted."""
+        session, url = await self.session(question.hub, question.sender), question.url
         for _ in range(MAX_REDIRECTS):
-            answer = await self._send(session, url, Question("HEAD", file.hub, ""))
-            # The other headers of a redirect describe its own text, and the ETag of a CDN is no digest.
-            plain = {} if answer.location else answer.headers
-            if not digest and "X-Repo-Commit" in answer.headers:
-                commit = answer.headers["X-Repo-Commit"]
-                digest = answer.headers.get("X-Linked-Etag") or plain.get("ETag", "")
-            size = answer.headers.get("X-Linked-Size") or plain.get("Content-Length", "")
-            if size or not answer.location:
-                return _described(file, commit, digest, size)
+            answer = await self._send(session, url, question)
+            yield answer
+            if not answer.location:
+                return
             url = answer.location
         raise Unavailable("failure.redirects")
 

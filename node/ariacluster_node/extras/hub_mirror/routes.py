@@ -258,16 +258,15 @@ async def _describe(request: web.Request, route: HubRoute, caller: Caller) -> we
     hub_client, query = request.app[HUB_MIRROR].hub_client, request.rel_url.raw_query_string
     question = Question(
         method=request.method,
+        url=hub_client.hub + (f"{route.path}?{query}" if query else route.path),
         hub=hub_client.hub,
-        target=f"{route.path}?{query}" if query else route.path,
+        sender=_sender_for(route, caller),
         headers=tuple((name, printable(request.headers[name])) for name in _REQUEST_HEADERS if name in request.headers),
         body=await read_body(request, MAX_PATHS_BYTES) if request.method == "POST" else b"",
-        takes_token=route.takes_token,
-        takes_hf_token=route.takes_hf_token,
     )
     # A stored commit has no pages, so it can't continue those of the hub.
     if route.name is None or route.view not in STORED_VIEWS or "cursor" in request.query:
-        return await _passed_response(request, route, await hub_client.ask(question, caller))
+        return await _passed_response(request, route, await hub_client.ask(question))
     found = await request.app[HUB_MIRROR].catalog.describe(route.name, route.view, question, caller)
     if isinstance(found, Answer):
         return await _passed_response(request, route, found)
@@ -286,6 +285,13 @@ async def _describe(request: web.Request, route: HubRoute, caller: Caller) -> we
         items = await stored_answers.tree_of(found, route.name.path, is_recursive=is_recursive)
         return json_response(items) if items else _no_entry(found)
     return json_response(await stored_answers.info_of(found))
+
+
+def _sender_for(route: HubRoute, caller: Caller) -> Caller:
+    """Return the caller without the tokens that must not go with a request to this route."""
+    if not route.takes_token:
+        return Caller()
+    return caller if route.takes_hf_token else Caller(own_token=caller.own_token)
 
 
 async def _passed_response(request: web.Request, route: HubRoute, answer: Answer) -> web.Response:
