@@ -39,12 +39,6 @@ MAX_LOOKUPS = 256
 FILES_PER_PAGE = 1_000
 """The hub lists so many files in one response."""
 
-HUB_WAIT_S = 5.0
-"""Seconds to wait for the hub before the node answers with a commit that the cluster has. Clients wait 10 s."""
-
-ABSENT_HUB_WAIT_S = 0.25
-"""Replaces `HUB_WAIT_S` once the hub has failed to answer, because a program asks for many files in a row."""
-
 
 class FoundFile(NamedTuple):
     """The answer to a request for a file."""
@@ -114,8 +108,7 @@ class HubCatalog:
                 return found
             raise Overloaded("request.many_requests")
         lookup: asyncio.Task[T] = self._lookups.start((key, caller), lambda _: from_hub())
-        await asyncio.wait([lookup], timeout=ABSENT_HUB_WAIT_S if self._client.is_hub_absent else HUB_WAIT_S)
-        self._client.is_hub_absent |= not lookup.done()
+        await self._client.wait_briefly(lookup)
         if (not lookup.done() or _allows_stored(lookup.exception(), caller)) and (found := await stored()):
             return found
         await asyncio.wait([lookup])

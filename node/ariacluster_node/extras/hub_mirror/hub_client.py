@@ -5,7 +5,7 @@ import re
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import ExitStack, aclosing
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ariacluster.credential_detection import redact_url, without_login
 from ariacluster.domain.checksums import GIT_BLOB
@@ -25,6 +25,12 @@ from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 
 ANSWER_TIMEOUT_S = 60.0
 """The time for a whole answer. Some routes of the hub are streams that never end."""
+
+HUB_WAIT_S = 5.0
+"""Seconds to wait for the hub before the node answers with a commit that the cluster has. Clients wait 10 s."""
+
+ABSENT_HUB_WAIT_S = 0.25
+"""Replaces `HUB_WAIT_S` once the hub has failed to answer, because a program asks for many files in a row."""
 
 MAX_BUFFERED_BYTES = 64 << 20
 """The most bytes of all answers that are arriving. The description of a repository with 100,000 files has about 10 MB."""
@@ -112,13 +118,13 @@ class HubClient:
     def __init__(
         self, hub_choice: HubChoice, network: OriginNetwork, localhost_permits: LocalhostPermits | None, clock: Clock
     ) -> None:
-        self.is_hub_absent = False
-        """Whether the hub has not answered since a caller gave up waiting for it. That caller sets this."""
         self._hub_choice = hub_choice
         self._network = network
         self._localhost_permits = localhost_permits
         self._clock = clock
         self._buffered = Quota(MAX_BUFFERED_BYTES)
+        self._is_hub_absent = False
+        """Whether the hub has not answered since `wait_briefly` gave up."""
 
     @property
     def hub(self) -> str:
@@ -145,6 +151,11 @@ class HubClient:
         if not self.is_trusted(hub):
             raise UntrustedHub("hub_mirror.untrusted_hub", hub=redact_url(hub))
         return OriginSession(self._network, self._clock, spec.urls, self.headers_for(caller), OPTIONS, local_servers)
+
+    async def wait_briefly(self, lookup: asyncio.Task[Any]) -> None:
+        """Wait for a task that asks the hub, until it ends or the hub counts as absent. The task goes on in that case."""
+        await asyncio.wait([lookup], timeout=ABSENT_HUB_WAIT_S if self._is_hub_absent else HUB_WAIT_S)
+        self._is_hub_absent |= not lookup.done()
 
     async def ask(self, question: Question) -> Answer:
         """Return the hub's answer, or raise it as a `HubRefusal` if it is an error.
@@ -200,7 +211,7 @@ class HubClient:
                 async with asyncio.timeout(ANSWER_TIMEOUT_S):
                     raw = await session.send(question.method, url, dict(question.headers), question.body)
                     stack.callback(raw.release)
-                    self.is_hub_absent = False
+                    self._is_hub_absent = False
                     async for block in raw.content.iter_any():
                         stack.enter_context(self._buffered.holding(None, "request.overloaded", len(block)))
                         blocks.append(block)
