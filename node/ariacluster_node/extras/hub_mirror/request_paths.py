@@ -34,9 +34,8 @@ class Subject(Enum):
     """The content of a file. Only this comes from the cluster."""
     GIT_OBJECT = auto()
     """A file as Git has it, which for a large file is only a pointer."""
-    REPOSITORY = auto()
-    SEARCH = auto()
-    """A list of repositories."""
+    METADATA = auto()
+    """Facts about one repository, or a list of repositories."""
     ACCOUNT = auto()
     """The account to which the client's token belongs."""
 
@@ -91,7 +90,7 @@ def _route_of(path: str, hub: str) -> HubRoute:
         return HubRoute(Subject.ACCOUNT, path)
     if api := _API_PATH.fullmatch(path):
         if not api["rest"]:
-            return HubRoute(Subject.SEARCH, path)
+            return HubRoute(Subject.METADATA, path)
         return _repository_route(path, api["kind"], api["rest"].split("/"), hub)
     if not path.lower().startswith("/api/") and (site := _SITE_PATH.fullmatch(path)):
         name = parse_address(f"{hub}{site['repository']}/resolve/{site['rest']}", hub)
@@ -113,7 +112,7 @@ def _repository_route(path: str, kind: str, segments: list[str], hub: str) -> Hu
         raise NotFound("hub_mirror.unsupported")
     revision_and_path = "/".join(rest) if rest and view in STORED_VIEWS else "main"
     name = parse_address(f"{hub}/{kind}/{repository}/tree/{revision_and_path}", hub)
-    return HubRoute(Subject.REPOSITORY, path, name, view)
+    return HubRoute(Subject.METADATA, path, name, view)
 
 
 def _begins_with_old_name(segments: list[str]) -> bool:

@@ -14,12 +14,12 @@ HUB = "https://hub.example"
         ("//org/m/resolve/main/a%20b/c", Subject.FILE, ("models", "org/m", "main", "a b/c")),
         ("/gpt2/resolve/refs%2Fpr%2F1/raw/resolve/c", Subject.FILE, ("models", "gpt2", "refs/pr/1", "raw/resolve/c")),
         ("/datasets/org/d/raw/main/c", Subject.GIT_OBJECT, ("datasets", "org/d", "main", "c")),
-        ("/api/models/gpt2/tree/v1/tokenizer", Subject.REPOSITORY, ("models", "gpt2", "v1", "tokenizer")),
+        ("/api/models/gpt2/tree/v1/tokenizer", Subject.METADATA, ("models", "gpt2", "v1", "tokenizer")),
         ("/org/raw/resolve/main/c", Subject.FILE, ("models", "org/raw", "main", "c")),
         ("/kernels/org/k/resolve/main/c", Subject.FILE, ("kernels", "org/k", "main", "c")),
-        ("/api/models/org/commits/tree/v1", Subject.REPOSITORY, ("models", "org/commits", "v1", "")),
-        ("/api/models/org/one-token/", Subject.REPOSITORY, ("models", "org/one-token", "main", "")),
-        ("/api/datasets/org/d/parquet/default", Subject.REPOSITORY, ("datasets", "org/d", "main", "")),
+        ("/api/models/org/commits/tree/v1", Subject.METADATA, ("models", "org/commits", "v1", "")),
+        ("/api/models/org/one-token/", Subject.METADATA, ("models", "org/one-token", "main", "")),
+        ("/api/datasets/org/d/parquet/default", Subject.METADATA, ("datasets", "org/d", "main", "")),
     ],
 )
 def test_route_names_its_repository(path: str, subject: Subject, name: tuple[str, ...]) -> None:
