@@ -362,10 +362,11 @@ class Turn:
     """Decides, from one search after the other, whether a task waits for another download of the same content.
 
     It waits for those that already use their server, and for those that were added before it. So no two wait for each other.
-    It never waits if it has a server that the other download lacks, because that one may be much faster.
+    It never waits if it has a server that the other download lacks, because that one may be much faster. `task` is None for a
+    reader that has no download. Nothing waits for such a reader, so all downloads are ahead of it.
     """
 
-    def __init__(self, task: Task, servers: Iterable[str]) -> None:
+    def __init__(self, task: Task | None, servers: Iterable[str]) -> None:
         self.waits_for = ""
         """The id of the task that is waited for; empty for none."""
         self._task = task
@@ -375,8 +376,7 @@ class Turn:
 
     def must_wait(self, arriving: Iterable[Arriving]) -> bool:
         """Note the downloads of the content that a search has found, and return whether the task goes on waiting."""
-        others = (other for other in arriving if other.task != self._task.id and self._servers.issubset(other.servers))
-        ahead = {other for other in others if other.uses_origin or other.seq < self._task.seq}
+        ahead = {other for other in arriving if self._is_ahead(other) and self._servers.issubset(other.servers)}
         if not ahead:
             self._deadline = min(self._deadline, loop_time() + GONE_S)
         elif ahead != self._ahead:
@@ -386,6 +386,11 @@ class Turn:
         if loop_time() >= self._deadline:
             self.waits_for = ""
         return bool(self.waits_for)
+
+    def _is_ahead(self, other: Arriving) -> bool:
+        if self._task is None:
+            return True
+        return other.task != self._task.id and (other.uses_origin or other.seq < self._task.seq)
 
 
 def _deadline_of(request: ContentRequest) -> float:

@@ -204,3 +204,8 @@ def test_task_waits_only_for_a_download_that_is_ahead_and_gets_on(
         monkeypatch.setattr(content_lookup, "loop_time", lambda now=now: now)
         must_wait = turn.must_wait(arriving)
     assert must_wait == waits
+
+
+async def test_reader_without_a_task_waits_for_any_download_from_its_server() -> None:
+    assert Turn(None, servers="a").must_wait(other(seq=9))
+    assert not Turn(None, servers="c").must_wait(other(seq=9))

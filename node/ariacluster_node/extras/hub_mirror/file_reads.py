@@ -25,14 +25,14 @@ from ariacluster_node.extras.hub_mirror.downloads import HubMirrorDownloads
 from ariacluster_node.extras.hub_mirror.hub_client import Caller, HubClient, UntrustedHub
 from ariacluster_node.extras.hub_mirror.known_models import Commit, KnownModels, Place
 from ariacluster_node.extras.hub_mirror.ranges import FileAtHub, HubRanges
-from ariacluster_node.files.content_lookup import POLL_S, STUCK_S, ContentLookup, Holder
+from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Holder, Turn
 from ariacluster_node.files.running_files import MAX_OPEN_FILES
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.groups.model_trust import is_file_of_commit
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.origin_servers import origin_of, origins_of
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import NO_FILE, Arriving, FileRow
+from ariacluster_node.storage.interface import NO_FILE, FileRow
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import race
 
@@ -291,18 +291,14 @@ class _Reading:
         singles = {task.id for task in running if task.spec.checksum == checksum and hub in origins_of(task.spec)}
         if not singles:
             return False
-        seen: set[Arriving] = set()
-        deadline = loop_time() + STUCK_S
-        while loop_time() < deadline:
-            found = await hub_mirror.content_lookup.find([checksum])
-            ahead = set(found.arriving.get(checksum, ()))
+        turn = Turn(None, [hub])
+        while True:
+            arriving = (await hub_mirror.content_lookup.find([checksum])).arriving.get(checksum, ())
             # The file of a group can be read while it arrives.
-            if not ahead or any(other.task not in singles for other in ahead):
-                break
-            if ahead != seen:
-                seen, deadline = ahead, loop_time() + STUCK_S
+            has_only_singles = bool(arriving) and all(other.task in singles for other in arriving)
+            if not (has_only_singles and turn.must_wait(arriving)):
+                return True
             await asyncio.sleep(POLL_S)
-        return True
 
     async def _bridge_wait(self) -> None:
         """Fetch some bytes from the hub for a client that is ahead of the download. Return only if it then has all."""
