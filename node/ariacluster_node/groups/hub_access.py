@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import without_login
-from ariacluster.domain.causes import Cause, causes_in
+from ariacluster.domain.causes import Cause, causes_in, http_status_in
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.hub_links import HubFolder
 from ariacluster.domain.task_spec import TaskSpec
@@ -39,6 +39,13 @@ def is_public_description(body: bytes) -> bool | None:
     return "sha" in info and not (info.get("private") or info.get("gated") or info.get("disabled"))
 
 
+def is_public_after(error: str) -> bool | None:
+    """Return False if this error of a request for `description_link` means "not public"; None if it tells nothing."""
+    # Status 403 alone tells nothing, because it may come from a firewall.
+    is_hidden = http_status_in(error) in (401, 404) or not _REFUSALS.isdisjoint(causes_in(error))
+    return False if is_hidden else None
+
+
 @dataclass(frozen=True)
 class HubAccess:
     """Sends questions to hubs that an owner has chosen."""
@@ -50,16 +57,14 @@ class HubAccess:
 
     async def is_public(self, repository: HubFolder) -> bool | None:
         """Ask without a token whether anybody may download the repository. Return None if the hub gives no answer."""
-        is_public = await self._ask_if_public(repository)
+        spec = TaskSpec(urls=(description_link(repository),))
+        try:
+            is_public = is_public_description(await self._request(spec, "GET"))
+        except AriaClusterError as error:
+            is_public = is_public_after(error.message)
         if is_public is False:
             await self.forget_public(repository)
         return is_public
-
-    async def _ask_if_public(self, repository: HubFolder) -> bool | None:
-        try:
-            return is_public_description(await self._request(TaskSpec(urls=(description_link(repository),)), "GET"))
-        except AriaClusterError as error:
-            return False if causes_in(error.message) & _REFUSALS else None
 
     async def would_send(self, file: TaskSpec) -> bool:
         """Return whether the hub would answer this request with a file."""

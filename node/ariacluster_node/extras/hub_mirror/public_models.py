@@ -8,7 +8,8 @@ from ariacluster_node.extras.hub_mirror.catalog import HubCatalog
 from ariacluster_node.extras.hub_mirror.downloads import HubMirrorDownloads
 from ariacluster_node.extras.hub_mirror.hub_client import Caller, HubClient, HubRefusal, UntrustedHub
 from ariacluster_node.extras.hub_mirror.known_models import KnownModels
-from ariacluster_node.groups.hub_access import description_link, is_public_description
+from ariacluster_node.gateway.errors import status_error
+from ariacluster_node.groups.hub_access import description_link, is_public_after, is_public_description
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,9 +49,8 @@ class PublicModels:
                 await self.hub_client.read(description_link(repository), repository.hub, Caller())
             )
         except HubRefusal as refusal:
-            # A 403 without the hub's error code may come from a firewall.
-            is_hidden = refusal.answer.status in (401, 404) or refusal.answer.error_code == "GatedRepo"
-            return False if is_hidden else None
+            error = status_error(refusal.answer.status, host="", retry_after=0, hub_code=refusal.answer.error_code)
+            return is_public_after(error.message)
         except UntrustedHub:
             raise
         except Unavailable:
