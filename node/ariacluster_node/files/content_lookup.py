@@ -41,7 +41,7 @@ from ariacluster_node.storage.manifests import Fate, Manifests, retired_id
 from ariacluster_node.storage.open_files import LocalFile
 from ariacluster_node.storage.safe_paths import fingerprint_of
 from ariacluster_node.storage.stored_files import StoredFiles
-from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.system.concurrency import in_turns, run_all
 from ariacluster_node.system.shared_calls import SharedCalls
 
 MIN_WAIT_S, MAX_WAIT_S = 2.5, 12.0
@@ -141,10 +141,7 @@ class ContentLookup:
 
     async def run(self) -> None:
         """Wait until cancelled, and then stop the work that has outlived its callers."""
-        try:
-            await asyncio.Event().wait()
-        finally:
-            await asyncio.gather(self._requests.stop(), self._proofs.stop())
+        await run_all(self._requests.run(), self._proofs.run())
 
     # -- ask ------------------------------------------------------------------------------------------------------
 

@@ -32,9 +32,12 @@ class SharedCalls(Generic[K, T]):
             self._running[argument].add_done_callback(forget)
         return self._running[argument]
 
-    async def stop(self) -> None:
-        """Cancel all calls, and wait for their end."""
-        calls = list(self._running.values())
-        for call in calls:
-            call.cancel()
-        await asyncio.gather(*calls, return_exceptions=True)
+    async def run(self) -> None:
+        """Wait until cancelled. Then cancel the calls that have outlived their callers, and wait for their end."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            calls = list(self._running.values())
+            for call in calls:
+                call.cancel()
+            await asyncio.gather(*calls, return_exceptions=True)

@@ -56,13 +56,6 @@ class CachedBlobs:
             with suppress(OSError, UnicodeError, msgspec.MsgspecError):
                 self._public_at = msgspec.json.decode(record.read_bytes(), type=dict[str, int])
 
-    async def run(self) -> None:
-        """Wait until cancelled, and then stop the requests to the hub that have outlived their searches."""
-        try:
-            await asyncio.Event().wait()
-        finally:
-            await self.questions.stop()
-
     async def find(self, checksums: Collection[str], deadline: float) -> list[Holding]:
         """Return the blobs of public repositories that are named after one of these checksums.
 

@@ -18,4 +18,4 @@ def set_up(node: Wiring) -> None:
 
     blobs = CachedBlobs(settings.hf_cache_folder, settings.data_folder / "public-repositories", is_public)
     node.content_lookup.outside_files = blobs
-    node.hooks.node_services.extend([links.run, blobs.run])
+    node.hooks.node_services.extend([links.run, blobs.questions.run])

@@ -72,6 +72,8 @@ class HubCatalog:
     """Finds the commits and files of repositories. The methods raise `HubRefusal`, `Unavailable` and `ListingFailed`."""
 
     def __init__(self, hub_client: HubClient, lister: Lister, known: KnownModels, clock: Clock) -> None:
+        self.lookups = SharedCalls[Hashable, Any]()
+        """The running lookups at the hub, by their subject and caller."""
         self._client = hub_client
         self._lister = lister
         self._known = known
@@ -82,14 +84,6 @@ class HubCatalog:
         """`Commit.refs` by repository and commit. Clients resolve a branch once, and then ask for the files by commit."""
         self._browsed: dict[tuple[str, str], None] = {}
         """The kinds and names of the repositories whose files a client has listed, the oldest first."""
-        self._lookups = SharedCalls[Hashable, Any]()
-
-    async def run(self) -> None:
-        """Wait until cancelled, and then cancel the running lookups."""
-        try:
-            await asyncio.Event().wait()
-        finally:
-            await self._lookups.stop()
 
     async def from_hub_or_stored(
         self,
@@ -103,11 +97,11 @@ class HubCatalog:
         A user also gets a stored model that the hub denies, because somebody may have added it with a token. Concurrent
         calls with the same `key` and caller share one lookup.
         """
-        if len(self._lookups) >= (MAX_LOOKUPS if caller.is_user else MAX_LOOKUPS // 2):
+        if len(self.lookups) >= (MAX_LOOKUPS if caller.is_user else MAX_LOOKUPS // 2):
             if found := await stored():
                 return found
             raise Overloaded("request.many_requests")
-        lookup: asyncio.Task[T] = self._lookups.start((key, caller), lambda _: from_hub())
+        lookup: asyncio.Task[T] = self.lookups.start((key, caller), lambda _: from_hub())
         await self._client.wait_briefly(lookup)
         if (not lookup.done() or _allows_stored(lookup.exception(), caller)) and (found := await stored()):
             return found
@@ -260,7 +254,7 @@ class HubCatalog:
                     return self._commit(pinned, await self._files_of(pinned, tree, caller), caller, is_whole=True)
             return commit
 
-        return self._lookups.start((("whole", pinned), caller), whole)
+        return self.lookups.start((("whole", pinned), caller), whole)
 
     async def _listed(self, name: HubFolder, caller: Caller) -> Commit:
         """Ask the hub for the commit of a revision, and list all its files unless they are cached."""
@@ -279,7 +273,7 @@ class HubCatalog:
 
     async def _files_of(self, pinned: HubFolder, tree: _Tree, caller: Caller) -> dict[str, Entry]:
         if tree.files is None:
-            listing = self._lookups.start((("tree", pinned), caller), lambda _: self._list(pinned, caller))
+            listing = self.lookups.start((("tree", pinned), caller), lambda _: self._list(pinned, caller))
             tree.files = await asyncio.shield(listing)
             while sum(len(kept.files or ()) for kept in self._trees.values()) > MAX_FILES:
                 del self._trees[next(iter(self._trees))]

@@ -41,7 +41,7 @@ def set_up(node: Wiring) -> None:
         localhost_permits=node.required_permits,
         clock=clock,
     )
-    hooks.node_services.extend([catalog.run, downloads.run])
+    hooks.node_services.extend([catalog.lookups.run, downloads.run])
     hooks.not_public.append(downloads.forget_public)
 
     hub_ranges = HubRanges(
