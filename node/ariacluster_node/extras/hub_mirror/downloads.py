@@ -25,6 +25,7 @@ from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbe
 from ariacluster.domain.task import FINAL, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec, Priority, StoredCommit, TaskSpec, spec_hash
 from ariacluster.domain.task_validation import validate_task
+from ariacluster.messages import message
 from ariacluster.timing import loop_time
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
@@ -37,7 +38,7 @@ from ariacluster_node.groups.model_commits import with_commit
 from ariacluster_node.groups.model_trust import genuine_repository
 from ariacluster_node.groups.plan import Draft
 from ariacluster_node.scheduler import decisions
-from ariacluster_node.scheduler.placement import Candidate
+from ariacluster_node.scheduler.placement import Candidate, explain
 from ariacluster_node.sources.paths import clean_path
 from ariacluster_node.state.commands import Cancel, Edit, Submit, Sync, SyncKind
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -115,17 +116,17 @@ class HubMirrorDownloads:
     localhost_permits: LocalhostPermits | None
     """None if links to this machine need no permission."""
     clock: Clock
-    _waiting: dict[tuple[HubFolder, Caller], dict[str, Entry]] = field(default_factory=dict)
+    _waiting: dict[tuple[HubFolder, Caller], dict[str, Entry]] = field(default_factory=dict, init=False)
     """The requested files that are not in a download yet, by commit and caller, and then by URL."""
-    _stopped_at: dict[HubFolder, int] = field(default_factory=dict)
+    _stopped_at: dict[HubFolder, int] = field(default_factory=dict, init=False)
     """When a user has stopped the download of each commit (ms since the epoch). See `note_stopped`."""
-    _changing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _changing: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
     """Lets only one request at a time change the downloads."""
-    _served: dict[HubFolder, tuple[Commit, Entry]] = field(default_factory=dict)
+    _served: dict[HubFolder, tuple[Commit, Entry]] = field(default_factory=dict, init=False)
     """The commits that `run` has yet to record, each with a requested file."""
-    _recent: dict[str, tuple[Commit, Entry]] = field(default_factory=dict)
+    _recent: dict[str, tuple[Commit, Entry]] = field(default_factory=dict, init=False)
     """The latest values of `_served` by the commit's id, the oldest first."""
-    _wake: WakeEvent = field(default_factory=WakeEvent)
+    _wake: WakeEvent = field(default_factory=WakeEvent, init=False)
 
     async def add(self, commit: Commit, files: Sequence[Entry], caller: Caller) -> None:
         """Add files to the download of their model, or start one.
@@ -269,6 +270,15 @@ class HubMirrorDownloads:
         """Return the message with which a node has last reported that it can't download; empty if it can."""
         report = self.node_status.view(node).report if node in self.replica.state.members else None
         return report.problem if report else ""
+
+    def wait_reason(self, group: Task) -> str:
+        """Return why an unfinished download doesn't go on, as a message; empty if it does."""
+        if group.state is TaskState.PAUSED:
+            return message("hub_mirror.paused", id=group.id)
+        if group.state is TaskState.PENDING:
+            nodes = decisions.candidates(self.replica.state, self.node_status.views())
+            return explain(self.replica.state, group, nodes, self.clock.now())
+        return self.problem_of(group.assigned_to or "")
 
     async def give_up(self, group: Task) -> None:
         """Cancel a download, and wait briefly until its node has reported the space that its partial files have freed.

@@ -17,7 +17,6 @@ from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, NotEnoughSpace, Unavailable
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
-from ariacluster.messages import message
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.extras.hub_mirror.catalog import HubCatalog
@@ -29,11 +28,9 @@ from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Holder,
 from ariacluster_node.files.running_files import MAX_OPEN_FILES
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.groups.model_trust import is_file_of_commit
-from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.origin_servers import origin_of, origins_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import NO_FILE, FileRow
-from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import race
 
 FIRST_WAIT_S = 6.0
@@ -123,7 +120,6 @@ class HubMirror:
     hub_client: HubClient
     hub_ranges: HubRanges
     content_lookup: ContentLookup
-    clock: Clock
     refresh_reports: Callable[[], Awaitable[None]]
     """Fetches the status reports of the other nodes, if those that this node has are outdated."""
 
@@ -467,7 +463,7 @@ class _Reading:
             # which may take hours.
             if problem and is_first_look and place.group.state is TaskState.DOWNLOADING and self._request.may_download:
                 return await _obstacle_of(downloads.restart(place, self._request.caller))
-            return problem or self._wait_reason(place.group)
+            return problem or downloads.wait_reason(place.group)
         if any(self._is_brought_by(place.group) for place in places if not problems[place.group.id]):
             return ""
         self._check_awaited(problems)
@@ -509,15 +505,6 @@ class _Reading:
             downloads.note_stopped(self._request.commit)
         elif group.state is TaskState.FAILED and (problem := problems.get(group.id)):
             raise Unavailable(problem)
-
-    def _wait_reason(self, group: Task) -> str:
-        if group.state is TaskState.PAUSED:
-            return message("hub_mirror.paused", id=group.id)
-        if group.state is TaskState.PENDING:
-            state = self._hub_mirror.replica.state
-            nodes = decisions.candidates(state, self._hub_mirror.node_status.views())
-            return placement.explain(state, group, nodes, self._hub_mirror.clock.now())
-        return self._hub_mirror.downloads.problem_of(group.assigned_to or "")
 
 
 async def _obstacle_of(change: Awaitable[None]) -> str:

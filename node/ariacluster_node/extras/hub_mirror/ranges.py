@@ -45,7 +45,7 @@ class HubRanges:
     """Adds bytes to the cluster's statistics."""
     cap_problem: Callable[[], str]
     """Returns a message if this node's uplink has reached its data cap."""
-    _passed: dict[str, int] = field(default_factory=dict)
+    _passed: dict[str, int] = field(default_factory=dict, init=False)
     """The bytes that `take_allowance` has granted, by the file's link."""
 
     def take_allowance(self, file: FileAtHub, length: int) -> bool:

@@ -43,6 +43,7 @@ from ariacluster_node.groups.model_commits import oid_of
 from ariacluster_node.lock.authentication import digest_of
 from ariacluster_node.sources.page_requests import next_link_in
 from ariacluster_node.state.handlers.lock_handlers import unowned_settings
+from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread
 
 log = structlog.get_logger()
@@ -106,11 +107,12 @@ class _Visits:
     A client takes a file's digest from HEAD, and its bytes from one or more GETs. The branch may move in between.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
         self._visits: dict[tuple[object, ...], _Visit] = {}
 
     def remember(self, request: web.Request, caller: Caller, found: FoundFile, *, got_wrong_bytes: bool) -> None:
-        self._visits[self._key(request, caller)] = _Visit(request.app[HUB_MIRROR].clock.now(), found, got_wrong_bytes)
+        self._visits[self._key(request, caller)] = _Visit(self._clock.now(), found, got_wrong_bytes)
         if len(self._visits) > MAX_REMEMBERED:
             del self._visits[next(iter(self._visits))]
 
@@ -119,7 +121,7 @@ class _Visits:
         visit = self._visits.pop(self._key(request, caller), None)
         if visit is None or request.method != "GET":
             return None
-        is_recent = request.app[HUB_MIRROR].clock.now() < visit.at + REMEMBER_MS
+        is_recent = self._clock.now() < visit.at + REMEMBER_MS
         return visit if is_recent else None
 
     def _key(self, request: web.Request, caller: Caller) -> tuple[object, ...]:
@@ -133,9 +135,9 @@ _PUBLIC_REQUESTS: web.AppKey[Quota] = web.AppKey("hub_mirror_public_requests", Q
 _VISITS: web.AppKey[_Visits] = web.AppKey("hub_mirror_visits", _Visits)
 
 
-def add_routes(app: web.Application, hub_mirror: HubMirror, public_models: PublicModels) -> None:
+def add_routes(app: web.Application, hub_mirror: HubMirror, public_models: PublicModels, clock: Clock) -> None:
     """Add the routes to `app`, backed by these services."""
-    app[HUB_MIRROR], app[_PUBLIC_MODELS], app[_VISITS] = hub_mirror, public_models, _Visits()
+    app[HUB_MIRROR], app[_PUBLIC_MODELS], app[_VISITS] = hub_mirror, public_models, _Visits(clock)
     app[_PUBLIC_REQUESTS] = Quota(MAX_PUBLIC_REQUESTS // 2, MAX_PUBLIC_REQUESTS)
     app[ERROR_FORMS][f"{paths.HUB_MIRROR}/"] = _error_response
     app.router.add_get(paths.HUB_MIRROR + "/{path:.+}", serve)

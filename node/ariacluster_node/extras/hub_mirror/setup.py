@@ -60,10 +60,9 @@ def set_up(node: Wiring) -> None:
         hub_client=hub_client,
         hub_ranges=hub_ranges,
         content_lookup=node.content_lookup,
-        clock=clock,
         refresh_reports=node.status_reporter.refresh,
     )
     manifests = OllamaManifests(hub_client, catalog, known, downloads, clock)
     public_models = PublicModels(hub_client=hub_client, catalog=catalog, known=known, downloads=downloads)
     hooks.routes.append(lambda app: ollama_routes.add_routes(app, manifests))
-    hooks.routes.append(lambda app: routes.add_routes(app, hub_mirror, public_models))
+    hooks.routes.append(lambda app: routes.add_routes(app, hub_mirror, public_models, clock))
