@@ -21,6 +21,7 @@ PACKAGES = [file for name in ("ariacluster", "node", "ui") for file in (ROOT / n
 HANDWRITTEN = sorted({page.name for page in DOCS.glob("*.md")} - {*GENERATED, "benchmarks.md"})
 GUIDES = [name for name in HANDWRITTEN if name not in ("README.md", "known-problems.md")]
 MAX_GUIDE_WORDS, MAX_HANDWRITTEN_WORDS, MAX_README_WORDS, MAX_BENCHMARK_WORDS = 12_500, 14_000, 1_000, 1_200
+MAX_ARCHITECTURE_WORDS = 1_800
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
 END_AFTER_PARSING = """
@@ -59,6 +60,12 @@ def test_guides_are_short() -> None:
 
 def test_readme_is_short() -> None:
     assert len(_prose(ROOT / "README.md").split()) <= MAX_README_WORDS
+
+
+def test_architecture_is_short_and_begins_with_one_download() -> None:
+    words = (ROOT / "ARCHITECTURE.md").read_text("utf-8").split()
+    assert len(words) <= MAX_ARCHITECTURE_WORDS
+    assert "## Invariants of the state" in " ".join(words[:1_000]), "the path of one download must end before that"
 
 
 def test_readme_names_what_the_cluster_is_made_of() -> None:

@@ -13,4 +13,7 @@ Invariants:
 - The leader changes one voter at a time.
 - Deadlines use the cluster's time (`clock.py`), so one machine with a wrong clock doesn't move them. A starting node proposes
   nothing before it knows that time.
+- A tunnel never makes a home (`home_networks.py`).
+- A stranger's words never become our advice. Names, versions and addresses are single words (`domain/member.py`), and the
+  error of a node that is no member is shown only in our own sentences (`is_quotable` in `peer_messages.py`).
 """

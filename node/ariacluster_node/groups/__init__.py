@@ -3,7 +3,7 @@
 A group is one task with many files. Its listing (`domain/listing.py`) names the files, and its keepers (`state/keepers.py`)
 are the download folders that must have all of them. To synchronize a group is to list its source again and fetch what is new.
 
-Entry point: `add_and_sync.py`. `sync_timer.py` synchronizes groups at their intervals.
+Entry point: `add_and_sync.py`. `sync_timer.py` synchronizes groups at their intervals. `README.md` follows one folder.
 
 Invariants:
 - Nothing is added until the whole listing is known and every file of it is valid. Then one command changes the group.

@@ -1,4 +1,4 @@
-"""The cluster's lock: its password, logins and tokens.
+"""The cluster's lock: its password, logins and tokens. Without a lock, the cluster is *open* to everybody on its LAN.
 
 Entry point: `lock_and_login.py` changes the lock; `authentication.py` tells who sends a request.
 
@@ -21,4 +21,9 @@ Invariants:
 - Each node checks credentials by itself, without a leader, against `LocalNode.access`.
 - The state machine checks a write's credential again, because the node that accepted it may have missed a change.
 - Neither the sender's address nor the cluster key grants anything in a locked cluster.
+- A locked node never opens by accident. It stores the newest member list and lock that it has seen, and enforces them after a
+  restart and during a merge, too.
+- Nothing that a stranger has set up in an open cluster stays in force once it is locked. The state records which settings and
+  tasks come from an owner. Locking resets the other sensitive settings, and pauses the other risky tasks. The same happens to
+  the state that a merge or a hand-over brings in (`state/merge_rules.py`).
 """

@@ -5,5 +5,6 @@ whether it takes passwords. `gateway/ftp_tunnel.py` applies them to aria2's conn
 
 Invariants:
 - Each connection is checked by itself, whichever SSH client makes it. So the key can't change between a check and its use.
-- A remembered key is replaced only by an owner or `admin`. It is never dropped to make room.
+- A server gets a login only with a known key: the gateway holds back the rest of a connection until the state has its key.
+- The first key in the log wins, and only an owner or `admin` replaces it. It is never dropped to make room.
 """

@@ -10,4 +10,6 @@ Invariants:
   carries their result. A new command needs a new `COMMAND_VERSION`, and is refused until all nodes understand it.
 - Repeating a proposal has no effect.
 - Secrets of tasks are encrypted before they enter the log.
+- Other code reads `replica.state` and proposes commands also without a leader; `replica_mode.py` says what is allowed.
+- A reference to a node survives a rename or a reinstallation: a member keeps its former names and ids in `Member.aliases`.
 """

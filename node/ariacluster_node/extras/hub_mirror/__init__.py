@@ -1,7 +1,7 @@
 """Stand in for Hugging Face below `/hf`, and for its registry of Ollama models below `/v2`.
 
 Entry point: `routes.py` and `ollama_routes.py` receive the requests, `file_reads.py` serves files, and `catalog.py` answers
-the other questions. The README in this folder follows one request.
+the other questions. `README.md` follows one request.
 
 Invariants:
 - A program may run code that it finds under a repository's name. So only the groups that `groups/model_trust.py` trusts are
