@@ -15,6 +15,8 @@ PRODUCT = ("ariacluster", "node/ariacluster_node", "ui/ariacluster_ui")
 
 Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
 
+MAX_CONSTRUCTOR_ARGUMENTS = 10
+
 _NO_SUBJECT = re.compile(r"(?:It|Its|They|Their|This|These|Those|That|What|Who|Whoever|Of)\b")
 _KERNEL_FILE = re.compile(r"/(?:proc|sys)(?:/|$)")
 _SYSTEM_MODULES = ("errno", "os", "signal", "socket", "time")
@@ -58,6 +60,10 @@ def _packed_code(node: ast.AST) -> Iterator[Finding]:
         yield Finding(node.iter.lineno, "Put the `if` before the loop.")
     if isinstance(node, ast.Name | ast.arg) and _bound_name(node) == "one":
         yield Finding(node.lineno, "Name the variable `one` after its content.")
+    if isinstance(node, ast.FunctionDef) and node.name == "__init__":
+        _self, *arguments = *node.args.posonlyargs, *node.args.args, *node.args.kwonlyargs
+        if len(arguments) > MAX_CONSTRUCTOR_ARGUMENTS:
+            yield Finding(node.lineno, f"A class with {len(arguments)} arguments has several jobs. Split it.")
 
 
 def _bound_name(node: ast.Name | ast.arg) -> str | None:

@@ -14,6 +14,7 @@ from tests.support.plain_code import check_source
         ("y = [x for x in (items if wanted else ())]", "before the loop"),
         ("y = [one for one in items]", "`one`"),
         ("key = lambda one: 1", "`one`"),
+        ("def __init__(self, a, b, c, d, e, f, g, h, i, j, *, k): pass", "11 arguments"),
         ("def run(): pass", "Say what `run`"),
         ('class A:\n  """A thing."""\n  def run(self): pass', "Say what `A.run`"),
         ('def _run():\n  """It has if a mirror has."""', "Begin with"),
