@@ -7,11 +7,8 @@ restart only costs time. If several nodes share a folder, one of them works on e
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
-from enum import Enum
 from itertools import islice
 from typing import NamedTuple
-
-import structlog
 
 from ariacluster.domain.errors import (
     AriaClusterError,
@@ -28,6 +25,7 @@ from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.background_hasher import BackgroundHasher
 from ariacluster_node.files.copy_placement import may_fetch
 from ariacluster_node.files.fetch_and_verify import CopyFetcher
+from ariacluster_node.files.folder_plan import FETCHING, UNCHECKABLE, Lane, Step, plan, plan_review
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport
 from ariacluster_node.files.mount_watch import MountWatch
@@ -36,8 +34,7 @@ from ariacluster_node.files.proven_deletion import ARRIVAL_S
 from ariacluster_node.files.removals import Removals
 from ariacluster_node.files.retry_delays import MAX_PAUSE_S, RetryDelays
 from ariacluster_node.peers.status_report import disk_problem
-from ariacluster_node.state.cluster_state import INACTIVE
-from ariacluster_node.state.file_locations import INCOMPLETE, folders_of
+from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.check_results import Depth
@@ -48,8 +45,6 @@ from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, run_all, until_next
-
-log = structlog.get_logger()
 
 INTERVAL_S = 2.0
 """Seconds between two checks that the folder is mounted. Also the minimum between two routine checks of one copy."""
@@ -69,22 +64,7 @@ PASS_ON_S = 0.5
 TASKS_PER_STEP = 200
 """The number of tasks that a loop handles before it yields to the event loop."""
 
-
-class _Lane(Enum):
-    """A kind of work on a copy. Each kind has its own queue and limit, so that slow work doesn't hold up quick work."""
-
-    JOB = "fetch for a user"
-    RULE = "fetch for `copies`"
-    SMALL = "fetch a few bytes"
-    FOLLOW = "follow a download"
-    VERIFY = "read all bytes"
-    CHECK = "check and drop"
-
-
-_FETCHING = {_Lane.JOB: 16, _Lane.RULE: 8, _Lane.SMALL: 8, _Lane.FOLLOW: 64}
-"""The kinds of work that fetch files, each with the number of tasks that it works on at a time."""
-
-_WIDTH = {**_FETCHING, _Lane.VERIFY: 1, _Lane.CHECK: 8}
+_WIDTH = {Lane.JOB: 16, Lane.RULE: 8, Lane.SMALL: 8, Lane.FOLLOW: 64, Lane.VERIFY: 1, Lane.CHECK: 8}
 """How many tasks each lane works on at a time.
 
 The limits for fetching can be high, because most of these tasks only wait: for one of `MAX_TRANSFERS`, or for their
@@ -95,7 +75,7 @@ download.
 class _Running(NamedTuple):
     """The work that is running for one task."""
 
-    lane: _Lane
+    lane: Lane
     goal: object
     """The task's goal when the work started (`_goal_of`). If the goal changes, the work is useless and is cancelled."""
     work: asyncio.Task[None]
@@ -142,7 +122,7 @@ class FolderReconciler:
 
         Files that were published before the restart may be left in the folder, and must be cleaned up afterwards.
         """
-        self._lanes: dict[_Lane, dict[str, None]] = {lane: {} for lane in _Lane}
+        self._lanes: dict[Lane, dict[str, None]] = {lane: {} for lane in Lane}
         """The ids of the tasks that wait in each lane, as ordered sets."""
         self._running: dict[str, _Running] = {}
         self._again: set[str] = set()
@@ -211,7 +191,7 @@ class FolderReconciler:
         If that fails or takes more than `timeout` seconds, the task is enqueued instead.
         """
         copy = task.copy_in(self._files.folder)
-        is_checkable = task.result and copy and copy.state not in (*INCOMPLETE, CopyState.DROPPING)
+        is_checkable = task.result and copy and copy.state not in UNCHECKABLE
         if is_checkable and self.fetcher.is_responsible_for(task):
             try:
                 async with asyncio.timeout(timeout):
@@ -241,7 +221,7 @@ class FolderReconciler:
                 task.result.manifest: (task, copy)
                 for task in map(self._replica.state.tasks.get, task_ids[start : start + TASKS_PER_STEP])
                 if task and task.result and (copy := task.copy_in(self._files.folder))
-                if copy.state not in (*INCOMPLETE, CopyState.DROPPING) and copy.is_keeper
+                if copy.state not in UNCHECKABLE and copy.is_keeper
             }
             intact = await self._files.intact_among(key for key, (task, _) in copies.items() if not task.is_group)
             suspects = [
@@ -409,7 +389,7 @@ class FolderReconciler:
             task = self._replica.state.tasks.get(task_id)
             if running := self._running.get(task_id):
                 self._again.add(task_id)
-                if running.lane is not _Lane.CHECK and running.goal != self._goal_of(task):
+                if running.lane is not Lane.CHECK and running.goal != self._goal_of(task):
                     running.work.cancel()
             elif task is None:
                 self.removals.add(task_id)
@@ -438,22 +418,22 @@ class FolderReconciler:
 
     # -- work -----------------------------------------------------------------------------------------------------
 
-    def _lane_of(self, task: Task) -> _Lane:
+    def _lane_of(self, task: Task) -> Lane:
         """Return the kind of work that the task's copy in this folder needs next."""
         copy = task.copy_in(self._files.folder)
         if copy is None or not (copy.job or copy.verify) or not self.fetcher.is_responsible_for(task):
-            return _Lane.CHECK
+            return Lane.CHECK
         if copy.verify and (task.result or task.is_group):
-            return _Lane.VERIFY
+            return Lane.VERIFY
         if not (copy.job and folders_of(self._replica.state.members)[copy.folder].takes_files):
-            return _Lane.CHECK
+            return Lane.CHECK
         if not may_fetch(task) or self._runs_here(task):
-            return _Lane.CHECK
+            return Lane.CHECK
         if task.result is None:
-            return _Lane.FOLLOW
+            return Lane.FOLLOW
         if task.result.total_bytes <= BLOCK_BYTES:
-            return _Lane.SMALL
-        return _Lane.RULE if copy.job is CopyJob.RULE else _Lane.JOB
+            return Lane.SMALL
+        return Lane.RULE if copy.job is CopyJob.RULE else Lane.JOB
 
     def _runs_here(self, task: Task) -> bool:
         """Return whether a node of this folder is downloading the task."""
@@ -463,7 +443,7 @@ class FolderReconciler:
     def _goal_of(self, task: Task | None) -> object:
         """Return a value that changes when running work becomes useless: the target `dir` for a fetch, else the lane."""
         lane = task and self._lane_of(task)
-        return task.spec.dir if task and lane in _FETCHING else lane
+        return task.spec.dir if task and lane in FETCHING else lane
 
     def _start_work(self, group: asyncio.TaskGroup) -> None:
         """Start the work for waiting tasks, as far as their lanes have room."""
@@ -482,13 +462,13 @@ class FolderReconciler:
 
     def _on_done(self, task_id: str) -> None:
         running = self._running.pop(task_id, None)
-        if task_id in self._again or (running and running.lane is not _Lane.CHECK and running.work.cancelled()):
+        if task_id in self._again or (running and running.lane is not Lane.CHECK and running.work.cancelled()):
             self._again.discard(task_id)
             self.enqueue([task_id])
         self._wake()
 
-    async def _run(self, task_id: str, lane: _Lane) -> None:
-        if lane in _FETCHING and (refusal := await self._standing_refusal(task_id)):
+    async def _run(self, task_id: str, lane: Lane) -> None:
+        if lane in FETCHING and (refusal := await self._standing_refusal(task_id)):
             self._delays.postpone(task_id, refusal)
             return
         self._refusals.pop(task_id, None)
@@ -513,46 +493,43 @@ class FolderReconciler:
             return None
         return refusal if await asyncio.to_thread(self._files.account.still_lacks, refusal) else None
 
-    async def _reconcile(self, task: Task, lane: _Lane) -> None:
+    async def _reconcile(self, task: Task, lane: Lane) -> None:
         """Do the next piece of work on the task's files in this folder: fetch, verify, check or delete them."""
         copy, is_responsible = task.copy_in(self._files.folder), self.fetcher.is_responsible_for(task)
         if task.kept_manifests and (copy is None or copy.state is CopyState.WANTED):
             await self.fetcher.adopt(task)
-        if copy and copy.state is CopyState.PARTIAL and lane is _Lane.VERIFY:
-            await self.fetcher.verify_partial(task, copy)
-            return
-        if copy and lane in _FETCHING:
-            await self.fetcher.fetch(task, copy)
-            return
-        # The keepers of a stopped task keep their jobs for its next run, so such a job doesn't count here.
-        has_job = copy and copy.job and is_responsible and task.state not in INACTIVE
-        # A group that runs here uses the same folder for incoming files. A file needs it only until it starts here, because
-        # the worker adopts the bytes that this node has followed.
-        needs_incoming = (task.is_group or task.state is TaskState.QUEUED) if self._runs_here(task) else has_job
-        if not needs_incoming:
-            await self.fetcher.discard(task.id)
-        if task.result is None:
-            return
+        # The plan is made only now, because the members may have changed during an adoption, which reads all bytes.
+        for step in plan(task, copy, lane, is_responsible=is_responsible, runs_here=self._runs_here(task)):
+            match step:
+                case Step.VERIFY_PARTIAL if copy:
+                    await self.fetcher.verify_partial(task, copy)
+                case Step.FETCH if copy:
+                    await self.fetcher.fetch(task, copy)
+                case Step.DISCARD_INCOMING:
+                    await self.fetcher.discard(task.id)
+                case Step.REVIEW:
+                    await self._review(task, copy, lane, is_responsible=is_responsible)
+
+    async def _review(self, task: Task, copy: Copy | None, lane: Lane, *, is_responsible: bool) -> None:
+        """Carry out the steps of `plan_review`."""
+        assert task.result is not None
         known = {head.id for head in await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))}
-        # A keeper reports its files when it does its job, but that job rests while the task is canceled.
-        will_report = copy and copy.is_keeper and task.state not in INACTIVE
-        is_unlisted = copy is None or (copy.state is CopyState.WANTED and not will_report)
-        if is_unlisted and task.result.manifest in known:
-            await self._files.finish_publishing(task.result.manifest)
-            # Files that have stayed after the deletion of a group's copy are not a copy, see `forget_copy`.
-            if not task.is_group or (await self._files.survey(task.id)).files:
-                await self.fetcher.check(task)
-        elif copy and is_responsible and copy.state is not CopyState.WANTED:
-            if copy.state not in (CopyState.PARTIAL, CopyState.DROPPING):
-                findings = await self.fetcher.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
-                # Another folder may delete its temporary copy only once this one has the downloaded bytes of each file.
-                if copy.is_keeper and any(other.is_temporary for other in task.copies):
+        for step in plan_review(task, copy, lane, is_responsible=is_responsible):
+            match step:
+                case Step.REPORT_UNLISTED if task.result.manifest in known:
+                    await self._files.finish_publishing(task.result.manifest)
+                    # Files that have stayed after the deletion of a group's copy are not a copy, see `forget_copy`.
+                    if not task.is_group or (await self._files.survey(task.id)).files:
+                        await self.fetcher.check(task)
+                case Step.CHECK:
+                    findings = await self.fetcher.check(task, Depth.FULL if lane is Lane.VERIFY else Depth.QUICK)
+                case Step.FETCH_ORIGINALS:
                     await self.fetcher.fetch_originals(task, findings)
-            if (copy.is_temporary or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
-                await self.fetcher.deletion.drop(task, copy, self._arrivals.fresh(task.id))
-        if lane is _Lane.CHECK:
-            for manifest_id in known - {task.result.manifest, *task.kept_manifests}:
-                await self.fetcher.deletion.drop_other_attempt(task, manifest_id)
+                case Step.DROP if copy:
+                    await self.fetcher.deletion.drop(task, copy, self._arrivals.fresh(task.id))
+                case Step.DROP_OTHER_ATTEMPTS:
+                    for manifest_id in known - {task.result.manifest, *task.kept_manifests}:
+                        await self.fetcher.deletion.drop_other_attempt(task, manifest_id)
 
 
 def _is_audited(task: Task, copy: Copy) -> bool:
