@@ -75,32 +75,37 @@ NODE_KINDS = frozenset(
 def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind | None:
     """Return the kind of event for a command that has changed a task from `before` to `after`; None if it needs no entry."""
     if isinstance(command, ImportTask):
-        if command.replaces is None or after is None or (before and before.state is after.state):
-            return None
-        return KIND_BY_STATE.get(after.state, None if before else Kind.TASK_SUBMITTED)
-    if before and after is None:
+        return _kind_of_import(command, before, after)
+    if after is None:
         return Kind.TASK_REMOVED
-    if before and after and after.state is TaskState.COMPLETED and before.state is not TaskState.COMPLETED:
+    if before and after.state is TaskState.COMPLETED and before.state is not TaskState.COMPLETED:
         return Kind.TASK_COMPLETED
-    if isinstance(command, Cancel) and after and after.state is not TaskState.CANCELED:
+    if isinstance(command, Cancel) and after.state is not TaskState.CANCELED:
         return None  # Only a copy or a move was canceled.
-    if isinstance(command, Assign | Move) and before and after and before.data_node and not after.data_node:
+    if isinstance(command, Assign | Move) and before and before.data_node and not after.data_node:
         return Kind.TASK_RESTARTED
-    if (kind := KIND_BY_COMMAND.get(type(command))) is not None:
-        return kind
-    assert before is None or after is None or before.id == after.id
+    return KIND_BY_COMMAND.get(type(command)) or _kind_by_outcome(command, before, after)
+
+
+def _kind_of_import(command: ImportTask, before: Task | None, after: Task | None) -> Kind | None:
+    if command.replaces is None or after is None or (before and before.state is after.state):
+        return None
+    return KIND_BY_STATE.get(after.state, None if before else Kind.TASK_SUBMITTED)
+
+
+def _kind_by_outcome(command: Command, before: Task | None, after: Task) -> Kind | None:
     match command:
-        case Start() if after is not None and (before is None or before.state is not after.state):
+        case Start() if before is None or before.state is not after.state:
             return Kind.TASK_STARTED
-        case RecordDocument() if after is not None and after.state is TaskState.PAUSED:
+        case RecordDocument() if after.state is TaskState.PAUSED:
             return Kind.TASK_PAUSED
-        case Fail() | FinishDelivery() | Release() if after is not None and after.state is TaskState.FAILED:
+        case Fail() | FinishDelivery() | Release() if after.state is TaskState.FAILED:
             return Kind.TASK_FAILED
-        case ReportCopy() if before and after and after.state is TaskState.FAILED and before.state is not after.state:
+        case ReportCopy() if before and after.state is TaskState.FAILED and before.state is not after.state:
             return Kind.TASK_FAILED
         case Fail():
             return Kind.TASK_ATTEMPT_FAILED
-        case FinishDelivery() if after is not None and after.result is None:
+        case FinishDelivery() if after.result is None:
             return Kind.TASK_ATTEMPT_FAILED
         case Release(only_if_idle=True):
             return Kind.TASK_RELEASED
