@@ -538,10 +538,20 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
         return server_wait_reason(state, task, now) or _delay_reason(task, now)
     if reason := keeper_wait_reason(task, (candidate.view for candidate in candidates)):
         return reason
-    requirements = requirements_of(task)
-    matching = [candidate for candidate in candidates if candidate.matches(requirements)]
     if not candidates:
         return "waiting.no_nodes"
+    if reason := _node_wait_reason(state, task, candidates, now):
+        return reason
+    for candidate in candidates:
+        if candidate.id == task.data_node and not candidate.view.online:
+            return message("waiting.data", node=candidate.view.member.name, status=f"absence.{candidate.view.absence}")
+    return "waiting.scheduler"
+
+
+def _node_wait_reason(state: ClusterState, task: Task, candidates: Sequence[Candidate], now: int) -> str:
+    """Narrow the nodes down step by step, and return the message of the step that leaves none; empty if a node is left."""
+    requirements = requirements_of(task)
+    matching = [candidate for candidate in candidates if candidate.matches(requirements)]
     if not matching:
         members = (candidate.view.member for candidate in candidates)
         return missing_tags_reason(task, members) or message("waiting.pinned", node=state.name_of(task.spec.node or ""))
@@ -551,28 +561,30 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
         return message("waiting.unavailable", reasons=list(reasons.values()))
     if laptop := reserved_for(state, task, usable):
         usable = [laptop]
-    with_space = [candidate for candidate in usable if candidate.has_space(requirements)]
-    if not with_space:
-        free = {candidate.view.member.name: max(0, candidate.free_for(requirements.dir)) for candidate in usable}
-        available = [message("waiting.available", node=name, size=format_size(size)) for name, size in free.items()]
-        size = min(dict(task.needed_space).get(candidate.id, task.size) for candidate in usable)
-        reason = message("waiting.disk", size=format_size(size), nodes=available)
-        has_older_files = blames_older_files(task.reason)
-        return message("storage.no_room_beside_older", error=reason, id=task.id) if has_older_files else reason
-    suitable = [candidate for candidate in with_space if stays_on(state, task, candidate, now)] or with_space
+    if with_space := [candidate for candidate in usable if candidate.has_space(requirements)]:
+        return _turn_wait_reason(state, task, with_space, now)
+    return _no_space_reason(task, usable, requirements)
+
+
+def _no_space_reason(task: Task, usable: Sequence[Candidate], requirements: Requirements) -> str:
+    free = {candidate.view.member.name: max(0, candidate.free_for(requirements.dir)) for candidate in usable}
+    available = [message("waiting.available", node=name, size=format_size(size)) for name, size in free.items()]
+    size = min(dict(task.needed_space).get(candidate.id, task.size) for candidate in usable)
+    reason = message("waiting.disk", size=format_size(size), nodes=available)
+    has_older_files = blames_older_files(task.reason)
+    return message("storage.no_room_beside_older", error=reason, id=task.id) if has_older_files else reason
+
+
+def _turn_wait_reason(state: ClusterState, task: Task, able: Sequence[Candidate], now: int) -> str:
+    """Return the message that the task waits for its server or a slot on the nodes `able` to run it; empty if it need not."""
+    suitable = [candidate for candidate in able if stays_on(state, task, candidate, now)] or able
     with_room = [candidate for candidate in suitable if candidate.accepts(task)]
     nodes = {candidate.id for candidate in with_room or suitable}
     if held := server_wait_reason(state, task, now) or origin_wait_reason(state, task, nodes, now):
         return held
     if state.downloads_left() <= 0:
         return message("waiting.max_downloads", n=state.settings.max_downloads)
-    if not with_room:
-        return "waiting.busy"
-    if offline := [
-        candidate.view for candidate in candidates if candidate.id == task.data_node and not candidate.view.online
-    ]:
-        return message("waiting.data", node=offline[0].member.name, status=f"absence.{offline[0].absence}")
-    return "waiting.scheduler"
+    return "" if with_room else "waiting.busy"
 
 
 def _delay_reason(task: Task, now: int) -> str:
