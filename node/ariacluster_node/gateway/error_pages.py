@@ -112,6 +112,11 @@ def begins_with_tag(head: bytes) -> bool:
     return _HTML.match(head[:MESSAGE_BYTES]) is not None
 
 
+def is_html(media_type: str, head: bytes) -> bool:
+    """Return whether a response is labeled as HTML, or has no label and begins with a tag."""
+    return media_type in HTML if media_type else begins_with_tag(head)
+
+
 def names_page(name: str) -> bool:
     """Return whether a file name is that of a web page or a server's script, such as `index.html` or `get.php`."""
     return ".htm" in name.lower() or extension_of(name) in _PAGE_EXTENSIONS - {""}

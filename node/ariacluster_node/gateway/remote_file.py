@@ -127,6 +127,10 @@ class FileSpec(NamedTuple):
         """The size that the listing of the file's folder gives; None if there is none."""
         return self.listed.size if self.listed else None
 
+    def can_verify(self, size: int) -> bool:
+        """Return whether a checksum or a known size tells if a response of `size` bytes (0: unknown) is the file."""
+        return self.has_checksum or self.listed_size is not None or 0 < size == self.metalink_size
+
 
 @dataclass
 class Mirror:
@@ -246,6 +250,10 @@ class RemoteFile:
     def is_verified_by_node(self) -> bool:
         """Whether the node verifies the file's checksum. That of a Metalink's file is aria2's job."""
         return self._spec.has_checksum and not self._spec.in_metalink
+
+    @property
+    def _wanted_name(self) -> str:
+        return self._spec.name or self.final_name or self.name
 
     @property
     def _generation_id(self) -> str:
@@ -590,10 +598,10 @@ class RemoteFile:
             return
         self.is_index |= not is_named and error_pages.is_index(seen.media_type, response.head)
         first = self._versions.get(mirror.key, next(iter(self._versions.values()))) if self._versions else None
-        name, size = self._spec.name or self.final_name or self.name, first.size if first else self._spec.size
-        is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(name)
+        size = first.size if first else self._spec.size
+        is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(self._wanted_name)
         is_page = is_blank or error_pages.is_page(
-            name, seen.media_type, seen.size, response.head, expected_size=size, is_named=is_named
+            self._wanted_name, seen.media_type, seen.size, response.head, expected_size=size, is_named=is_named
         )
         begins_as_before = first and seen.head and seen.head == first.head
         if first and not begins_as_before:
@@ -603,30 +611,28 @@ class RemoteFile:
             )
             if is_placeholder or response.extent.size == 0 or (is_page and not 0 < seen.size == size):
                 raise self._page_error(response, seen)
-        elif self._spec.has_checksum or self._spec.listed_size is not None or 0 < seen.size == self._spec.metalink_size:
-            return
-        else:
-            if self._spec.listed:
-                # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
-                has_html = seen.media_type in error_pages.HTML and (
-                    is_page or error_pages.begins_with_tag(response.head)
-                )
-                has_date = bool(seen.last_modified)
-                is_page = has_html and error_pages.replaces_listed(mirror.link, response.url, has_date=has_date)
-            if error_pages.is_playlist(name, response.head):
-                self.obstacle = error_pages.Obstacle.STREAM
-            elif seen.media_type in error_pages.HTML and not (is_named or self._is_named_as_page):
-                self.obstacle = error_pages.obstacle_of_host(mirror.link, response.url, response.head)
-            is_page = is_page or self.obstacle is not None
-            if is_page and self._spec.in_metalink:
+        elif not self._spec.can_verify(seen.size):
+            self._guess_page(mirror, response, seen, is_page=is_page, is_named=is_named)
+
+    def _guess_page(self, mirror: Mirror, response: Response, seen: Version, *, is_page: bool, is_named: bool) -> None:
+        """Set `obstacle`, `page` and `html_link` for a response that nothing can verify. `is_page` is the guess so far."""
+        is_labeled_html = seen.media_type in error_pages.HTML
+        if self._spec.listed:
+            # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
+            has_html = is_labeled_html and (is_page or error_pages.begins_with_tag(response.head))
+            has_date = bool(seen.last_modified)
+            is_page = has_html and error_pages.replaces_listed(mirror.link, response.url, has_date=has_date)
+        if error_pages.is_playlist(self._wanted_name, response.head):
+            self.obstacle = error_pages.Obstacle.STREAM
+        elif is_labeled_html and not (is_named or self._is_named_as_page):
+            self.obstacle = error_pages.obstacle_of_host(mirror.link, response.url, response.head)
+        if is_page or self.obstacle:
+            if self._spec.in_metalink:
                 # In a Metalink, an error page fails this mirror, because another mirror may have the real file.
                 raise self._page_error(response, seen)
-            if is_page:
-                self.page = error_pages.summary_of(response.head, seen.media_type)
-        is_html = seen.media_type in error_pages.HTML or (
-            not seen.media_type and error_pages.begins_with_tag(response.head)
-        )
-        if is_html and not (first or is_named or self._spec.listed):
+            self.page = error_pages.summary_of(response.head, seen.media_type)
+        is_known_file = self._versions or is_named or self._spec.listed
+        if not is_known_file and error_pages.is_html(seen.media_type, response.head):
             self.html_link = mirror.link
 
     def _page_error(self, response: Response, seen: Version) -> GatewayError:
