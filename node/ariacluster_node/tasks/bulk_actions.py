@@ -1,6 +1,6 @@
 """Run one action on all tasks that match a filter."""
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import islice, repeat
@@ -55,6 +55,9 @@ Each takes about a millisecond of the same turn of the event loop, and any other
 MAX_REPORTED = 100
 """Maximum number of refused tasks that a response lists. Its count includes all of them."""
 
+_Run = Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]
+"""Runs an action on some tasks, and returns the refusal of each; None for a task that has accepted it."""
+
 
 def refuse_blank_filter(body: dict[str, Any]) -> None:
     """Raise `InvalidInput` if the JSON of a destructive `BulkRequest` has a filter with an empty value.
@@ -104,6 +107,44 @@ class BulkActions:
         The changes are committed when this returns. If an error interrupts the work, some tasks are done, and the request can
         be repeated.
         """
+        selector = self._selector_of(request)
+        run = partial(self._propose, request.action) if request.action in COMMANDS else self._one_by_one(request)
+        refusals = _Refusals()
+        found, skipped_count = await self._select(request, selector, refusals)
+        check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
+        sizes = await self._task_actions.stored_sizes(found if request.action == "delete" else ())
+        freed_on = sorted(member.name for member in self._replica.state.members.values() if member.folder in sizes)
+        # A node without a leader must not change its own tasks first, and then give up at another node's task.
+        if request.dry_run or request.action not in COMMANDS:
+            for task_id in found:
+                self._replica.check_own(task_id)
+        leaves_list = request.action in ("remove", "delete")
+        scheduled = self._scheduled_names() if leaves_list else {}
+        models = self._model_names() if leaves_list else {}
+        if request.dry_run:
+            done = found
+        elif request.action == "retry" and selector.attention:
+            done = await self._run_in_chunks(self._retry_troubled, found, sizes.keys(), refusals)
+            # A retried task may have a second trouble that a retry can't fix, such as a target node that is gone. Such a task
+            # is reported both as done and as refused.
+            for task_id, advice in self._advice(done).items():
+                refusals.add(task_id, advice)
+        else:
+            done = await self._run_in_chunks(run, found, sizes.keys(), refusals)
+        return BulkResult(
+            done_count=len(done),
+            refused_count=refusals.count,
+            done=done,
+            refused=refusals.items,
+            skipped_count=skipped_count,
+            freed_bytes=sizes.total(),
+            freed_on=freed_on,
+            ended_schedules=_names_of(done, scheduled),
+            removed_models=_names_of(done, models),
+        )
+
+    def _selector_of(self, request: BulkRequest) -> TaskSelector:
+        """Return the request's filter. Raises `InvalidInput` if the action is unknown, or the filter is invalid or empty."""
         if request.action not in TASK_BULK_ACTIONS:
             raise InvalidInput(
                 "request.action", name=repr(request.action), valid=", ".join(TASK_BULK_ACTIONS), field="action"
@@ -114,68 +155,32 @@ class BulkActions:
             raise InvalidInput(error.message, field="matching.node") from None
         if selector.selects_all:
             raise InvalidInput("request.no_filter", field="matching")
-        run = partial(self._propose, request.action) if request.action in COMMANDS else self._one_by_one(request)
-        retries_troubled = request.action == "retry" and selector.attention
-        if retries_troubled:
-            run = self._retry_troubled
-        done: list[str] = []
+        return selector
+
+    async def _select(self, request: BulkRequest, selector: TaskSelector, refusals: _Refusals) -> tuple[list[str], int]:
+        """Return the tasks to change, and the number of matching tasks that can't take the change. Refuse the spared ones."""
         matching = await self._task_query.matching(selector)
         found = await self._suitable(request, matching) if request.action in ("edit", "remove") else matching
-        skipped_count = len(matching) - len(found)
-        deletes = request.action == "delete"
         spared = await self._spared(request, selector, found) if request.action in DESTRUCTIVE_ACTIONS else {}
-        found = [task_id for task_id in found if task_id not in spared]
-        refusals = _Refusals()
         async for task_id in in_turns(spared):
             refusals.add(task_id, Conflict(spared[task_id]))
-        check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
-        sizes = await self._task_actions.stored_sizes(found if deletes else ())
-        freed_bytes = sizes.total()
-        freed_on = sorted(member.name for member in self._replica.state.members.values() if member.folder in sizes)
-        # A node without a leader must not change its own tasks first, and then give up at another node's task.
-        if request.dry_run or request.action not in COMMANDS:
-            for task_id in found:
-                self._replica.check_own(task_id)
-        leaves_list = request.action in ("remove", "delete")
-        scheduled = self._scheduled_names() if leaves_list else {}
-        models = self._model_names() if leaves_list else {}
-        if request.dry_run:
-            return BulkResult(
-                done_count=len(found),
-                refused_count=refusals.count,
-                done=found,
-                refused=refusals.items,
-                skipped_count=skipped_count,
-                freed_bytes=freed_bytes,
-                freed_on=freed_on,
-                ended_schedules=[scheduled[task_id] for task_id in found if task_id in scheduled],
-                removed_models=[models[task_id] for task_id in found if task_id in models],
-            )
+        return [task_id for task_id in found if task_id not in spared], len(matching) - len(found)
+
+    async def _run_in_chunks(
+        self, run: _Run, found: list[str], freed: Collection[str], refusals: _Refusals
+    ) -> list[str]:
+        """Run an action that deletes files in the folders `freed`, if any. Return the tasks that have accepted it."""
+        done: list[str] = []
         task_ids = iter(found)
         while chunk := list(islice(task_ids, CHUNK_SIZE)):
-            with self._task_actions.deleting_from(sizes.keys()), _reporting_partial(has_changed=bool(done)):
+            with self._task_actions.deleting_from(freed), _reporting_partial(has_changed=bool(done)):
                 outcomes = await run(chunk)
             for task_id, refusal in zip(chunk, outcomes, strict=True):
                 if refusal is None:
                     done.append(task_id)
                 else:
                     refusals.add(task_id, refusal)
-        # A retried task may have a second trouble that a retry can't fix, such as a target node that is gone. Such a task is
-        # reported both as done and as refused.
-        if retries_troubled:
-            for task_id, advice in self._advice(done).items():
-                refusals.add(task_id, advice)
-        return BulkResult(
-            done_count=len(done),
-            refused_count=refusals.count,
-            done=done,
-            refused=refusals.items,
-            skipped_count=skipped_count,
-            freed_bytes=freed_bytes,
-            freed_on=freed_on,
-            ended_schedules=[scheduled[task_id] for task_id in done if task_id in scheduled],
-            removed_models=[models[task_id] for task_id in done if task_id in models],
-        )
+        return done
 
     def _scheduled_names(self) -> dict[str, str]:
         """Return the names of the groups that are synced at an interval, by id."""
@@ -240,7 +245,7 @@ class BulkActions:
                 advice[task.id] = Conflict(advice_for(self._replica.state, task, trouble))
         return advice
 
-    def _one_by_one(self, request: BulkRequest) -> Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]:
+    def _one_by_one(self, request: BulkRequest) -> _Run:
         """Return a function for an action that checks each task. Raises `InvalidInput` if the request lacks what that needs."""
         change: Callable[[str], Awaitable[object]]
         if request.action in ("move", "copy"):
@@ -263,6 +268,10 @@ class BulkActions:
                 raise InvalidInput("request.no_changes", field="changes")
             change = partial(self._task_actions.edit, patch=request.changes)
         return partial(_change_each, change)
+
+
+def _names_of(task_ids: list[str], names: dict[str, str]) -> list[str]:
+    return [names[task_id] for task_id in task_ids if task_id in names]
 
 
 def _can_leave_list(task: Task) -> bool:
