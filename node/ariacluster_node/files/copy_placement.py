@@ -171,38 +171,53 @@ def reachable_copies(task: Task, folders: Folders) -> list[str]:
 def _for_rule(
     task: Task, folders: Folders, free: Mapping[str, int], stored: set[str], paths: DeliveryPaths
 ) -> list[str]:
-    """Return the folders that should get a copy because the task has fewer than its `copies` asks for.
-
-    Folders that already have some of the files come first, then those at home, and then those with the most free space.
-    """
-    damaged = {copy.folder for copy in task.copies if copy.state is CopyState.DAMAGED}
-    # Damaged copies that have lost different files can repair each other.
-    has_several = task.result is not None and task.result.file_count > 1
-    may_add_up = len(damaged) > 1 and has_several
-    is_unfinished = task.state is not TaskState.COMPLETED
-    has_source = is_unfinished or bool(reachable_copies(task, folders))
-    if not task.spec.copies or not (has_source or may_add_up):
+    """Return the folders that should get a copy because the task has fewer than its `copies` asks for."""
+    if not task.spec.copies:
         return []
-    temporary = {copy.folder for copy in task.copies if copy.is_temporary}
-    begun = damaged | temporary
-    busy = {copy.folder for copy in task.copies if copy.job or copy.left_out or copy.folder not in begun}
-    candidates = [folder for folder in folders if folder not in busy | stored and (has_source or folder in damaged)]
+    candidates = _eligible_folders(task, folders, stored)
     if task.spec.copies == ALL:
         return [folder for folder in candidates if not folders[folder].stays_drained]
     blocked = paths.blocked_folders(stored | folders_with_files(task))
-    expected = _expected_folders(task, folders, stored, paths)
     candidates = [folder for folder in candidates if folder not in blocked]
     if _first_targets(task, folders) - _coming(task, folders):
         # While a target is away, the copy in transit stands in for it, so a further folder must get the next copy.
         # Until that copy exists, any folder may become the downloader.
+        temporary = {copy.folder for copy in task.copies if copy.is_temporary}
         candidates = [folder for folder in candidates if folder not in temporary] if temporary else []
-    candidates = [
+    lacking = int(task.spec.copies) - len(_expected_folders(task, folders, stored, paths))
+    return _best_first(task, candidates, folders, free)[: max(0, lacking)]
+
+
+def _eligible_folders(task: Task, folders: Folders, stored: set[str]) -> list[str]:
+    """Return the folders that lack a copy which counts for `copies`, may get the job, and have a source for the files."""
+    busy = {copy.folder for copy in task.copies if copy.job or copy.left_out or not _is_begun(copy)}
+    candidates = [folder for folder in folders if folder not in busy | stored]
+    if task.state is not TaskState.COMPLETED or reachable_copies(task, folders):
+        return candidates
+    # No copy is intact, but damaged copies that have lost different files can repair each other.
+    damaged = {copy.folder for copy in task.copies if copy.state is CopyState.DAMAGED}
+    may_add_up = len(damaged) > 1 and task.result is not None and task.result.file_count > 1
+    return [folder for folder in candidates if folder in damaged] if may_add_up else []
+
+
+def _best_first(task: Task, candidates: list[str], folders: Folders, free: Mapping[str, int]) -> list[str]:
+    """Return those of the candidates that can take the task's files now.
+
+    Folders that already have some of the files come first, then those at home, and then those with the most free space.
+    """
+    begun = {copy.folder for copy in task.copies if _is_begun(copy)}
+    able = [
         folder
         for folder in candidates
         if folders[folder].takes_files and free.get(folder, -1) >= (0 if folder in begun else size_of(task))
     ]
-    candidates.sort(key=lambda folder: (folder not in begun, folders[folder].members[0].away, -free[folder], folder))
-    return candidates[: max(0, int(task.spec.copies) - len(expected))]
+    return sorted(
+        able, key=lambda folder: (folder not in begun, folders[folder].members[0].away, -free[folder], folder)
+    )
+
+
+def _is_begun(copy: Copy) -> bool:
+    return copy.state is CopyState.DAMAGED or copy.is_temporary
 
 
 def _has_own_error(copy: Copy) -> bool:
