@@ -258,15 +258,7 @@ def restore(written: Iterable[Part]) -> ClusterState:
     for part in remaining:
         match part:
             case TasksPart(tasks):
-                for task in tasks:
-                    if task.id in state.tasks or task.seq in state.order:
-                        raise ValueError(f"The snapshot is damaged: it contains download {task.id} twice.")
-                    try:
-                        check_indexable(task)
-                    except Exception:
-                        # Only a bug makes a task impossible to index, but one such task must not keep the node from starting.
-                        task = unreadable_task(task)
-                    state.load(task)
+                _load_tasks(state, tasks)
             case ProposalsPart(remembered) if not any(proposal in state.recent_proposals for proposal, _ in remembered):
                 state.recent_proposals.update(remembered)
             case RemovedPart(removed) if not any(task_id in state.removed_ids for task_id, _ in removed):
@@ -278,6 +270,23 @@ def restore(written: Iterable[Part]) -> ClusterState:
                 state.usage[usage.day] = usage
             case _:
                 raise ValueError("The snapshot is damaged: a part is duplicated or out of order.")
+    _check_complete(state, head)
+    return state
+
+
+def _load_tasks(state: ClusterState, tasks: list[Task]) -> None:
+    for task in tasks:
+        if task.id in state.tasks or task.seq in state.order:
+            raise ValueError(f"The snapshot is damaged: it contains download {task.id} twice.")
+        try:
+            check_indexable(task)
+        except Exception:
+            # Only a bug makes a task impossible to index, but one such task must not keep the node from starting.
+            task = unreadable_task(task)
+        state.load(task)
+
+
+def _check_complete(state: ClusterState, head: Head) -> None:
     for items, found, expected in (
         ("tasks", len(state.tasks), head.tasks),
         ("proposals", len(state.recent_proposals), head.recent_proposals),
@@ -287,7 +296,6 @@ def restore(written: Iterable[Part]) -> ClusterState:
     ):
         if found != expected:
             raise ValueError(f"The snapshot is incomplete: it has {found} of {expected} {items}.")
-    return state
 
 
 def unreadable_task(task: Task | TaskIdentity) -> Task:
