@@ -22,7 +22,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.interface import BLOCK_BYTES
-from ariacluster_node.storage.manifests import Fate
+from ariacluster_node.storage.manifests import Fate, Manifest
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.concurrency import WakeEvent
 
@@ -161,16 +161,23 @@ class Removals:
                     staying.add(task_id)
                     if group := self._removed_in_transit.pop(task_id, None):
                         await self._deletion.drop_removed_group(group)
-                if with_data is None:
-                    done[task_id] = []
-                    continue
-                for manifest in manifests:
-                    await self._files.release(manifest, is_deleted=task_id not in staying)
-                    if manifest.has_parts:
-                        await self._files.discard_originals(task_id)
-                done[task_id] = [manifest.id for manifest in manifests if with_data or not manifest.has_parts]
+                done[task_id] = await self._release(manifests, with_data, is_deleted=task_id not in staying)
             except Exception as error:
                 await self._on_failed(task_id, error)
+        await self._forget(heads, done, staying)
+
+    async def _release(self, manifests: list[Manifest], with_data: bool | None, *, is_deleted: bool) -> list[str]:
+        """Release the files of a removed task's manifests, and return the ids of those that are to be forgotten."""
+        if with_data is None:
+            return []
+        for manifest in manifests:
+            await self._files.release(manifest, is_deleted=is_deleted)
+            if manifest.has_parts:
+                await self._files.discard_originals(manifest.task)
+        return [manifest.id for manifest in manifests if with_data or not manifest.has_parts]
+
+    async def _forget(self, heads: list[Manifest], done: dict[str, list[str]], staying: set[str]) -> None:
+        """Forget the manifests, tombstones and errors of the tasks that are `done`. `heads` has all manifests of the batch."""
         if any(head.has_parts for head in heads):
             await self._files.forget_gone_groups()
         await self._files.from_manifests(
