@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import socket
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Literal
 
 from ariacluster.domain.errors import (
@@ -43,28 +44,18 @@ WORKING_TIMEOUT_S = 2 * MISSING_AFTER_S
 """Further seconds to wait until an admitted node works: enough to learn that it has no path to the leader."""
 
 
+@dataclass(frozen=True)
 class ManualJoin:
     """Joins the cluster that a user names. This node may already have a cluster of its own, or still be without one."""
 
-    def __init__(
-        self,
-        local_node: LocalNode,
-        replica: Replica,
-        discovered: DiscoveredNodes,
-        bootstrap: Bootstrap,
-        cluster_merge: ClusterMerge,
-        invitations: Invitations,
-        node_status: NodeStatuses,
-        peer_client: PeerClient,
-    ) -> None:
-        self._local_node = local_node
-        self._replica = replica
-        self._discovered = discovered
-        self._bootstrap = bootstrap
-        self._cluster_merge = cluster_merge
-        self._invitations = invitations
-        self._node_status = node_status
-        self._peer_client = peer_client
+    local_node: LocalNode
+    replica: Replica
+    discovered: DiscoveredNodes
+    bootstrap: Bootstrap
+    cluster_merge: ClusterMerge
+    invitations: Invitations
+    node_status: NodeStatuses
+    peer_client: PeerClient
 
     async def join(self, target: str, confirm: str) -> JoinResource:
         """Join the cluster of `target`, or return what the user has to do first; see `JoinBody` and `JoinResource`.
@@ -72,7 +63,7 @@ class ManualJoin:
         Raises `NotFound` if there is no such cluster, and `Conflict` or `Forbidden` if it doesn't admit this node. Also
         raises `Conflict` if this node is a member, but can't work.
         """
-        if self._discovered.only is not None:
+        if self.discovered.only is not None:
             raise Conflict("cluster.private")
         try:
             address, code = parse_join_target(target)
@@ -80,7 +71,7 @@ class ManualJoin:
             raise InvalidInput(error.message, field="target") from None
         await self._wait_until_settled()
         other = await (self._contact(address) if address else self._search())
-        if other.cluster_id == self._local_node.cluster_id:
+        if other.cluster_id == self.local_node.cluster_id:
             await self._return_to(other, code)
             await self._wait_until_working(other.cluster_id)
             return self._joined()
@@ -88,7 +79,7 @@ class ManualJoin:
         if is_reversed and (entrance := await self._find_entrance(other)):
             return await self._ask_other_side(other, entrance)
         if not code and (other.locked or self._has_left(other)):
-            raise Conflict("join.needs_invitation", staying=other.node_name, moving=self._local_node.member.name)
+            raise Conflict("join.needs_invitation", staying=other.node_name, moving=self.local_node.member.name)
         expected = self._confirmation(other)
         if confirm and confirm != expected:
             raise Conflict("refused.access_changed", field="confirm")
@@ -104,23 +95,23 @@ class ManualJoin:
         """Wait until this node has read its log. Before that, its cluster looks smaller than it is."""
 
         def is_settled() -> bool:
-            return self._local_node.membership is None or self._replica.ready or self._replica.standalone
+            return self.local_node.membership is None or self.replica.ready or self.replica.standalone
 
         # A node without a path to its leader never gets the log, and `_wait_until_working` says so.
-        if not await _wait_until(is_settled, SETTLE_S) and not self._node_status.leader_of_others:
+        if not await _wait_until(is_settled, SETTLE_S) and not self.node_status.leader_of_others:
             raise NotReady("cluster.catching_up")
 
     async def _contact(self, target: str) -> NodeInfo:
         """Return the node at `HOST:PORT`, or at the first of an invitation's addresses that answers."""
         addresses = target.split(ADDRESS_SEPARATOR)
         resolved = [found for address in addresses for found in await _resolve(address)]
-        answers = await self._discovered.exchange_nodes(resolved)
+        answers = await self.discovered.exchange_nodes(resolved)
         # This machine may have the same address in its network as the other machine has in its own.
-        others = [node for node in answers if node.node_id != self._local_node.member.id]
+        others = [node for node in answers if node.node_id != self.local_node.member.id]
         if answers and not others and len(addresses) == 1:
             raise Conflict("join.own_address", address=target, field="target")
         other = others[0] if others else await self._contact_discovered(addresses[0], resolved)
-        if other.cluster_name != self._local_node.cluster_name:
+        if other.cluster_name != self.local_node.cluster_name:
             raise Conflict("join.other_name", name=other.cluster_name)
         if not other.cluster_id:
             raise Conflict("join.no_cluster_there", node=other.node_name)
@@ -134,16 +125,16 @@ class ManualJoin:
         name = address.rpartition(":")[0]
 
         def meant() -> list[NodeInfo]:
-            return [node for node in self._discovered.nodes() if node.node_name == name or node.api_address in resolved]
+            return [node for node in self.discovered.nodes() if node.node_name == name or node.api_address in resolved]
 
-        self._discovered.query()
+        self.discovered.query()
         await _wait_until(meant, SEARCH_S)
         if not (nodes := meant()):
             raise await self._no_answer(address, is_known_host=bool(resolved))
-        if self._discovered.linked_at(nodes[0].api_address):
+        if self.discovered.linked_at(nodes[0].api_address):
             return nodes[0]
         cluster_id = nodes[0].cluster_id
-        nodes += [node for node in self._discovered.nodes() if cluster_id and node.cluster_id == cluster_id]
+        nodes += [node for node in self.discovered.nodes() if cluster_id and node.cluster_id == cluster_id]
         if answers := await self._ask(nodes):
             return answers[0]
         raise await self._blocked(nodes[0])
@@ -151,7 +142,7 @@ class ManualJoin:
     async def _ask(self, nodes: list[NodeInfo]) -> list[NodeInfo]:
         """Return the current descriptions of those nodes that answer. Behind NAT, a different node may have their address."""
         wanted = {node.node_id for node in nodes}
-        answers = await self._discovered.exchange_nodes(node.api_address for node in nodes)
+        answers = await self.discovered.exchange_nodes(node.api_address for node in nodes)
         return [node for node in answers if node.node_id in wanted]
 
     async def _no_answer(self, address: str, *, is_known_host: bool) -> NotFound:
@@ -163,27 +154,27 @@ class ManualJoin:
         )
 
     async def _blocked(self, other: NodeInfo) -> NotFound:
-        own = self._local_node.announcement()
+        own = self.local_node.announcement()
         reason = cluster_choice.describe_blocked(own, other)
         can_come = own.cluster_id not in other.unreachable and (own.locked or not other.locked)
         return await self._with_other_way(reason) if can_come else NotFound(reason, field="target")
 
     async def _with_other_way(self, reason: str) -> NotFound:
         """Return the error that this node can't connect, with the command by which the other machine connects to this one."""
-        if self._local_node.membership is None:
+        if self.local_node.membership is None:
             return NotFound(reason, field="target")
-        command = self._invitations.join_command(await self._invitations.own_addresses())
+        command = self.invitations.join_command(await self.invitations.own_addresses())
         return NotFound(
-            "join.other_way", reason=reason, command=command, node=self._local_node.member.name, field="target"
+            "join.other_way", reason=reason, command=command, node=self.local_node.member.name, field="target"
         )
 
     async def _search(self) -> NodeInfo:
         """Return a node of the only other cluster on the network. If there is none, return another node of this cluster."""
-        self._discovered.query()
-        await _wait_until(self._cluster_merge.other_clusters, SEARCH_S)
-        own = self._local_node.announcement()
+        self.discovered.query()
+        await _wait_until(self.cluster_merge.other_clusters, SEARCH_S)
+        own = self.local_node.announcement()
         # An announcement outlives its node by a minute, so only the nodes that answer count.
-        nodes = [node for node in self._discovered.nodes() if node.cluster_name == own.cluster_name]
+        nodes = [node for node in self.discovered.nodes() if node.cluster_name == own.cluster_name]
         answers = await self._ask(nodes)
         by_cluster = {node.cluster_id: node for node in answers if node.cluster_id}
         member = by_cluster.pop(own.cluster_id, None)
@@ -192,7 +183,7 @@ class ManualJoin:
             raise Conflict("join.several", n=len(choices), choices=choices, field="target")
         if found := next(iter(by_cluster.values()), member):
             return found
-        if silent := self._cluster_merge.other_clusters():
+        if silent := self.cluster_merge.other_clusters():
             raise await self._blocked(silent[0][0])
         raise NotFound("join.none_found", field="target")
 
@@ -200,24 +191,24 @@ class ManualJoin:
 
     def _has_left(self, other: NodeInfo) -> bool:
         """Return whether this node has been in the cluster of `other` before. Only an invitation leads back there."""
-        own = self._local_node.membership
+        own = self.local_node.membership
         return own is not None and other.cluster_id in own.predecessors
 
     def _moves_into(self, other: NodeInfo, code: str) -> bool:
         """Return whether this node moves into the cluster of `other`. If not, the other cluster has to move here."""
-        if self._local_node.membership is None:
+        if self.local_node.membership is None:
             return True
         if code and (other.locked or self._has_left(other)):
             return True
-        return cluster_choice.moves_into(self._local_node.announcement(), other)
+        return cluster_choice.moves_into(self.local_node.announcement(), other)
 
     async def _find_entrance(self, other: NodeInfo) -> NodeInfo | None:
         """Return a node of this cluster to which `other` can connect, or None if this cluster has to move instead.
 
         Raises `Conflict` if there is no such node, and this cluster must stay.
         """
-        own = self._local_node.announcement()
-        if reachable := await self._peer_client.ask_way_back(other.api_address, own):
+        own = self.local_node.announcement()
+        if reachable := await self.peer_client.ask_way_back(other.api_address, own):
             return reachable[0]
         if cluster_choice.may_move_instead(own, other):
             return None
@@ -230,11 +221,11 @@ class ManualJoin:
         `entrance` is a node of this cluster, at the address at which the other node reaches it. If this cluster is locked, the
         command contains a new invitation.
         """
-        own = self._local_node.announcement()
+        own = self.local_node.announcement()
         if own.standalone:
             raise Conflict("join.no_majority", node=own.node_name)
         if own.locked:
-            command = (await self._invitations.create(entrance.api_address)).command
+            command = (await self.invitations.create(entrance.api_address)).command
         else:
             command = cluster_choice.join_command(entrance)
         reason = "join.other_is_open" if own.locked and not other.locked else "join.other_is_smaller"
@@ -246,7 +237,7 @@ class ManualJoin:
 
         Moving them along takes a majority. A return to a former cluster is always made alone.
         """
-        return not self._replica.ready or not self._replica.has_leader or self._has_left(other)
+        return not self.replica.ready or not self.replica.has_leader or self._has_left(other)
 
     def _confirmation(self, other: NodeInfo) -> str:
         """Return the token with which the user confirms the move.
@@ -254,17 +245,17 @@ class ManualJoin:
         It is a digest of the two clusters and of who moves, so a confirmation is void if any of that has changed since the
         question.
         """
-        facts = self._local_node.cluster_id, other.cluster_id, self._local_node.access.version, self._moves_alone(other)
+        facts = self.local_node.cluster_id, other.cluster_id, self.local_node.access.version, self._moves_alone(other)
         return hashlib.sha256(repr(facts).encode()).hexdigest()[:16]
 
     def _names_in(self, other: NodeInfo) -> list[str]:
         """Return the names of the nodes in the cluster of `other`."""
-        nodes = {node.node_id: node for node in self._discovered.nodes() if node.cluster_id == other.cluster_id}
+        nodes = {node.node_id: node for node in self.discovered.nodes() if node.cluster_id == other.cluster_id}
         return sorted(node.node_name for node in (nodes | {other.node_id: other}).values())
 
     def _consequences(self, other: NodeInfo) -> list[str]:
         """Return messages that tell the user what moves and what is lost. Empty if the node has nothing to lose."""
-        local_node, state = self._local_node, self._replica.state
+        local_node, state = self.local_node, self.replica.state
         is_locked = local_node.lock is not None
         if local_node.membership is None or (local_node.is_unused and not is_locked):
             return []
@@ -309,7 +300,7 @@ class ManualJoin:
                 break
             except AriaClusterError as error:
                 # The node may have begun the same move by itself, which makes the second attempt fail.
-                if other.cluster_id in (self._local_node.cluster_id, self._cluster_merge.destination):
+                if other.cluster_id in (self.local_node.cluster_id, self.cluster_merge.destination):
                     break
                 # A single node admits nobody for a moment while it asks to join another cluster, such as this one.
                 if not isinstance(error, NotReady) or loop_time() > deadline:
@@ -319,29 +310,29 @@ class ManualJoin:
 
     async def _try_to_move(self, other: NodeInfo, code: str) -> None:
         if self._moves_alone(other):
-            into = (await self._bootstrap.request_join(other.api_address, code=code)).membership
-            if not self._bootstrap.adopt(into):
-                await self._cluster_merge.move_alone(into)
+            into = (await self.bootstrap.request_join(other.api_address, code=code)).membership
+            if not self.bootstrap.adopt(into):
+                await self.cluster_merge.move_alone(into)
         else:
-            await self._cluster_merge.merge_into((other,), code, self._local_node.access.version)
+            await self.cluster_merge.merge_into((other,), code, self.local_node.access.version)
 
     async def _return_to(self, member: NodeInfo, code: str) -> None:
         """Ask a member of this node's own cluster to admit this node again.
 
         That is needed if this node was removed, or doesn't know the present members. Otherwise, nothing happens.
         """
-        if self._replica.has_leader and not self._replica.exclusion:
+        if self.replica.has_leader and not self.replica.exclusion:
             return
-        response = await self._bootstrap.request_join(member.api_address, code=code, pinned=not code)
-        if response.membership.cluster_id == self._local_node.cluster_id:
-            self._local_node.learn(response.membership)
+        response = await self.bootstrap.request_join(member.api_address, code=code, pinned=not code)
+        if response.membership.cluster_id == self.local_node.cluster_id:
+            self.local_node.learn(response.membership)
 
     async def _wait_until_working(self, cluster_id: str) -> None:
         """Wait until this node works in the cluster that has admitted it. Raises `Conflict` with the reason if it can't."""
 
         def works() -> bool:
-            self._node_status.keep_watching()
-            return self._local_node.cluster_id == cluster_id and self._leader_has_report()
+            self.node_status.keep_watching()
+            return self.local_node.cluster_id == cluster_id and self._leader_has_report()
 
         # At first, a missing path is no reason to give up, because the user may have just opened the firewall.
         if await _wait_until(works, SETTLE_S):
@@ -349,32 +340,32 @@ class ManualJoin:
         await _wait_until(lambda: works() or self._missing_path_to_leader(), WORKING_TIMEOUT_S)
         if works():
             return
-        if self._local_node.cluster_id != cluster_id:
+        if self.local_node.cluster_id != cluster_id:
             raise NotReady("merge.in_progress")
         path = self._missing_path_to_leader()
         reason = describe_missing_path(path) if path else "join.no_report"
-        raise Conflict("join.cannot_work", node=self._local_node.member.name, reason=reason)
+        raise Conflict("join.cannot_work", node=self.local_node.member.name, reason=reason)
 
     def _leader_has_report(self) -> bool:
         """Return whether this node has registered, and the leader gets its status reports. Only then does it get work."""
-        local_node, replica, leader = self._local_node, self._replica, self._local_node.leader()
+        local_node, replica, leader = self.local_node, self.replica, self.local_node.leader()
         is_listed = local_node.has_registered and local_node.member.id in replica.committed.members
         if not (is_listed and replica.ready and leader):
             return False
         # The leader sends its own report only in answer to one of this node.
-        return leader.id == local_node.member.id or self._node_status.is_online(leader.id)
+        return leader.id == local_node.member.id or self.node_status.is_online(leader.id)
 
     def _missing_paths(self) -> list[MissingPath]:
-        return [path for path in self._node_status.missing_paths if self._local_node.member.id in path.nodes]
+        return [path for path in self.node_status.missing_paths if self.local_node.member.id in path.nodes]
 
     def _missing_path_to_leader(self) -> MissingPath | None:
-        leader = self._local_node.leader()
-        leader_id = leader.id if leader else self._node_status.leader_of_others
+        leader = self.local_node.leader()
+        leader_id = leader.id if leader else self.node_status.leader_of_others
         return next((path for path in self._missing_paths() if leader_id in path.nodes), None)
 
     def _joined(self) -> JoinResource:
-        me = self._local_node.member
-        others = sorted(member.name for member in self._replica.committed.members.values() if member.id != me.id)
+        me = self.local_node.member
+        others = sorted(member.name for member in self.replica.committed.members.values() if member.id != me.id)
         done = message("join.done", node=me.name, others=others)
         # The path to the leader has just worked, but may still be listed for a moment.
         missing = [path for path in self._missing_paths() if path != self._missing_path_to_leader()]

@@ -7,6 +7,7 @@ The leader records in the log that a member is lost after `node_timeout`, and re
 import asyncio
 import math
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import KW_ONLY, dataclass, field
 from typing import NamedTuple
 
 import msgspec
@@ -249,72 +250,64 @@ class NodeStatuses:
         )
 
 
+@dataclass
 class LostNodeMonitor:
     """Marks silent members as lost, and later removes them. Runs on every node, but acts only on the leader."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        clock: Clock,
-        is_private: Callable[[], bool],
-        *,
-        node_timeout: float,
-        forget_after: float,
-    ) -> None:
-        self._replica = replica
-        self._node_status = node_status
-        self._clock = clock
-        self._is_private = is_private
-        """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
-        self._private_at = -math.inf
-        self._cut_off_at: dict[str, float] = {}
-        """When each member was last known to run with a missing path (monotonic seconds)."""
-        self._node_timeout = node_timeout
-        """Seconds of silence until a member is lost, unless the cluster's settings have a value."""
-        self._forget_after = forget_after
-        """Seconds until a lost member is removed, unless the cluster's settings have a value."""
+    replica: Replica
+    node_status: NodeStatuses
+    clock: Clock
+    is_private: Callable[[], bool]
+    """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
+    _: KW_ONLY
+    node_timeout: float
+    """Seconds of silence until a member is lost, unless the cluster's settings have a value."""
+    forget_after: float
+    """Seconds until a lost member is removed, unless the cluster's settings have a value."""
+    _private_at: float = field(default=-math.inf, init=False)
+    _cut_off_at: dict[str, float] = field(default_factory=dict, init=False)
+    """When each member was last known to run with a missing path (monotonic seconds)."""
 
     async def run(self) -> None:
         """Check the members once a second while this node leads, until cancelled."""
         while True:
             await asyncio.sleep(until_next(MEMBER_CHECK_INTERVAL_S))
-            if not (self._replica.is_active_leader and (status := self._replica.status)):
+            if not (self.replica.is_active_leader and (status := self.replica.status)):
                 continue
-            self._node_status.set_leading(True)
+            self.node_status.set_leading(True)
             if commands := self._decide(status):
                 await self._propose(commands)
 
     async def _propose(self, commands: list[Command]) -> None:
         try:
-            await self._replica.propose(commands)
+            await self.replica.propose(commands)
         except AriaClusterError as error:
             log.info("member status not recorded", reason=error.detail)
             return
         for command in commands:
             match command:
                 case MarkLost(node, since):
-                    log.info("node lost" if since else "node back", node=self._replica.state.name_of(node))
+                    log.info("node lost" if since else "node back", node=self.replica.state.name_of(node))
                 case Unregister(node):
-                    log.warning("offline node removed", node=self._replica.state.name_of(node))
+                    log.warning("offline node removed", node=self.replica.state.name_of(node))
 
     def _decide(self, status: ConsensusStatus) -> list[Command]:
-        state = self._replica.state
+        state = self.replica.state
         node_timeout, forget_after = state.settings.node_timeout, state.settings.forget_after
-        forget_after = self._forget_after if forget_after is None else forget_after
-        if self._is_private():
-            self._private_at = self._clock.monotonic()
+        forget_after = self.forget_after if forget_after is None else forget_after
+        if self.is_private():
+            self._private_at = self.clock.monotonic()
         # Away from home, a leader can't see the nodes that stayed there, so only its time at home counts.
-        if self._clock.monotonic() - self._private_at <= min(forget_after, MIN_OFFLINE_S):
+        if self.clock.monotonic() - self._private_at <= min(forget_after, MIN_OFFLINE_S):
             forget_after = math.inf
         # A missing path is known only while a third node is awake, so the time until a removal counts from then.
-        now = self._clock.monotonic()
-        self._cut_off_at |= dict.fromkeys(self._node_status.lacking_paths, now)
+        now = self.clock.monotonic()
+        self._cut_off_at |= dict.fromkeys(self.node_status.lacking_paths, now)
         commands = find_lost_members(
-            self._node_status.views(),
-            self._clock.now(),
+            self.node_status.views(),
+            self.clock.now(),
             voters=status.voters,
-            node_timeout=self._node_timeout if node_timeout is None else node_timeout,
+            node_timeout=self.node_timeout if node_timeout is None else node_timeout,
             forget_after=forget_after,
             cut_off=[node for node, at in self._cut_off_at.items() if now - at <= forget_after],
         )

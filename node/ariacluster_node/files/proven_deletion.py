@@ -6,6 +6,7 @@ A proof is a fresh check of the other copy by its node, or the news that this co
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import structlog
@@ -104,31 +105,24 @@ class RecentArrivals:
             del self._by_task[task_id]
 
 
+@dataclass(frozen=True)
 class ProvenDeletion:
     """Deletes files of this node's folder that another folder has, too, and proves this folder's files to other nodes.
 
     `keep_copy` is awaited for a task whose copy turns out not to be deletable. The methods raise `AriaClusterError`.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        files: StoredFiles,
-        peers: PeerClient,
-        read_page: ReadPage,
-        keep_copy: Callable[[Task], Awaitable[None]],
-    ) -> None:
-        self.arrivals = RecentArrivals()
-        self.differing: set[tuple[str, str]] = set()
-        """Pairs of manifest ids whose files are known to differ: a superseded attempt's, and that of the task's result.
+    replica: Replica
+    files: StoredFiles
+    peers: PeerClient
+    read_page: ReadPage
+    keep_copy: Callable[[Task], Awaitable[None]]
+    arrivals: RecentArrivals = field(default_factory=RecentArrivals, init=False)
+    differing: set[tuple[str, str]] = field(default_factory=set, init=False)
+    """Pairs of manifest ids whose files are known to differ: a superseded attempt's, and that of the task's result.
 
-        These are not compared again.
-        """
-        self._replica = replica
-        self._files = files
-        self._peers = peers
-        self._read_page = read_page
-        self._keep_copy = keep_copy
+    These are not compared again.
+    """
 
     async def drop(self, task: Task, copy: Copy, arrivals: Mapping[str, float]) -> None:
         """Delete this folder's temporary copy, if enough keepers have proved their copies and the cluster agrees.
@@ -137,18 +131,18 @@ class ProvenDeletion:
         """
         assert task.result is not None
         others = self._provers(task)
-        if not may_drop(task, copy.folder, others) or await self._files.is_staged(task.id):
+        if not may_drop(task, copy.folder, others) or await self.files.is_staged(task.id):
             has_tried = copy.state is CopyState.DROPPING or (copy.error and copy.state is not CopyState.PARTIAL)
             if has_tried:  # The deletion is called off, so the copy must count again.
-                await self._keep_copy(task)
+                await self.keep_copy(task)
             return
         if task.listing and copy.state is CopyState.PARTIAL:
             # This copy has missed a sync, so it may have files that have left the group. Delete those without a proof,
             # because no keeper lists them any more.
             for index in range(len(task.listing.pages)):
-                await delete_dropped_files(self._files, task, await self._read_page(task.listing, index))
+                await delete_dropped_files(self.files, task, await self.read_page(task.listing, index))
         # A proof is valid for a minute, so each page of a group gets its own.
-        pages = await self._files.pages(task.id) if task.is_group else [ALL_NUMBERS]
+        pages = await self.files.pages(task.id) if task.is_group else [ALL_NUMBERS]
         if copy.error:
             # The last try may have failed on a later page. Without this, each retry would add log entries for the earlier ones.
             for numbers in pages[1:]:
@@ -156,7 +150,7 @@ class ProvenDeletion:
         for numbers in pages:
             kept, proof = await self._proof_of_page(task, others, numbers, arrivals)
             try:
-                await self._replica.change(DropCopy(task.id, copy.folder, kept))
+                await self.replica.change(DropCopy(task.id, copy.folder, kept))
             # The task was removed meanwhile. As in `drop_removed`, delete only if all proving copies have just arrived.
             except NotFound:
                 if not arrivals.keys() >= set(kept):
@@ -164,13 +158,13 @@ class ProvenDeletion:
             await self.delete(task.id, task.result.manifest, proof, numbers)
         if task.is_group:
             head = head_of(task, copy.folder)
-            await self._files.release(head, is_deleted=True)
-            if left_over := await self._files.forget_copy(head):
+            await self.files.release(head, is_deleted=True)
+            if left_over := await self.files.forget_copy(head):
                 await self.record(Kind.FILES_KEPT, left_over[0])
         else:
             manifest_id = task.result.manifest
-            await self._files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
-        if (current := self._replica.state.tasks.get(task.id)) and (dropped := current.copy_in(copy.folder)):
+            await self.files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
+        if (current := self.replica.state.tasks.get(task.id)) and (dropped := current.copy_in(copy.folder)):
             gone = replace(
                 unchanged_report(current, dropped),
                 manifest=task.result.manifest,
@@ -178,14 +172,14 @@ class ProvenDeletion:
                 paths=None,
                 damage="",
             )
-            await self._replica.propose([gone])
+            await self.replica.propose([gone])
 
     async def drop_removed(self, task: Task, arrivals: Mapping[str, float]) -> None:
         """Delete the temporary copy of a task that was removed from the list just after its files had arrived elsewhere.
 
         Programs that import downloads remove a task the moment it is completed.
         """
-        if task.result and may_drop(task, self._files.folder, arrivals):
+        if task.result and may_drop(task, self.files.folder, arrivals):
             own = await self._contents(task.result.manifest)
             proof = Proof(_digests_of(own), min(arrivals.values()) + PROOF_S)
             await self.delete(task.id, task.result.manifest, proof)
@@ -196,10 +190,10 @@ class ProvenDeletion:
         The group's keepers can still prove their files, because they keep their manifests.
         """
         others = self._provers(group)
-        if not may_drop(group, self._files.folder, others):
+        if not may_drop(group, self.files.folder, others):
             return
         with suppress(Conflict, Unavailable):  # Without proof, the files stay like those of any removed task.
-            for numbers in await self._files.pages(group.id):
+            for numbers in await self.files.pages(group.id):
                 _, proof = await self._proof(group, others, await self._contents(group.id, numbers), {})
                 await self.delete(group.id, group.id, proof, numbers)
 
@@ -211,27 +205,27 @@ class ProvenDeletion:
         assert task.result is not None
         pair = manifest_id, task.result.manifest
         has_copy = any(copy.state is CopyState.STORED for copy in task.copies)
-        if pair in self.differing or not has_copy or await self._files.is_staged(task.id):
+        if pair in self.differing or not has_copy or await self.files.is_staged(task.id):
             return
         if not (stored := reachable_copies(task, self._folders())):
             raise NotReady("file_error.outdated")  # The error causes retries until a lost node is back.
         own = await self._contents(manifest_id)
         _, proof = await self._proof(task, stored, own, {}, needed=1)
         # Catch up first: with an outdated state, the files to delete might be those of the newer attempt.
-        await self._replica.sync()
-        if current_task(self._replica, task.id).result != task.result:
+        await self.replica.sync()
+        if current_task(self.replica, task.id).result != task.result:
             return
-        if await self._files.delete(manifest_id, proof):
+        if await self.files.delete(manifest_id, proof):
             self.differing.add(pair)
         else:
-            await self._files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
+            await self.files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
 
     async def prove(self, ref: FilesRef) -> None:
         """Hash and check this folder's copy for another node that wants to delete its own. Raise the fault if it has one."""
         await self._contents(ref.version)
-        findings = await self._files.check(ref.version)  # Check again, because hashing may have taken hours.
-        if ref.folder != self._files.folder or not findings.files:
-            raise self._files.unknown()
+        findings = await self.files.check(ref.version)  # Check again, because hashing may have taken hours.
+        if ref.folder != self.files.folder or not findings.files:
+            raise self.files.unknown()
         if findings.faults:
             raise next(iter(findings.faults.values()))
 
@@ -260,14 +254,14 @@ class ProvenDeletion:
         take the files away from there at once. `needed` is the number of copies; 0 means as many as the task asks for.
         Raises `Unavailable` if there are too few.
         """
-        leaving = task.copy_in(self._files.folder)
+        leaving = task.copy_in(self.files.folder)
         is_leaving = leaving is not None and leaving.role is CopyRole.LEAVING
         if is_leaving:
             # A keeper that shows older files has the newer ones only in `ORIGINALS`, which goes when the group is removed.
             outdated = {copy.folder for copy in task.copies if copy.kept and copy.kept.has_older}
             if folders and outdated.issuperset(folders):
                 raise Conflict("copy.only_newer", id=task.id)
-        needed = needed or proofs_needed(task, self._files.folder)
+        needed = needed or proofs_needed(task, self.files.folder)
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")
         contents, fingerprints = _digests_of(own), set[str]()
@@ -275,8 +269,8 @@ class ProvenDeletion:
         # copy keeps the visible files that every keeper has only as displaced ones.
         visible = {file.digests for file in own.values() if not file.is_displaced}
         only_displaced = visible if is_leaving and not proven else set[bytes]()
-        members = self._replica.state.members.values()
-        cut_off = {member.folder for member in members if member.id in self._replica.no_path_to}
+        members = self.replica.state.members.values()
+        cut_off = {member.folder for member in members if member.id in self.replica.no_path_to}
         for folder in sorted(folders, key=lambda folder: folder in cut_off):
             needs_more = len(proven) < needed or bool(only_displaced)
             if needs_more and folder not in proven:
@@ -302,7 +296,7 @@ class ProvenDeletion:
         if (nodes := self._folders().get(folder)) is None:
             raise NotReady("file_error.outdated")
         ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
-        return await self._peers.fetch_inventory(nodes.node_for(task), ref)
+        return await self.peers.fetch_inventory(nodes.node_for(task), ref)
 
     async def _proven_files(self, task: Task, folder: str, own: Mapping[int, ManifestFile]) -> list[_ProvenFile]:
         """Have the copy in `folder` checked, and return its files that may stand in for those of `own`."""
@@ -310,7 +304,7 @@ class ProvenDeletion:
             inventory = await self.proven_inventory(task, folder)
             return [_ProvenFile(file.digests, file.fingerprint) for file in inventory.files]
         proven = []
-        copy = task.copy_in(self._files.folder)
+        copy = task.copy_in(self.files.folder)
         by_name = {row.name: row for row in own.values()}
         async for theirs in self._proven_rows(task, folder, own):
             if (row := by_name.get(theirs.file.name)) is None:
@@ -331,9 +325,9 @@ class ProvenDeletion:
             raise NotReady("file_error.outdated")
         member = nodes.node_for(group)
         request = RowsRequest(task=group.id, first=min(own, default=1), proof_in=folder)
-        page = await self._peers.fetch_rows(member, request)
+        page = await self.peers.fetch_rows(member, request)
         if not page.last:
-            raise self._files.unknown()
+            raise self.files.unknown()
         if all(page.rows[number].file.name == own[number].name for number in own.keys() & page.rows.keys()):
             for row in page.rows.values():
                 yield row
@@ -341,7 +335,7 @@ class ProvenDeletion:
         # The two folders number the files differently, so read all rows. That happens if a node without a leader has
         # synced the group, too.
         for first in range(1, page.last + 1, PAGE_ENTRIES):
-            for row in (await self._peers.fetch_rows(member, replace(request, first=first))).rows.values():
+            for row in (await self.peers.fetch_rows(member, replace(request, first=first))).rows.values():
                 yield row
 
     async def _contents(self, manifest_id: str, numbers: range = ALL_NUMBERS) -> dict[int, ManifestFile]:
@@ -349,8 +343,8 @@ class ProvenDeletion:
 
         Rows whose replacement a crash has interrupted are included, because their older version may still be on the disk.
         """
-        await self._files.hash(manifest_id)
-        files, faults, _ = await self._files.check(manifest_id, Depth.SURE, numbers=numbers)
+        await self.files.hash(manifest_id)
+        files, faults, _ = await self.files.check(manifest_id, Depth.SURE, numbers=numbers)
         return {number: file for number, file in files.items() if number not in faults or file.replaces}
 
     async def delete(
@@ -361,7 +355,7 @@ class ProvenDeletion:
         Without a `proof`, the caller must know that a user has asked for the deletion. `page` limits the numbers of the
         files.
         """
-        kept = await self._files.delete(manifest_id, proof, page)
+        kept = await self.files.delete(manifest_id, proof, page)
         log.debug("files deleted", task=task_id, kept=len(kept))
         if kept:
             await self.record(Kind.FILES_KEPT, kept[0])
@@ -369,7 +363,7 @@ class ProvenDeletion:
     async def record(self, kind: Kind, detail: str) -> None:
         """Add an event about this node to the cluster's history. Errors are ignored, for example if there is no leader."""
         with suppress(AriaClusterError):
-            await self._replica.change(RecordIncident(kind, self._replica.node_id, shorten(detail, MAX_MESSAGE_CHARS)))
+            await self.replica.change(RecordIncident(kind, self.replica.node_id, shorten(detail, MAX_MESSAGE_CHARS)))
 
     def _provers(self, task: Task) -> list[str]:
         """Return the keepers that can prove their copies now. Those without edited files come first.
@@ -381,7 +375,7 @@ class ProvenDeletion:
         return [copy.folder for copy in sorted(provers, key=lambda copy: copy.kept is not None)]
 
     def _folders(self) -> Folders:
-        return folders_of(self._replica.state.members)
+        return folders_of(self.replica.state.members)
 
 
 def current_task(replica: Replica, task_id: str) -> Task:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterator, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, closing, contextmanager, suppress
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import msgspec
@@ -97,31 +98,22 @@ class ArchiveContent(NamedTuple):
     blocks: AsyncIterator[bytes]
 
 
+@dataclass
 class TaskFiles:
     """Finds the nodes that have a task's files, and lists and reads the files, whether finished or still downloading.
 
     Files on other nodes are read through `request_file`.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        cluster_status: ClusterStatus,
-        node_status: NodeStatuses,
-        downloader: Downloader,
-        stored_files: StoredFiles,
-        reconciler: FolderReconciler,
-        peers: PeerClient,
-    ) -> None:
-        self._replica = replica
-        self._cluster_status = cluster_status
-        self._node_status = node_status
-        self._downloader = downloader
-        self._stored_files = stored_files
-        self._reconciler = reconciler
-        self._peers = peers
-        self._mismatches: dict[tuple[str, str], None] = {}
-        """The checksum and the ETag of each running file that a reader has found wrong, the oldest first."""
+    replica: Replica
+    cluster_status: ClusterStatus
+    node_status: NodeStatuses
+    downloader: Downloader
+    stored_files: StoredFiles
+    reconciler: FolderReconciler
+    peers: PeerClient
+    _mismatches: dict[tuple[str, str], None] = field(default_factory=dict, init=False)
+    """The checksum and the ETag of each running file that a reader has found wrong, the oldest first."""
 
     async def list_files(self, task: Task, *, forwarded: bool) -> TaskFilesResource:
         """List the task's files. If their node is offline, list what the cluster knows of them."""
@@ -130,17 +122,17 @@ class TaskFiles:
         with suppress(Unavailable):
             for node in self.nodes_to_ask(task, forwarded=forwarded):
                 with suppress(Unavailable):
-                    if node != self._replica.node_id:
-                        return await self._peers.fetch_files(self._member(node), task.id)
+                    if node != self.replica.node_id:
+                        return await self.peers.fetch_files(self._member(node), task.id)
                     files = await self._local_files(task)
                     return self._resource(task, node, files, len(files), sum(file.length for file in files))
-        if readers := readers_of(task, folders_of(self._replica.state.members)):
+        if readers := readers_of(task, folders_of(self.replica.state.members)):
             return self._known_files(task, readers[0].id)
         return TaskFilesResource(id=task.id, complete=task.result is not None, online=False)
 
     async def published(self, task: Task) -> tuple[FileEntry, ...]:
         """Return all files of a downloaded task with their paths in its best copy. Raises `Unavailable`, `NotFound`."""
-        members, me = self._replica.state.members, self._replica.node_id
+        members, me = self.replica.state.members, self.replica.node_id
         nodes = self.nodes_to_ask(task, forwarded=False)
         node = next((node_id for node_id in nodes if members[node_id].folder == task.copies[0].folder), None)
         if node is None:
@@ -148,7 +140,7 @@ class TaskFiles:
         if node == me:
             files = await self._local_files(task)
         else:
-            files = (await self._peers.fetch_files(self._member(node), task.id)).files
+            files = (await self.peers.fetch_files(self._member(node), task.id)).files
         if task.result is None or len(files) != task.result.file_count:
             raise NotReady("file_error.moved")
         return tuple(FileEntry(file.path, file.length) for file in files)
@@ -160,16 +152,16 @@ class TaskFiles:
         """
 
         async def check(node: str) -> None:
-            if self._replica.is_cut_off_from(node):
+            if self.replica.is_cut_off_from(node):
                 return
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(timeout):
-                    if node == self._replica.node_id:
-                        await self._reconciler.refresh(task, timeout=None)
+                    if node == self.replica.node_id:
+                        await self.reconciler.refresh(task, timeout=None)
                     else:
-                        await self._peers.check_copy(self._member(node), task.id)
+                        await self.peers.check_copy(self._member(node), task.id)
 
-        folders = folders_of(self._replica.state.members)
+        folders = folders_of(self.replica.state.members)
         timeout = REFRESH_TIMEOUT_S + (task.listing.file_count if task.listing else 0) / REFRESHED_FILES_PER_S
         stored = (folders.get(copy.folder) for copy in task.copies if copy.state not in INCOMPLETE)
         await asyncio.gather(*(check(folder.node_for(task).id) for folder in stored if folder and not folder.is_lost))
@@ -187,9 +179,9 @@ class TaskFiles:
             raise NotFound("group.no_file", name=name_of(task), index=index)
         if task.result and not task.is_dry_run:
             await self.refresh(task)
-            await self._replica.try_sync()
-            task = self._replica.state.tasks.get(task.id, task)
-            if copies_with_files(task, folders_of(self._replica.state.members)):
+            await self.replica.try_sync()
+            task = self.replica.state.tasks.get(task.id, task)
+            if copies_with_files(task, folders_of(self.replica.state.members)):
                 return
             files = (await self.list_files(task, forwarded=False)).files if index else []
             if not any(file.index == index and file.available for file in files):
@@ -197,8 +189,8 @@ class TaskFiles:
 
     async def check_copy(self, task_id: str) -> None:
         """Check the task's copy in this node's folder, and report to the cluster what is wrong with it."""
-        if task := self._replica.state.tasks.get(task_id):
-            await self._reconciler.refresh(task, timeout=None)
+        if task := self.replica.state.tasks.get(task_id):
+            await self.reconciler.refresh(task, timeout=None)
 
     async def refresh_shared(self, folder: str) -> None:
         """Have all nodes run `check_shared`, to find out which tasks have their only copy in the folder with this id.
@@ -209,13 +201,13 @@ class TaskFiles:
         async def check(node: Member) -> None:
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(REFRESH_TIMEOUT_S):
-                    is_own = node.folder == self._stored_files.folder
-                    await (self.check_shared(folder) if is_own else self._peers.check_shared(node, folder))
+                    is_own = node.folder == self.stored_files.folder
+                    await (self.check_shared(folder) if is_own else self.peers.check_shared(node, folder))
 
-        members = self._replica.state.members.values()
+        members = self.replica.state.members.values()
         by_folder = {member.folder: member for member in members if not member.lost_since}
         await asyncio.gather(*map(check, by_folder.values()))
-        await self._replica.try_sync()
+        await self.replica.try_sync()
 
     async def check_shared(self, folder: str) -> None:
         """Check and report this node's copies of the tasks whose copy in `folder` is damaged or is not the only one."""
@@ -225,13 +217,13 @@ class TaskFiles:
             return copy is not None and (len(task.copies) > 1 or copy.state is CopyState.DAMAGED)
 
         # Report an unmounted folder at once. `MountWatch` would do so only after `node_timeout`.
-        if await self._stored_files.is_away():
-            await self._replica.change(SetFolder(self._replica.node_id, self._stored_files.folder, away=True))
+        if await self.stored_files.is_away():
+            await self.replica.change(SetFolder(self.replica.node_id, self.stored_files.folder, away=True))
             return
-        tasks = list(self._replica.state.tasks.values())
+        tasks = list(self.replica.state.tasks.values())
         for start in range(0, len(tasks), TASKS_PER_STEP):
             step = tasks[start : start + TASKS_PER_STEP]
-            await self._reconciler.refresh_all([task.id for task in step if is_in_doubt(task)])
+            await self.reconciler.refresh_all([task.id for task in step if is_in_doubt(task)])
             await asyncio.sleep(0)
 
     def nodes_to_ask(self, task: Task, *, forwarded: bool) -> list[str]:
@@ -241,8 +233,8 @@ class TaskFiles:
         only this node is returned. Raises `NotFound` if there are no files, and `Unavailable` if all their nodes are
         offline.
         """
-        me = self._replica.node_id
-        folders = folders_of(self._replica.state.members)
+        me = self.replica.node_id
+        folders = folders_of(self.replica.state.members)
         readers = readers_of(task, folders)
         intact = [copy.folder for copy in task.copies if copy.state is CopyState.STORED and not copy.kept]
         # The node that runs a task has the latest version of each file.
@@ -259,10 +251,10 @@ class TaskFiles:
             raise NotReady("file_error.waiting", name=name_of(task))
         if not (task.is_group or _has_files(task)):
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
-        online = [node for node in nodes if node == me or (not forwarded and self._node_status.is_reachable(node))]
-        online = [node for node in online if node not in self._replica.no_path_to]
+        online = [node for node in nodes if node == me or (not forwarded and self.node_status.is_reachable(node))]
+        online = [node for node in online if node not in self.replica.no_path_to]
         if not online:
-            raise self._unreachable(nodes[0]) if nodes else Unavailable(holder_gone(self._replica.state, task))
+            raise self._unreachable(nodes[0]) if nodes else Unavailable(holder_gone(self.replica.state, task))
         return online
 
     def name_at(self, task: Task, node: str, index: int) -> str:
@@ -270,7 +262,7 @@ class TaskFiles:
 
         The result is empty if the state doesn't know it: it lists only the first files of a completed task.
         """
-        member = self._replica.state.members.get(node)
+        member = self.replica.state.members.get(node)
         files = task.files_in(task.copy_in(member.folder)) if member else ()
         return files[index - 1].path.rsplit("/", 1)[-1] if index <= len(files) else ""
 
@@ -285,7 +277,7 @@ class TaskFiles:
         download gets a new attempt.
         """
         async with AsyncExitStack() as stack:
-            request = self._peers.request_file(self._member(node), method, path, headers)
+            request = self.peers.request_file(self._member(node), method, path, headers)
             try:
                 async with asyncio.timeout(None if is_last else HEADERS_TIMEOUT_S) as limit:
                     with self._on_new_attempt(task, lambda: None if limit.expired() else limit.reschedule(0)):
@@ -304,7 +296,7 @@ class TaskFiles:
         async def watch() -> None:
             while True:
                 await asyncio.sleep(POLL_INTERVAL_S)
-                if self._replica.state.tasks.get(task.id, task).attempt != task.attempt:
+                if self.replica.state.tasks.get(task.id, task).attempt != task.attempt:
                     callback()
                     return
 
@@ -318,7 +310,7 @@ class TaskFiles:
         """Yield the `blocks` of a response. If they break off, go on at any node that has the file with the same ETag."""
 
         async def read_rest(rest: range) -> Blocks:
-            if (current := self._replica.state.tasks.get(task.id)) is None:
+            if (current := self.replica.state.tasks.get(task.id)) is None:
                 raise NotFound("file_error.stopped", name=name_of(task))
             errors = []
             for node in self.nodes_to_ask(current, forwarded=False):
@@ -362,14 +354,14 @@ class TaskFiles:
             await self._check_number(task, index)
             manifest = task.result.manifest if task.result else task.id
             async with self._checking(task):
-                stored = await self._stored_files.open(manifest, index)
+                stored = await self.stored_files.open(manifest, index)
             row = stored.entry
-            stored.reader = self._stored_files.reads.watch(task.id, index, row.size)
+            stored.reader = self.stored_files.reads.watch(task.id, index, row.size)
             if not stored.matches_fingerprint:
-                self._reconciler.enqueue([task.id])
+                self.reconciler.enqueue([task.id])
             etag = _etag(row.changed_at, row.content_id or f"{manifest} {row.attempt}")
             return FileContent(row.path.rsplit("/", 1)[-1], row.size, row.modified, etag, stored)
-        detail = await self._downloader.detail(task.id)
+        detail = await self.downloader.detail(task.id)
         if detail is None:  # aria2 is being restarted, or the files are being published.
             raise NotReady("file_error.waiting", name=name_of(task))
         files = _selected_files(detail)
@@ -380,23 +372,23 @@ class TaskFiles:
             raise NotReady("file_error.not_started", name=name)
         if not entry.length:
             raise NotReady("file_error.no_size", name=name)
-        file = await self._stored_files.open_partial(task.id, entry.path)
-        running = RunningFile(self._replica, self._downloader, task, entry, detail.content_id, file)
+        file = await self.stored_files.open_partial(task.id, entry.path)
+        running = RunningFile(self.replica, self.downloader, task, entry, detail.content_id, file)
         return FileContent(name, entry.length, 0, _etag(0, detail.content_id), file, running)
 
     async def _open_running_group_file(self, group: Task, index: int) -> FileContent | None:
         """Open a file that aria2 is downloading, unless this folder has an intact earlier version of it."""
-        detail = await self._downloader.detail(file_gid(group.id, index))
-        if detail is None or not detail.files[0].length or not self._replica.is_assigned_here(group):
+        detail = await self.downloader.detail(file_gid(group.id, index))
+        if detail is None or not detail.files[0].length or not self.replica.is_assigned_here(group):
             return None
-        row = (await self.rows(group, range(index, index + 1), self._replica.node_id)).get(index)
+        row = (await self.rows(group, range(index, index + 1), self.replica.node_id)).get(index)
         if row and row.file.path and not row.fault:
             return None
         [entry] = detail.files
-        file = await self._stored_files.open_partial(group.id, entry.path)
-        file.reader = self._stored_files.reads.watch(group.id, index, entry.length)
+        file = await self.stored_files.open_partial(group.id, entry.path)
+        file.reader = self.stored_files.reads.watch(group.id, index, entry.length)
         running = RunningGroupFile(
-            self._replica, self._downloader, group, entry, detail.content_id, file, self._stored_files
+            self.replica, self.downloader, group, entry, detail.content_id, file, self.stored_files
         )
         etag = _etag(entry.changed_at, detail.content_id)
         return FileContent(entry.name.rsplit("/", 1)[-1], entry.length, 0, etag, file, running)
@@ -426,7 +418,7 @@ class TaskFiles:
     @asynccontextmanager
     async def _reading(self, task: Task, index: int, node: str, span: range) -> AsyncIterator[tuple[str, bool, Blocks]]:
         """Open a range of a file on a node, and yield the file's ETag, whether it is finished, and the range's blocks."""
-        if node == self._replica.node_id:
+        if node == self.replica.node_id:
             content = await self.open(task, index)
             with closing(content.file):
                 async with aclosing(content.read(span.start, span.stop)) as blocks:
@@ -450,34 +442,34 @@ class TaskFiles:
             raise Conflict("file_error.large_archive", name=name_of(task), most=MAX_ARCHIVE_FILES)
         manifest = task.result.manifest
         async with self._checking(task):
-            files, faults, _ = await self._stored_files.check(manifest, numbers=indexes or ALL_NUMBERS)
+            files, faults, _ = await self.stored_files.check(manifest, numbers=indexes or ALL_NUMBERS)
             if faults or not files:
-                raise next(iter(faults.values()), self._stored_files.unknown())
+                raise next(iter(faults.values()), self.stored_files.unknown())
 
         def open_file(index: int) -> StoredFile:
-            file = self._stored_files.open_entry(manifest, index, files[index])
-            file.reader = self._stored_files.reads.watch(manifest, index, file.entry.size)
+            file = self.stored_files.open_entry(manifest, index, files[index])
+            file.reader = self.stored_files.reads.watch(manifest, index, file.entry.size)
             return file
 
-        length, blocks = await zip_files(files, open_file, self._replica.state.settings.time_zone)
+        length, blocks = await zip_files(files, open_file, self.replica.state.settings.time_zone)
         return ArchiveContent(archive_name(task), length, blocks)
 
     async def small_files(self, request: BatchRequest) -> dict[int, bytes]:
         """Answer another node's request for a batch of small files: return their contents by number."""
-        return await self._stored_files.small_files(request)
+        return await self.stored_files.small_files(request)
 
     async def own_rows(self, request: RowsRequest) -> Rows:
         """Answer a request for rows of a group's manifest in this node's folder.
 
         A node that follows the running group also gets the progress of the large files that aria2 is downloading.
         """
-        rows = await self._stored_files.rows(request)
+        rows = await self.stored_files.rows(request)
         if any(row.fault for row in rows.rows.values()):
             # The asker will turn to another node, so the routine checks must follow up.
-            self._reconciler.schedule.note_activity()
+            self.reconciler.schedule.note_activity()
             if request.proof_in:
-                self._reconciler.enqueue([request.task])
-        if request.after is not None and (detail := await self._downloader.detail(request.task)):
+                self.reconciler.enqueue([request.task])
+        if request.after is not None and (detail := await self.downloader.detail(request.task)):
             large = (file for file in detail.files if file.generation and file.length > BLOCK_BYTES)
             running = {
                 file.number: InventoryFile(file.path, file.length, file.segments, generation=file.generation)
@@ -498,16 +490,16 @@ class TaskFiles:
         return (await self._ask_for_rows(node, RowsRequest(task=group_id, count=0, measure=path))).measured_bytes
 
     async def _ask_for_rows(self, node: str, request: RowsRequest) -> Rows:
-        if node == self._replica.node_id:
+        if node == self.replica.node_id:
             return await self.own_rows(request)
-        return await self._peers.fetch_rows(self._member(node), request)
+        return await self.peers.fetch_rows(self._member(node), request)
 
     async def running_source(self, ref: FilesRef) -> Source:
         """Return a `Source` for a download that runs on this node, for the nodes that copy it while it downloads."""
-        task = self._replica.state.tasks.get(ref.task_id)
-        if task is None or task.node != self._replica.node_id:
+        task = self.replica.state.tasks.get(ref.task_id)
+        if task is None or task.node != self.replica.node_id:
             raise NotReady("file_error.moved")
-        return RunningSource(self._downloader, self._stored_files, task, ref)
+        return RunningSource(self.downloader, self.stored_files, task, ref)
 
     @asynccontextmanager
     async def _checking(self, task: Task) -> AsyncIterator[None]:
@@ -515,23 +507,23 @@ class TaskFiles:
         try:
             yield
         except AriaClusterError:
-            if self._reconciler.fetcher.is_responsible_for(task):
-                await self._reconciler.refresh(task)
+            if self.reconciler.fetcher.is_responsible_for(task):
+                await self.reconciler.refresh(task)
             else:  # Another node of this shared folder reports the copy, and its next routine check may be an hour away.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(REFRESH_TIMEOUT_S):
                         await self.refresh(task)
             raise
-        copy = task.copy_in(self._stored_files.folder)
+        copy = task.copy_in(self.stored_files.folder)
         if copy and copy.state not in (CopyState.STORED, CopyState.PARTIAL):
-            self._reconciler.enqueue([task.id])
+            self.reconciler.enqueue([task.id])
 
     async def _check_number(self, task: Task, index: int, field: str = "index") -> None:
         """Raise `NotFound` unless this node has published a file with this number."""
         if not task.is_group:
             _check_number(task, index, task.result.file_count if task.result else 0, field)
             return
-        rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(task.id, index))
+        rows = await self.stored_files.from_manifests(lambda manifests: manifests.files_of(task.id, index))
         may_be_listed = task.listing is not None and index <= len(task.listing.pages) * PAGE_ENTRIES
         if index not in rows and may_be_listed and _is_under_way(task):
             raise NotReady("file_error.waiting", name=name_of(task))
@@ -540,12 +532,12 @@ class TaskFiles:
 
     async def _local_files(self, task: Task) -> list[TaskFileResource]:
         if task.result is None:
-            detail = await self._downloader.detail(task.id)
+            detail = await self.downloader.detail(task.id)
             return _running_files(task, detail) if detail else []
-        await self._reconciler.refresh(task)
-        files, faults, _ = await self._stored_files.look(task.result.manifest)
+        await self.reconciler.refresh(task)
+        files, faults, _ = await self.stored_files.look(task.result.manifest)
         if not files:
-            raise Unavailable(self._stored_files.unknown().message)
+            raise Unavailable(self.stored_files.unknown().message)
         return [_file(task, n, file.path, file.size, 0 if n in faults else file.size) for n, file in files.items()]
 
     def _known_files(self, task: Task, node: str) -> TaskFilesResource:
@@ -555,7 +547,7 @@ class TaskFiles:
         return self._offline(self._resource(task, node, files, result.file_count, result.total_bytes), node)
 
     def _offline(self, resource: TaskFilesResource, node: str) -> TaskFilesResource:
-        seen = self._cluster_status.node(node)
+        seen = self.cluster_status.node(node)
         return msgspec.structs.replace(
             resource, online=False, last_seen=seen.last_seen, offline_reason=seen.offline_reason
         )
@@ -563,10 +555,10 @@ class TaskFiles:
     def _resource(
         self, task: Task, node: str, files: list[TaskFileResource], file_count: int, total_bytes: int
     ) -> TaskFilesResource:
-        member = self._replica.state.members.get(node)
+        member = self.replica.state.members.get(node)
         return TaskFilesResource(
             id=task.id,
-            node=NamedId(node, self._replica.state.name_of(node)),
+            node=NamedId(node, self.replica.state.name_of(node)),
             folder=member.download_folder if member else "",
             complete=task.result is not None,
             file_count=file_count,
@@ -575,16 +567,16 @@ class TaskFiles:
         )
 
     def _member(self, node: str) -> Member:
-        if (member := self._replica.state.members.get(node)) is None:
+        if (member := self.replica.state.members.get(node)) is None:
             raise self._unreachable(node)
         return member
 
     def _unreachable(self, node: str) -> Unavailable:
-        if node not in self._replica.state.members:
+        if node not in self.replica.state.members:
             return Unavailable("file_error.node_removed")
-        seen = self._cluster_status.node(node)
-        if node in self._replica.no_path_to:
-            me = self._replica.state.name_of(self._replica.node_id)
+        seen = self.cluster_status.node(node)
+        if node in self.replica.no_path_to:
+            me = self.replica.state.name_of(self.replica.node_id)
             return Unavailable("file_error.no_path", node=seen.name, other=me)
         return Unavailable(offline_message(seen.name, seen.offline_reason, seen.last_seen))
 

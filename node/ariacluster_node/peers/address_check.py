@@ -6,40 +6,31 @@ its machine hides from the network.
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
 
 from ariacluster.domain.member import parse_address
 from ariacluster.protocol.allowed_networks import LINK_LOCAL, LOOPBACK, contains, is_this_machine, on_link
 from ariacluster_node.peers.node_info import NodeInfo
 
 
+@dataclass(frozen=True)
 class PeerAddresses:
     """Decides whether this node may connect to another node's address (`host:port`). Thread-safe."""
 
-    def __init__(
-        self,
-        own_address: Callable[[], str] = lambda: "127.0.0.1",
-        invited: Collection[str] = (),
-        neighbors: Callable[[], Collection[str]] = tuple,
-        is_node_port: Callable[[int], bool] = lambda _: False,
-    ) -> None:
-        """Take the facts about this machine on which the decisions depend.
-
-        Args:
-            own_address: Returns this node's IP address.
-            invited: The addresses that this node's owner has given. Only these may be host names.
-            neighbors: Returns the addresses of the cluster's other nodes that are known to run on this machine. It may block.
-            is_node_port: Returns whether a node on this machine has the port. It may know more nodes than `neighbors`.
-        """
-        self._is_node_port = is_node_port
-        self._own_address = own_address
-        self._invited = invited
-        self._neighbors = neighbors
-        self._heard_over_loopback: set[str] = set()
-        """The addresses of nodes that a program on this machine has named."""
+    own_address: Callable[[], str] = lambda: "127.0.0.1"
+    """Returns this node's IP address."""
+    invited: Collection[str] = ()
+    """The addresses that this node's owner has given. Only these may be host names."""
+    neighbors: Callable[[], Collection[str]] = tuple
+    """Returns the addresses of the cluster's other nodes that are known to run on this machine. It may block."""
+    is_node_port: Callable[[int], bool] = lambda _: False
+    """Returns whether a node on this machine has the port. It may know more nodes than `neighbors`."""
+    _heard_over_loopback: set[str] = field(default_factory=set, init=False)
+    """The addresses of nodes that a program on this machine has named."""
 
     async def check(self, address: str) -> tuple[str, int]:
         """Return host and port to connect to. Raise `ValueError` if the address is invalid or not allowed."""
-        if address in self._invited:
+        if address in self.invited:
             host, _, number = address.rpartition(":")
             return host.strip("[]"), int(number)
         host, port = parse_address(address)
@@ -50,13 +41,13 @@ class PeerAddresses:
     async def _is_allowed(self, address: str, host: str, port: int) -> bool:
         if contains(LOOPBACK, host):
             return (
-                contains(LOOPBACK, self._own_address())
+                contains(LOOPBACK, self.own_address())
                 or address in self._heard_over_loopback
-                or address in await asyncio.to_thread(self._neighbors)
+                or address in await asyncio.to_thread(self.neighbors)
             )
         if is_this_machine(host):
-            return self._is_node_port(port) or any(
-                neighbor.endswith(f":{port}") for neighbor in await asyncio.to_thread(self._neighbors)
+            return self.is_node_port(port) or any(
+                neighbor.endswith(f":{port}") for neighbor in await asyncio.to_thread(self.neighbors)
             )
         # Allow a link-local address only if it is IPv6, or in a network that this machine is attached to. Any other may be a
         # cloud provider's metadata service, such as 169.254.169.254.

@@ -4,6 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 
 import msgspec
 
@@ -83,30 +84,19 @@ In this time, the node that has the file publishes it, so that no other node req
 """
 
 
+@dataclass
 class TaskActions:
     """Changes single tasks, and returns them as API resources."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        submissions: Submissions,
-        attention: AttentionIndex,
-        clock: Clock,
-        why_unlinked: Callable[[Task], str],
-        drop_moved_files: Callable[[Task], Awaitable[None]],
-    ) -> None:
-        """`why_unlinked` returns a message if a model can't be linked into the Hugging Face cache, and else an empty string.
-
-        `drop_moved_files` is awaited before a task gets another keeper.
-        """
-        self._drop_moved_files = drop_moved_files
-        self._why_unlinked = why_unlinked
-        self._attention = attention
-        self._replica = replica
-        self._node_status = node_status
-        self._submissions = submissions
-        self._clock = clock
+    replica: Replica
+    node_status: NodeStatuses
+    submissions: Submissions
+    attention: AttentionIndex
+    clock: Clock
+    why_unlinked: Callable[[Task], str]
+    """Returns a message if a model can't be linked into the Hugging Face cache, and else an empty string."""
+    drop_moved_files: Callable[[Task], Awaitable[None]]
+    """Awaited before a task gets another keeper."""
 
     async def edit(self, task_id: str, patch: TaskPatch, login: str = "") -> TaskResource:
         """Change a task's settings. Fields that are missing in the patch stay as they are.
@@ -115,12 +105,12 @@ class TaskActions:
         """
         task = self.find(task_id)
         if patch.deliver_to and patch.deliver_to != task.spec.deliver_to:
-            await self._drop_moved_files(task)
-        await self._submissions.edit(task.id, patch, login=login)
+            await self.drop_moved_files(task)
+        await self.submissions.edit(task.id, patch, login=login)
         edited = self.find(task.id)
         if patch.deliver_to and edited.spec.deliver_to == task.spec.deliver_to and edited.state is TaskState.COMPLETED:
             # Naming the same target again changes nothing in the spec, but asks for a copy that was removed from there.
-            folders = folders_of(self._replica.state.members)
+            folders = folders_of(self.replica.state.members)
             targets = target_folders(edited, folders)
             if len(targets) == 1 and targets[0] not in keeping_folders(edited, folders) and not edited.is_dry_run:
                 return await self.copy(task.id, folders[targets[0]].members[0])
@@ -135,12 +125,12 @@ class TaskActions:
         task = self.find(task_id)
         if action == "retry":
             await self.refresh_copies([task.id])
-        await self._replica.change(ACTIONS[action](task.id))
+        await self.replica.change(ACTIONS[action](task.id))
         return self.show(task.id)
 
     async def refresh_copies(self, task_ids: Iterable[str]) -> None:
         """Make the nodes check that they still have the files of these tasks, because a user may have deleted them."""
-        await self._submissions.refresh_copies(task_ids)
+        await self.submissions.refresh_copies(task_ids)
 
     async def move(self, task_id: str, target: Member, source: Member | RemovedMember | None = None) -> TaskResource:
         """Move a task to the node `target`. Raises `Conflict` if the task can't run there.
@@ -151,7 +141,7 @@ class TaskActions:
         their first location.
         """
         task = self.find(task_id)
-        folders = folders_of(self._replica.state.members)
+        folders = folders_of(self.replica.state.members)
         if task.is_group or task.result:
             held = keeping_folders(task, folders)
             return await self.copy(task.id, target, replaces=folder_to_leave(task, held, target, source))
@@ -164,10 +154,10 @@ class TaskActions:
                 target.id,
                 message("placement.by_user", node=target.name),
                 connections=self._connections(task),
-                transfer=self._node_status.is_online(task.data_node),
+                transfer=self.node_status.is_online(task.data_node),
             )
             try:
-                await self._replica.change(command)
+                await self.replica.change(command)
                 break
             except StaleAttempt:
                 if not tries_left:
@@ -184,11 +174,11 @@ class TaskActions:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         if task.is_dry_run:
             raise Conflict("file_error.dry_run")
-        folders = folders_of(self._replica.state.members)
+        folders = folders_of(self.replica.state.members)
         if task.result and not any(copy.folder in folders for copy in task.copies):
-            raise Conflict(holder_gone(self._replica.state, task))
-        await self._drop_moved_files(task)
-        await self._replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
+            raise Conflict(holder_gone(self.replica.state, task))
+        await self.drop_moved_files(task)
+        await self.replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
         return self.show(task.id)
 
     async def remove_copy(self, task_id: str, node: Member) -> TaskResource:
@@ -199,13 +189,13 @@ class TaskActions:
             raise Conflict("file_error.no_copy", name=name_of(task), node=node.name)
         # A copy that the user has deleted by hand must not count as the one that stays.
         await self.refresh_copies([task.id])
-        await self._replica.change(ReleaseCopy(task.id, node.folder))
+        await self.replica.change(ReleaseCopy(task.id, node.folder))
         return self.show(task.id)
 
     async def relink(self, task_id: str, request: RelinkRequest, *, by_admin: bool) -> TaskResource:
         """Give a task another link to the same file. Its partial files are kept."""
         task = self.find(task_id)
-        await self._submissions.relink(task, request, by_admin=by_admin)
+        await self.submissions.relink(task, request, by_admin=by_admin)
         return self.show(task.id)
 
     async def keep(self, task_id: str) -> TaskResource:
@@ -223,13 +213,13 @@ class TaskActions:
             spec = msgspec.structs.replace(current.spec, options=keeping_page(current.spec.options))
             return Retry(task.id, spec, spec_hash(current.spec), KEEP_DELAY_MS)
 
-        await self._replica.change_current(command)
+        await self.replica.change_current(command)
         return self.show(task.id)
 
     async def trust(self, task_id: str, request: TrustRequest) -> TaskResource:
         """Retry a failed task with a new login, which may also be sent to the hosts in the request. Partial files are kept."""
         task = self.find(task_id)
-        await self._submissions.trust(task, request)
+        await self.submissions.trust(task, request)
         return self.show(task.id)
 
     async def remove(self, task_id: str, *, data: bool = False) -> str:
@@ -240,10 +230,10 @@ class TaskActions:
         task = self.find(task_id)
         shown = self.show(task.id)
         sizes = await self.stored_sizes([task.id] if data else [])
-        folders = folders_of(self._replica.state.members)
+        folders = folders_of(self.replica.state.members)
         with self.deleting_from(sizes.keys()):
-            await self._replica.change(Remove(task.id, data))
-        spared = spared_keepers(self._replica, task, folders)
+            await self.replica.change(Remove(task.id, data))
+        spared = spared_keepers(self.replica, task, folders)
         if data and spared:
             return to_text(message("standalone.deleted_here", id=task.id, name=name_of(task), nodes=spared))
         sentences = [f"Removed {shown.name} from the list."]
@@ -260,7 +250,7 @@ class TaskActions:
             sentences.append(f"Its {files} stay at {', '.join(places)}")
         bound = "" if task.result else "up to "
         for node in (folders[folder].node_for(task) for folder in sizes if folder in folders):
-            when = "" if self._node_status.is_online(node.id) else " as soon as it is back"
+            when = "" if self.node_status.is_online(node.id) else " as soon as it is back"
             sentences.append(f"{node.name} deletes its files ({bound}{format_size(sizes[node.folder])}){when}.")
         if sizes and task.spec.checksum:
             sentences.append("If the file was there before the download, it stays.")
@@ -273,27 +263,27 @@ class TaskActions:
         This node then deletes its own files alone. But the command may also be in the Raft log already, and the next election
         decides whether it is committed. So nobody can tell yet whether the other nodes delete their files or keep them.
         """
-        was_standalone = self._replica.standalone
+        was_standalone = self.replica.standalone
         yield
-        has_lost_leader = self._replica.standalone and not was_standalone
-        if has_lost_leader and any(folder != self._replica.folder for folder in folders):
+        has_lost_leader = self.replica.standalone and not was_standalone
+        if has_lost_leader and any(folder != self.replica.folder for folder in folders):
             raise UnknownOutcome("standalone.deletion_unconfirmed")
 
     async def stored_sizes(self, task_ids: Iterable[str]) -> Counter[str]:
         """Return the bytes that deleting these tasks frees at most in each download folder."""
-        state, sizes = self._replica.state, Counter[str]()
+        state, sizes = self.replica.state, Counter[str]()
         folders = folders_of(state.members)
         async for task_id in in_turns(task_ids):
             if (task := state.tasks.get(task_id)) and (task.result or (task.is_group and task.attempt)):
                 occupied = occupied_folders(task)
-                if spared_keepers(self._replica, task, folders):
-                    occupied = [self._replica.folder]
+                if spared_keepers(self.replica, task, folders):
+                    occupied = [self.replica.folder]
                 sizes.update({folder: size_of(task) for folder in occupied if folder in folders})
         return sizes
 
     def find(self, task_id: str) -> Task:
         """Return a task by its id or a unique prefix of it, or a group by its name. Raises `TaskNotFound` or `Conflict`."""
-        tasks = self._replica.state.tasks
+        tasks = self.replica.state.tasks
         wanted = task_id.lower()
         if (task := tasks.get(wanted)) is not None:
             return task
@@ -306,7 +296,7 @@ class TaskActions:
             raise Conflict("group.ambiguous", n=len(found), id=task_id, matches=matches)
         if len(found) > 1:
             raise Conflict("refused.several_tasks", n=len(found), id=task_id)
-        if not found and self._replica.standalone and not self._replica.decides_alone(wanted):
+        if not found and self.replica.standalone and not self.replica.decides_alone(wanted):
             raise NoQuorum("standalone.unknown_task", id=task_id)
         if not found:
             raise TaskNotFound("refused.no_task", id=task_id)
@@ -318,28 +308,26 @@ class TaskActions:
 
     def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
         """Return an iterator that converts the tasks to API resources one at a time."""
-        resources = TaskResources(
-            self._replica, self._node_status, self._attention, self._clock.now(), self._why_unlinked
-        )
+        resources = TaskResources(self.replica, self.node_status, self.attention, self.clock.now(), self.why_unlinked)
         return map(resources.describe, tasks)
 
     # -- inside -------------------------------------------------------------------------------------------------
 
     def _groups_named(self, name: str) -> list[Task]:
         """Return the groups with this name. If this node keeps any of them, return only those."""
-        state = self._replica.state
+        state = self.replica.state
         named = [group for group in map(state.tasks.__getitem__, state.groups) if group.spec.out == name]
-        folders, me = folders_of(state.members), state.members.get(self._replica.node_id)
+        folders, me = folders_of(state.members), state.members.get(self.replica.node_id)
         return [group for group in named if me and me.folder in keeping_folders(group, folders)] or named
 
     def _with_keepers(self, task: Task) -> str:
         """Return the task's id with the names of the nodes that keep it: `3f2a… (nas, laptop)`."""
-        keepers = keeping_nodes(task, folders_of(self._replica.state.members))
+        keepers = keeping_nodes(task, folders_of(self.replica.state.members))
         return f"{task.id} ({', '.join(node.name for node in keepers)})" if keepers else task.id
 
     def _check_move(self, task: Task, target: Member) -> None:
         """Raise an error if the task can't move to `target`."""
-        now = self._clock.now()
+        now = self.clock.now()
         if task.state is TaskState.PAUSED:
             raise Conflict("refused.paused")
         if task.state in FINAL:
@@ -352,7 +340,7 @@ class TaskActions:
         if reason := candidate.unavailable_reason or candidate.disk_obstacle(task.spec.destination):
             raise Conflict("refused.unavailable", reason=reason)
         if task.spec.node and task.spec.node not in target.references:
-            raise Conflict("refused.pinned", node=self._replica.state.name_of(task.spec.node))
+            raise Conflict("refused.pinned", node=self.replica.state.name_of(task.spec.node))
         tags = target.tags
         if missing := [f"{key}={value}" for key, value in sorted(task.spec.tags.items()) if tags.get(key) != value]:
             raise Conflict("refused.tags", node=target.name, tags=missing)
@@ -363,7 +351,7 @@ class TaskActions:
             if task.attempt == 0 and task.spec.not_before > now:
                 start = to_datetime(task.spec.not_before)
                 raise Conflict("refused.scheduled", time=f"{start:%Y-%m-%d %H:%M:%S}")
-            if wait_reason := placement.origin_wait_reason(self._replica.state, task, [target.id], now):
+            if wait_reason := placement.origin_wait_reason(self.replica.state, task, [target.id], now):
                 raise Conflict(wait_reason)
 
     def _connections(self, task: Task) -> int:
@@ -373,9 +361,9 @@ class TaskActions:
         """
         if task.assigned_to is not None:
             return task.connections
-        state = self._replica.state
+        state = self.replica.state
         granted = allowed_connections(task.spec, state.settings, state.connections_to)
         return 1 if granted is None else granted
 
     def _candidates(self) -> list[placement.Candidate]:
-        return decisions.candidates(self._replica.state, self._node_status.views())
+        return decisions.candidates(self.replica.state, self.node_status.views())

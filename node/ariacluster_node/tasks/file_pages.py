@@ -4,6 +4,7 @@ For a group, the listing says which files it should have, and the manifest of on
 """
 
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
@@ -51,45 +52,37 @@ class FileQuery(NamedTuple):
         return f"?after={self.after}&limit={self.limit}" + (f"&status={self.status}" if self.status else "")
 
 
+@dataclass(frozen=True)
 class FilePages:
     """Answers `GET /tasks/{id}/files`."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        cluster_status: ClusterStatus,
-        task_files: TaskFiles,
-        listings: Listings,
-        downloader: Downloader,
-        peers: PeerClient,
-    ) -> None:
-        self._replica = replica
-        self._cluster_status = cluster_status
-        self._task_files = task_files
-        self._listings = listings
-        self._downloader = downloader
-        self._peers = peers
+    replica: Replica
+    cluster_status: ClusterStatus
+    task_files: TaskFiles
+    listings: Listings
+    downloader: Downloader
+    peers: PeerClient
 
     async def page(self, task: Task, query: FileQuery, *, forwarded: bool) -> TaskFilesResource:
         """Return one page of files. A `forwarded` request comes from another node, and is not passed on again."""
         if task.listing is None:
-            whole = await self._task_files.list_files(task, forwarded=forwarded)
+            whole = await self.task_files.list_files(task, forwarded=forwarded)
             # For a forwarded request, the asking node cuts out the page itself.
             return whole if forwarded else _slice(whole, query)
         nodes = self._best_nodes(task)
         for node in nodes:
-            is_own = node.id == self._replica.node_id
+            is_own = node.id == self.replica.node_id
             if not is_own and (forwarded or self._is_offline(node)):
                 continue
             with suppress(Unavailable):
                 # Only the node that runs the group knows which files are being downloaded.
                 if not is_own and node.id == task.assigned_to:
-                    return await self._peers.fetch_files(node, task.id, query.encode())
+                    return await self.peers.fetch_files(node, task.id, query.encode())
                 return _at_node(await self._group_page(task, task.listing, query, node), node)
         page = await self._group_page(task, task.listing, query, None)
         if not nodes:
             return replace(page, online=task.result is None)
-        seen = self._cluster_status.node(nodes[0].id)
+        seen = self.cluster_status.node(nodes[0].id)
         return replace(
             _at_node(page, nodes[0]), online=False, last_seen=seen.last_seen, offline_reason=seen.offline_reason
         )
@@ -99,7 +92,7 @@ class FilePages:
 
         Until the group has a result, the node that ran it last comes first, because only that node knows the errors of files.
         """
-        members = self._replica.state.members
+        members = self.replica.state.members
         folders = folders_of(members)
         ranked = sorted(group.copies, key=lambda copy: (copy.state is not CopyState.STORED, not copy.is_keeper))
         nodes = [node for copy in ranked if copy.folder in folders for node in folders[copy.folder].members]
@@ -108,20 +101,20 @@ class FilePages:
         return nodes if group.attempt else []
 
     def _is_offline(self, node: Member) -> bool:
-        return self._cluster_status.node(node.id).status == "offline"
+        return self.cluster_status.node(node.id).status == "offline"
 
     async def _rows(self, group: Task, numbers: range, node: Member) -> dict[int, FileRow]:
         """Return the node's manifest rows for these file numbers.
 
         A group also fails if another keeper can't store a file. So for a failed group, the other keepers' errors are added.
         """
-        rows = await self._task_files.rows(group, numbers, node.id)
+        rows = await self.task_files.rows(group, numbers, node.id)
         if group.state is not TaskState.FAILED:
             return rows
-        for keeper in keeping_nodes(group, folders_of(self._replica.state.members)):
+        for keeper in keeping_nodes(group, folders_of(self.replica.state.members)):
             if keeper.folder != node.folder and not self._is_offline(keeper):
                 with suppress(Unavailable):
-                    others = await self._task_files.rows(group, numbers, keeper.id)
+                    others = await self.task_files.rows(group, numbers, keeper.id)
                     for number, other in others.items():
                         if other.file.error:
                             error = message("group.on_node", node=keeper.name, error=other.file.error)
@@ -131,12 +124,12 @@ class FilePages:
     async def _kept(self, group: Task, numbers: range) -> dict[int, str]:
         """Return a message, by file number, wherever a keeper has another file instead: a user's edit or an older version."""
         notes: dict[int, str] = {}
-        folders = folders_of(self._replica.state.members)
+        folders = folders_of(self.replica.state.members)
         for keeper in keeping_nodes(group, folders):
             copy = group.copy_in(keeper.folder)
             if copy and copy.kept and not self._is_offline(keeper):
                 with suppress(Unavailable):
-                    rows = await self._task_files.rows(group, numbers, keeper.id)
+                    rows = await self.task_files.rows(group, numbers, keeper.id)
                     notes |= {number: note for number, row in rows.items() if (note := _kept_note(row, keeper))}
         return notes
 
@@ -145,13 +138,13 @@ class FilePages:
     ) -> TaskFilesResource:
         """Return one page of a group's files with their status on `node`, or from the listing alone if `node` is None."""
         is_running = node is not None and node.id == group.assigned_to and group.state is TaskState.DOWNLOADING
-        detail = await self._downloader.detail(group.id) if is_running else None
+        detail = await self.downloader.detail(group.id) if is_running else None
         running = {file.number: file for file in detail.files} if detail else {}
         files: list[TaskFileResource] = []
         next_after: int | None = None
         first = query.after // PAGE_ENTRIES
         for index in range(first, min(len(listing.pages), first + MAX_SCANNED_PAGES)):
-            entries = await self._listings.page(listing, index)
+            entries = await self.listings.page(listing, index)
             left = [number for number, entry in entries.items() if number > query.after and not entry.is_dropped]
             numbers = left if query.status else left[: query.limit - len(files)]
             rows: dict[int, FileRow] | None = None

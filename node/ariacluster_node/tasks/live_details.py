@@ -1,5 +1,7 @@
 """Live details of a task: pieces, files, servers and peers. Any node forwards the request to the one that runs the task."""
 
+from dataclasses import dataclass
+
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_url
@@ -17,22 +19,15 @@ from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.contained_files import Contents, TaskContents
 
 
+@dataclass(frozen=True)
 class LiveDetails:
     """Gets the live details of a task from the aria2 that runs it, on this node or on another one."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        task_actions: TaskActions,
-        downloader: Downloader,
-        peer_client: PeerClient,
-        contents: TaskContents,
-    ) -> None:
-        self._replica = replica
-        self._task_actions = task_actions
-        self._downloader = downloader
-        self._peer_client = peer_client
-        self._contents = contents
+    replica: Replica
+    task_actions: TaskActions
+    downloader: Downloader
+    peer_client: PeerClient
+    contents: TaskContents
 
     async def fetch(self, task_id: str, *, forwarded: bool) -> LiveResource:
         """Return the details of a running task, and the files of a torrent in any state.
@@ -40,25 +35,25 @@ class LiveDetails:
         `forwarded` tells that the request comes from another node, which adds the files of a torrent itself. Raises
         `Unavailable` if another node doesn't answer.
         """
-        task = self._task_actions.find(task_id)
+        task = self.task_actions.find(task_id)
         live = await self.ask_aria2(task, forwarded=forwarded)
         if forwarded or task.torrent is None:
             return live
-        if (contents := await self._contents.read(task)) is None:
+        if (contents := await self.contents.read(task)) is None:
             raise Unavailable("document.unavailable")
         return await finish_in_thread(_with_files, live, task, contents)
 
     async def ask_aria2(self, task: Task, *, forwarded: bool = False) -> LiveResource:
         """Return aria2's details of a task from the node that runs it, without the files of a torrent."""
         node = task.node if task.state is TaskState.DOWNLOADING or task.seeding is Seeding.ACTIVE else None
-        if node is None or (forwarded and node != self._replica.node_id):
+        if node is None or (forwarded and node != self.replica.node_id):
             return LiveResource(id=task.id, running=False)
-        if node != self._replica.node_id:
-            member = self._replica.state.members.get(node)
+        if node != self.replica.node_id:
+            member = self.replica.state.members.get(node)
             if member is None:
                 return LiveResource(id=task.id, running=False)
-            return await self._peer_client.fetch_live(member, task.id)
-        detail = await self._downloader.detail(task.id)
+            return await self.peer_client.fetch_live(member, task.id)
+        detail = await self.downloader.detail(task.id)
         if detail is None:
             return LiveResource(id=task.id, running=False)
         folder = f"{task.spec.dir}/" if task.spec.dir else ""
@@ -94,7 +89,7 @@ class LiveDetails:
 
     def _nodes(self, detail: Detail) -> list[LiveNode]:
         """Return how much this node and each relay have fetched for a download; empty if no relay has helped."""
-        members, me = self._replica.state.members, self._replica.node_id
+        members, me = self.replica.state.members, self.replica.node_id
         nodes = [
             LiveNode(id=member.id, name=member.name, uplink=uplink_of(member), downloaded=downloaded, speed=speed)
             for node, (downloaded, speed) in {"": (0, 0), **detail.nodes}.items()

@@ -10,6 +10,7 @@ import secrets
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from itertools import chain, filterfalse, islice
 from typing import NamedTuple
 
@@ -74,33 +75,24 @@ class CachedResult(NamedTuple):
     """The sequence numbers of the matching tasks, in order."""
 
 
+@dataclass
 class TaskQuery:
     """Answers `GET /tasks` and selects tasks by filter."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        task_actions: TaskActions,
-        node_actions: NodeActions,
-        task_index: TaskIndex,
-        attention: AttentionIndex,
-        contents: TaskContents,
-        clock: Clock,
-    ) -> None:
-        self._replica = replica
-        self._task_actions = task_actions
-        self._node_actions = node_actions
-        self._task_index = task_index
-        self._attention = attention
-        self._contents = contents
-        self._clock = clock
-        self._snapshots: dict[str, tuple[ListSnapshot, float]] = {}
-        """The snapshots by the token in their cursors, each with the time of its last use (monotonic seconds)."""
-        self._cache: dict[tuple[TaskSelector, str], CachedResult] = {}
+    replica: Replica
+    task_actions: TaskActions
+    node_actions: NodeActions
+    task_index: TaskIndex
+    attention: AttentionIndex
+    contents: TaskContents
+    clock: Clock
+    _snapshots: dict[str, tuple[ListSnapshot, float]] = field(default_factory=dict, init=False)
+    """The snapshots by the token in their cursors, each with the time of its last use (monotonic seconds)."""
+    _cache: dict[tuple[TaskSelector, str], CachedResult] = field(default_factory=dict, init=False)
 
     def parse_filter(self, request: TaskFilter) -> TaskSelector:
         """Parse a filter. Raises `InvalidInput` for unknown values."""
-        member = self._node_actions.find_ever(request.node) if request.node is not None else None
+        member = self.node_actions.find_ever(request.node) if request.node is not None else None
         statuses = [TaskState.COMPLETED if status == INTACT else status for status in request.status]
         return TaskSelector(
             ids=frozenset(task_id.lower() for task_id in request.ids),
@@ -119,12 +111,12 @@ class TaskQuery:
             raise InvalidInput(
                 "request.file_type", name=repr(request.file_type), valid=", ".join(FILE_TYPES), field="file_type"
             )
-        folder = self._node_actions.find(request.stored_on).folder if request.stored_on else ""
+        folder = self.node_actions.find(request.stored_on).folder if request.stored_on else ""
         return FileSelector(request.file_type, request.min_size, folder)
 
     async def matching(self, selector: TaskSelector) -> list[str]:
         """Return the ids of all matching tasks in order of submission."""
-        order = self._replica.state.order
+        order = self.replica.state.order
         return [task_id for seq in await self._seqs(selector, "created") if (task_id := order.get(seq))]
 
     async def page(self, selector: TaskSelector, *, sort: str, cursor: str | None, offset: int, limit: int) -> Page:
@@ -159,7 +151,7 @@ class TaskQuery:
     ) -> Page:
         """Return a page in order of submission. `cursor` is the sequence number of the last task on the previous page."""
         backwards = sort.startswith("-")
-        state = self._replica.state
+        state = self.replica.state
         seqs: Sequence[int]
         if selector.by_state_only and len(selector.states) < 2:
             seqs = seqs_of(state, *selector.states)
@@ -183,7 +175,7 @@ class TaskQuery:
 
     def _store_snapshot(self, snapshot: ListSnapshot) -> str:
         """Store the order of a list, and return the token by which a cursor refers to it. Old snapshots are dropped."""
-        now = self._clock.monotonic()
+        now = self.clock.monotonic()
         for old in [token for token, (_, used_at) in self._snapshots.items() if now - used_at > SNAPSHOT_S]:
             del self._snapshots[old]
         while len(self._snapshots) >= MAX_SNAPSHOTS:
@@ -194,7 +186,7 @@ class TaskQuery:
 
     def _next_page(self, selector: TaskSelector, sort: str, token: str, at: int, limit: int) -> Page:
         snapshot, used_at = self._snapshots.get(token, (None, 0.0))
-        now = self._clock.monotonic()
+        now = self.clock.monotonic()
         if snapshot is None or now - used_at > SNAPSHOT_S:
             raise Conflict("request.cursor_expired", field="cursor")
         if (snapshot.selector, snapshot.sort) != (selector, sort):
@@ -208,10 +200,10 @@ class TaskQuery:
 
         Tasks that are gone or no longer match are skipped, and later ones take their place.
         """
-        state = self._replica.state
+        state = self.replica.state
         tasks = ((place, state.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := state.order.get(seq)))
         chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task)), limit))
-        resources = fitting(self._task_actions.resources(chosen.values()))
+        resources = fitting(self.task_actions.resources(chosen.values()))
         is_full = len(resources) < len(chosen) or len(resources) == limit
         if not is_full:
             return resources, len(seqs)
@@ -228,23 +220,23 @@ class TaskQuery:
         if selector.attention:
             return await self._seqs_with_attention(selector, sort)
         if selector.without_lost:
-            lost = await self._attention.seqs(Trouble.LOST)
+            lost = await self.attention.seqs(Trouble.LOST)
             found = await self._seqs(selector._replace(without_lost=False), sort)
             return array("Q", filterfalse(lost.__contains__, found)) if lost else found
         if selector.ids and sort == "created":
-            tasks = self._replica.state.tasks
+            tasks = self.replica.state.tasks
             chosen = {task.seq for task_id in selector.ids if (task := tasks.get(task_id))}
             return array("Q", await self._filter(selector, sorted(chosen)))
-        cache_key, now = (selector, sort), self._clock.monotonic()
+        cache_key, now = (selector, sort), self.clock.monotonic()
         cached = self._cache.get(cache_key)
         is_volatile = sort.removeprefix("-") in ("speed", "progress")
-        if cached and cached.version == self._task_index.version and not (is_volatile and now - cached.at > CACHE_S):
+        if cached and cached.version == self.task_index.version and not (is_volatile and now - cached.at > CACHE_S):
             return cached.seqs
-        version = self._task_index.version
+        version = self.task_index.version
         if sort == "created" and selector.states:
-            seqs = sorted(chain.from_iterable(seqs_of(self._replica.state, state) for state in selector.states))
+            seqs = sorted(chain.from_iterable(seqs_of(self.replica.state, state) for state in selector.states))
         else:
-            seqs = await self._task_index.sorted_by(sort.removeprefix("-"))
+            seqs = await self.task_index.sorted_by(sort.removeprefix("-"))
         if sort.startswith("-"):
             seqs.reverse()
         found = array("Q", await self._filter(selector, seqs))
@@ -259,9 +251,9 @@ class TaskQuery:
 
         The result is not cached, because a task can come to need attention without any change of the state.
         """
-        wanted = await self._attention.seqs()
+        wanted = await self.attention.seqs()
         for task_state in selector.states:
-            wanted.update(seqs_of(self._replica.state, task_state))
+            wanted.update(seqs_of(self.replica.state, task_state))
         others = await self._seqs(selector._replace(attention=False, states=frozenset()), sort)
         return array("Q", filter(wanted.__contains__, others))
 
@@ -272,7 +264,7 @@ class TaskQuery:
         """
         if selector.by_state_only and not selector.states:
             return seqs
-        texts = await self._task_index.search_texts() if selector.q else {}
+        texts = await self.task_index.search_texts() if selector.q else {}
         groups = await self._groups_with_file(selector.q) if selector.q else set()
         found: list[int] = []
         for chunk in chunks(seqs, SCAN_CHUNK_SIZE):
@@ -288,9 +280,9 @@ class TaskQuery:
 
         Only the first files of each group are searched, as with a torrent.
         """
-        state, found = self._replica.state, set()
+        state, found = self.replica.state, set()
         for group in [state.tasks[task_id] for task_id in state.groups]:
-            contents = await self._contents.read(group)
+            contents = await self.contents.read(group)
             paths = {place: file.path.casefold() for place, file in enumerate(contents.files if contents else ())}
             if _search(words, list(paths), paths):
                 found.add(group.seq)
@@ -298,7 +290,7 @@ class TaskQuery:
         return found
 
     def _filter_chunk(self, selector: TaskSelector, chunk: Sequence[int]) -> Sequence[int]:
-        state = self._replica.state
+        state = self.replica.state
         order, by_id = state.order, state.tasks
         if not (selector.states or selector.node or selector.tags or selector.ids or selector.files or selector.name):
             return chunk

@@ -7,6 +7,7 @@ its duplicates are decided when the log entry is applied.
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from itertools import accumulate, islice
@@ -107,33 +108,20 @@ The requests of an imported list are created one at a time, because each has a c
 """
 
 
+@dataclass(frozen=True)
 class Submissions:
     """Accepts new tasks and changes of tasks."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        local_node: LocalNode,
-        clock: Clock,
-        credentials: CredentialStore,
-        documents: Documents,
-        check_copies: Callable[[Task], Awaitable[None]],
-        localhost_permits: LocalhostPermits | None = None,
-        logins: RememberedLogins | None = None,
-    ) -> None:
-        """Create the service.
-
-        `check_copies` makes the nodes verify that they still have a task's files (`TaskFiles.refresh`). `localhost_permits` is
-        None if links to this machine need no permission.
-        """
-        self._localhost_permits = localhost_permits
-        self._logins = logins
-        self._replica = replica
-        self._local_node = local_node
-        self._clock = clock
-        self._credentials = credentials
-        self._documents = documents
-        self._check_copies = check_copies
+    replica: Replica
+    local_node: LocalNode
+    clock: Clock
+    credentials: CredentialStore
+    documents: Documents
+    check_copies: Callable[[Task], Awaitable[None]]
+    """Makes the nodes verify that they still have a task's files (`TaskFiles.refresh`)."""
+    localhost_permits: LocalhostPermits | None = None
+    """The permissions for links to this machine; None if such links need no permission."""
+    logins: RememberedLogins | None = None
 
     async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "", by_owner: bool = False) -> str:
         """Submit a task, and return its id once it is committed.
@@ -150,7 +138,7 @@ class Submissions:
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
         await self._refresh_duplicates([submit])
-        [outcome] = await self._replica.propose(await self._permitted([submit], by_owner))
+        [outcome] = await self.replica.propose(await self._permitted([submit], by_owner))
         if isinstance(outcome, Refusal):
             raise _refused(outcome)
         return task_id
@@ -172,14 +160,14 @@ class Submissions:
         if paths:
             task_validation.validate_size(spec)
         specs = (
-            await self._documents.split_metalink(spec, self._credentials.decrypt(spec).options)
+            await self.documents.split_metalink(spec, self.credentials.decrypt(spec).options)
             if create.metalink
             else [spec]
         )
         await self._catch_up()
         ids = [task_id, *_ids(len(specs))][: len(specs)]
         submits = [self._command(part_id, part, create, None) for part_id, part in zip(ids, specs, strict=True)]
-        if submits and (refusal := next(filter(None, await self._replica.propose(submits)), None)):
+        if submits and (refusal := next(filter(None, await self.replica.propose(submits)), None)):
             raise _refused(refusal)
         return ids
 
@@ -227,7 +215,7 @@ class Submissions:
         task's links.
         """
         for tries_left in reversed(range(EDIT_ATTEMPTS)):
-            task = self._replica.state.tasks.get(task_id)
+            task = self.replica.state.tasks.get(task_id)
             if task is None:
                 raise TaskNotFound("refused.no_task", id=task_id)
             spec = self.patched(task, patch, login)
@@ -236,10 +224,10 @@ class Submissions:
                 task_validation.validate_size(spec)
             size = await self._size_of(spec, task)
             try:
-                await self._replica.change(Edit(task.id, spec, spec_hash(task.spec), size))
+                await self.replica.change(Edit(task.id, spec, spec_hash(task.spec), size))
                 return
             except Conflict:
-                current = self._replica.state.tasks.get(task.id)
+                current = self.replica.state.tasks.get(task.id)
                 if not tries_left or current is None or current.spec == task.spec:
                     raise
 
@@ -249,14 +237,14 @@ class Submissions:
         Only the first `MAX_REFRESHED` tasks that have files are checked.
         """
         tasks = (
-            task for task in map(self._replica.state.tasks.get, task_ids) if task and (task.result or task.is_group)
+            task for task in map(self.replica.state.tasks.get, task_ids) if task and (task.result or task.is_group)
         )
-        if checks := list(map(self._check_copies, islice(tasks, MAX_REFRESHED))):
+        if checks := list(map(self.check_copies, islice(tasks, MAX_REFRESHED))):
             await asyncio.gather(*checks)
 
     async def _refresh_duplicates(self, submits: Iterable[Submit]) -> None:
         """Check the files of existing tasks that new tasks would duplicate. A deleted file must not count as a duplicate."""
-        state = self._replica.state
+        state = self.replica.state
         specs = (submit.spec for submit in submits if submit.reject_duplicate)
         found = (
             islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES)
@@ -266,7 +254,7 @@ class Submissions:
 
     def request_of(self, task: Task) -> TaskSpec:
         """Return the task's spec with its passwords decrypted. The result must never appear in a response."""
-        return self._credentials.decrypt(task.spec)
+        return self.credentials.decrypt(task.spec)
 
     @property
     def may_be_stranger(self) -> bool:
@@ -274,7 +262,7 @@ class Submissions:
 
         That is the case while the node has no leader. The value is valid only after `Replica.sync_for_write`.
         """
-        return self._replica.standalone and CREDENTIAL.get() == ANONYMOUS and not IS_TRUSTED.get()
+        return self.replica.standalone and CREDENTIAL.get() == ANONYMOUS and not IS_TRUSTED.get()
 
     async def relink(self, task: Task, request: RelinkRequest, *, by_admin: bool) -> None:
         """Give a task another link to the same file.
@@ -289,7 +277,7 @@ class Submissions:
         entered = TaskSpec(urls=tuple(url for url in urls if url not in known), headers=headers or ())
 
         def command() -> Relink:
-            current = self._replica.state.tasks.get(task.id, task)
+            current = self.replica.state.tasks.get(task.id, task)
             old = self.request_of(current)
             is_admin = by_admin and not self.may_be_stranger
             drops_secrets = not is_admin and not set(urls) <= set(old.urls)
@@ -299,7 +287,7 @@ class Submissions:
             task_validation.validate_size(stored)
             return Relink(task.id, stored.urls, stored.headers, spec_hash(current.spec), drops_secrets)
 
-        await self._replica.change_current(command)
+        await self.replica.change_current(command)
 
     async def trust(self, task: Task, request: TrustRequest) -> None:
         """Give a new login to a task that has failed or waits for a remembered login, or to a group for its next sync.
@@ -318,7 +306,7 @@ class Submissions:
         entered = TaskSpec(urls=(), options=login, headers=tuple(request.headers))
 
         def command() -> Retry | Edit:
-            current = self._replica.state.tasks.get(task.id, task)
+            current = self.replica.state.tasks.get(task.id, task)
             own_login = EMPTY_SPEC if self._gets_remembered(current, request) else entered
             spec = with_trusted_hosts(self.request_of(current), request.hosts, own_login)
             _check_route(self.request_of(current), spec)
@@ -328,20 +316,20 @@ class Submissions:
             task_validation.validate_size(spec)
             must_restart = current.state in INACTIVE or not (current.is_group or awaited_login(current))
             change = Retry if must_restart else Edit
-            return change(task.id, self._credentials.encrypt(spec), spec_hash(current.spec))
+            return change(task.id, self.credentials.encrypt(spec), spec_hash(current.spec))
 
-        await self._replica.change_current(command)
+        await self.replica.change_current(command)
 
     def _gets_remembered(self, task: Task, request: TrustRequest) -> bool:
         """Return whether the task needs no copy of this login, because it is the one that its requests would get anyway."""
         # Anybody but an admin could use the answer to guess the remembered password.
-        if not (self._logins and IS_TRUSTED.get() and self._logins.spec_of(task).may_use_logins) or request.hosts:
+        if not (self.logins and IS_TRUSTED.get() and self.logins.spec_of(task).may_use_logins) or request.hosts:
             return False
         # A task that has failed without a login of its own has not got the remembered one, for example after a redirect.
         if task.state is TaskState.FAILED and not secret_fields(task.spec):
             return False
         entered = request.user, request.password, request.headers
-        logins = [self._logins.find(url) for url in task.spec.urls]
+        logins = [self.logins.find(url) for url in task.spec.urls]
         is_same = all(login and (login.user, login.password, login.headers) == entered for login in logins)
         return bool(logins) and is_same and has_same_route(task.spec, EMPTY_SPEC)
 
@@ -365,7 +353,7 @@ class Submissions:
         results, submits = await self._validate_batch(items, key, field)
         await self._refresh_duplicates(submits.values())
         commands = await self._permitted(list(submits.values()), by_owner)
-        outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
+        outcomes = await self.replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
         for position, outcome in zip(submits, outcomes, strict=True):
             if isinstance(outcome, Refusal):
                 results[position] = BatchItem(problem=problem_of(_refused(outcome)), line=results[position].line)
@@ -403,7 +391,7 @@ class Submissions:
         return results, submits
 
     async def _permitted(self, submits: list[Submit], by_owner: bool) -> list[Submit]:
-        return await self._localhost_permits.permit(submits) if by_owner and self._localhost_permits else submits
+        return await self.localhost_permits.permit(submits) if by_owner and self.localhost_permits else submits
 
     def _command(self, task_id: str, spec: TaskSpec, create: TaskCreate, key: str | None) -> Submit:
         return Submit(
@@ -432,7 +420,7 @@ class Submissions:
         spec = self.validate(msgspec.structs.replace(create, urls=[PLACEHOLDER]))
         [(kind, text)] = uploads.items()
         await self._catch_up()
-        document = await self._documents.add(kind, text, spec.options, is_strict=is_strict)
+        document = await self.documents.add(kind, text, spec.options, is_strict=is_strict)
         return msgspec.structs.replace(spec, urls=(document.link,), document=document)
 
     def validate(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:
@@ -442,9 +430,9 @@ class Submissions:
         """
         options: dict[str, Any] = {name: getattr(create, name) for name in SPEC_FIELDS}
         options["not_before"] = _to_ms(create.not_before)
-        options["deliver_to"] = resolve_here(create.deliver_to, self._local_node.member)
-        now = self._clock.now() if self._replica.knows_time.is_set() else 0
-        urls = [to_content_link(url, self._replica.state.settings.hf_endpoint) for url in urls_of(create)]
+        options["deliver_to"] = resolve_here(create.deliver_to, self.local_node.member)
+        now = self.clock.now() if self.replica.knows_time.is_set() else 0
+        urls = [to_content_link(url, self.replica.state.settings.hf_endpoint) for url in urls_of(create)]
         spec = task_validation.validate_task(urls=urls, now=now, **options)
         stored = self._encrypt(spec, repeats)
         # The size is limited because the whole task must fit into one log entry when it is imported into a cluster later.
@@ -459,14 +447,14 @@ class Submissions:
         """
         if source is not None:
             check_inherited(spec, self.request_of(source), entered)
-        return self._credentials.encrypt(spec)
+        return self.credentials.encrypt(spec)
 
     def patched(self, task: Task, patch: TaskPatch, login: str = "") -> TaskSpec:
         """Return the spec that an edit would give the task, without changing anything. Raises `InvalidInput`.
 
         `login` is a new `user:password` for the task's links.
         """
-        old = self._credentials.decrypt(task.spec)
+        old = self.credentials.decrypt(task.spec)
         options: dict[str, Any] = {name: getattr(old, name) for name in SPEC_FIELDS}
         options |= {"priority": old.priority.name, "max_attempts": old.max_attempts or None}
         for name in SPEC_FIELDS:
@@ -479,10 +467,10 @@ class Submissions:
         if patch.not_before is not UNSET:
             options["not_before"] = _to_ms(patch.not_before)
         if patch.deliver_to is not UNSET:
-            options["deliver_to"] = resolve_here(patch.deliver_to, self._local_node.member)
+            options["deliver_to"] = resolve_here(patch.deliver_to, self.local_node.member)
         spec = task_validation.validate_task(
             urls=[PLACEHOLDER] if old.document or not old.urls else old.urls,
-            now=self._clock.now(),
+            now=self.clock.now(),
             **options,
         )
         if old.document is not None and spec.out is not None:
@@ -490,9 +478,9 @@ class Submissions:
         if task.is_group:
             _check_group_edit(old, spec)
         if spec.node != old.node:
-            check_pin(spec.node, self._replica.state.members.values())
+            check_pin(spec.node, self.replica.state.members.values())
         if spec.deliver_to != old.deliver_to:
-            check_target(spec.deliver_to, self._replica.state.members.values())
+            check_target(spec.deliver_to, self.replica.state.members.values())
         spec = msgspec.structs.replace(
             spec,
             urls=tuple(with_login(url, login) for url in old.urls) if login else old.urls,
@@ -517,7 +505,7 @@ class Submissions:
         if file_selection.same_selection(new.options, task.spec.options):
             return None
         if document := task.torrent or new.document:
-            return await self._documents.size_of(document, new.options, is_strict=not new.from_rpc)
+            return await self.documents.size_of(document, new.options, is_strict=not new.from_rpc)
         return 0 if task_validation.has_document_link(new) else None
 
     async def _catch_up(self) -> None:
@@ -526,15 +514,15 @@ class Submissions:
         Task ids depend on the merged clusters, and uploads depend on the voters. During an import, not even the log has all
         settings and members.
         """
-        if self._replica.stale:
-            await self._replica.sync_for_write(fall_back=True)
+        if self.replica.stale:
+            await self.replica.sync_for_write(fall_back=True)
 
     def _id_of(self, key: str) -> str:
         """Derive a task id from an Idempotency-Key, so that keys needn't be stored.
 
         If the key has been used in a cluster that was merged into this one, the id from that cluster is returned.
         """
-        state, membership = self._replica.state, self._local_node.membership
+        state, membership = self.replica.state, self.local_node.membership
         clusters = (membership.cluster_id if membership else "", *state.merged_clusters)
         ids = [hashlib.sha256(f"{cluster}\n{key}".encode()).hexdigest()[:16] for cluster in clusters]
         return next((known for known in ids if known in state.tasks or known in state.removed_ids), ids[0])

@@ -4,6 +4,7 @@ import asyncio
 import posixpath
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
@@ -82,27 +83,19 @@ class FileReuse:
         return inventory.length
 
 
+@dataclass(frozen=True)
 class ContentSearch:
     """Looks for a file with a task's checksum at home, or waits for another download of it, and copies that."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        storage: DownloadStorage,
-        lookup: ContentLookup,
-        bandwidth: Bandwidth,
-        link_check: Callable[[Task], LinkCheck],
-        spec_of: Callable[[Task], TaskSpec],
-    ) -> None:
-        """`spec_of` is `RememberedLogins.spec_of`."""
-        self.turns: dict[str, Turn] = {}
-        """The turns of the tasks that are searching, by task id."""
-        self._replica = replica
-        self._storage = storage
-        self._lookup = lookup
-        self._bandwidth = bandwidth
-        self._link_check = link_check
-        self._spec_of = spec_of
+    replica: Replica
+    storage: DownloadStorage
+    lookup: ContentLookup
+    bandwidth: Bandwidth
+    link_check: Callable[[Task], LinkCheck]
+    spec_of: Callable[[Task], TaskSpec]
+    """Returns a task's spec with `may_use_logins` filled in (`RememberedLogins.spec_of`)."""
+    turns: dict[str, Turn] = field(default_factory=dict, init=False)
+    """The turns of the tasks that are searching, by task id."""
 
     async def fetch(self, task: Task, run: _RunTransfer) -> int | None:
         """Stage the content as the complete download of `task`, and return its size. None if its server must send it.
@@ -112,19 +105,19 @@ class ContentSearch:
         checksum = task.spec.checksum or ""
         # A partial download is resumed, because a copy would replace it and might turn out to be damaged.
         with suppress(AriaClusterError):
-            if task.data_node and await self._storage.completed_bytes(task.id):
+            if task.data_node and await self.storage.completed_bytes(task.id):
                 return None
         # A token gives access to the downloads, but not to the other files in their folder.
-        is_open = self._replica.state.lock is None
+        is_open = self.replica.state.lock is None
         paths = {checksum: posixpath.join(task.spec.dir, name_without_server(task.spec))} if is_open else None
         turn = self.turns[task.id] = Turn(task, origins_of(task.spec))
         tried: set[Holding] = set()
         try:
             while True:
-                found = await self._lookup.find([checksum], task.size or USUAL_BYTES, paths)
+                found = await self.lookup.find([checksum], task.size or USUAL_BYTES, paths)
                 if holders := [holder for holder in found.holders.get(checksum, ()) if holder.holding not in tried]:
                     tried.update(holder.holding for holder in holders)
-                    choice = await self._link_check(task).choose(self._spec_of(task), holders)
+                    choice = await self.link_check(task).choose(self.spec_of(task), holders)
                     for holder in choice.holders:
                         if (size := await self._copy(task, choice, holder, run)) is not None:
                             return size
@@ -136,17 +129,17 @@ class ContentSearch:
 
     async def _copy(self, task: Task, choice: Choice, holder: Holder, run: _RunTransfer) -> int | None:
         """Stage the holder's file and return its size, or return None if it fails or has other content."""
-        source, holding = self._lookup.source(holder), holder.holding
-        if holding.path and not await self._lookup.is_proved(holder):
+        source, holding = self.lookup.source(holder), holder.holding
+        if holding.path and not await self.lookup.is_proved(holder):
             return None
-        incoming = await self._storage.begin_receiving(task.id, task.spec.destination)
-        throttles = _throttles(self._replica, task, self._bandwidth) if isinstance(source, PeerSource) else ()
+        incoming = await self.storage.begin_receiving(task.id, task.spec.destination)
+        throttles = _throttles(self.replica, task, self.bandwidth) if isinstance(source, PeerSource) else ()
         file = await copy_content(source, task.spec.checksum or "", incoming, lambda: run(source, incoming, throttles))
         if file is None:
-            await self._storage.open(task.id, discard_existing=True, dir=task.spec.destination)
+            await self.storage.open(task.id, discard_existing=True, dir=task.spec.destination)
             return None
         named = transfer.whole_file(choice.name, file.size)
-        await _stage(self._storage, task, named, checksum=None, home_note=choice.note_about(holder))
+        await _stage(self.storage, task, named, checksum=None, home_note=choice.note_about(holder))
         return file.size
 
 

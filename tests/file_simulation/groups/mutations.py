@@ -116,8 +116,8 @@ MUTATIONS = {
     ),
     "all-pages-dropped": Mutation(
         ProvenDeletion.drop,
-        "await self._files.pages(task.id)",
-        "(await self._files.pages(task.id))[:1]",
+        "await self.files.pages(task.id)",
+        "(await self.files.pages(task.id))[:1]",
         "a temporary copy is left",
         "add rest move rest",
     ),

@@ -237,7 +237,7 @@ async def test_indexes_are_consistent_while_built(site: FakeSite, monkeypatch: p
     """Tasks change and the state is replaced while an index is being built."""
     monkeypatch.setattr(task_index_module, "CHUNK_SIZE", 1)
     node = site.nodes["m"]
-    task_index = node.services.task_query._task_index
+    task_index = node.services.task_query.task_index
     first = asyncio.create_task(task_index.sorted_by("priority"))
     words = asyncio.create_task(task_index.search_texts())
     for _ in range(2):
@@ -257,7 +257,7 @@ def numbers(node: SiteNode, seqs: Iterable[int]) -> list[int]:
 
 async def test_unused_indexes_are_dropped(site: FakeSite, listing: TaskQuery) -> None:
     await found(listing, sort="name", q="iso")
-    task_index = listing._task_index
+    task_index = listing.task_index
     site.clock.advance(task_index_module.KEEP_S + 1)
     await site.commit(Pause(task_id(1)))
     assert not task_index._search.by_seq and not task_index._orders["name"]._sorted

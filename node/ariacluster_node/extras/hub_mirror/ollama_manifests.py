@@ -6,6 +6,7 @@ hub mirror downloads, keeps and evicts blobs like any other file. Source: the OC
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Annotated
 
@@ -53,24 +54,17 @@ class _Manifest(msgspec.Struct):
     config: _Blob | None = None
 
 
+@dataclass
 class OllamaManifests:
     """Asks the hub's registry, or uses the stored manifests. The methods raise the errors of `HubCatalog`."""
 
-    def __init__(
-        self,
-        hub_client: HubClient,
-        catalog: HubCatalog,
-        known: KnownModels,
-        downloads: HubMirrorDownloads,
-        clock: Clock,
-    ) -> None:
-        self._client = hub_client
-        self._catalog = catalog
-        self._known = known
-        self._downloads = downloads
-        self._clock = clock
-        self._recent: dict[tuple[str, Caller], Commit] = {}
-        """The manifests that the hub has sent, by the link of each blob and by their caller."""
+    hub_client: HubClient
+    catalog: HubCatalog
+    known: KnownModels
+    downloads: HubMirrorDownloads
+    clock: Clock
+    _recent: dict[tuple[str, Caller], Commit] = field(default_factory=dict, init=False)
+    """The manifests that the hub has sent, by the link of each blob and by their caller."""
 
     async def manifest(self, name: HubFolder, tag: str, user_agent: str, caller: Caller) -> Commit:
         """Return the manifest of a tag, such as `Q4_K_M`. The hub adds fields for the `user_agent` of llama.cpp."""
@@ -79,9 +73,9 @@ class OllamaManifests:
 
         async def from_hub() -> Commit:
             headers = (("Accept", MEDIA_TYPE), ("User-Agent", user_agent))
-            body = await self._client.read(f"{name.hub}/v2/{name.id}/manifests/{tag}", name.hub, caller, headers)
+            body = await self.hub_client.read(f"{name.hub}/v2/{name.id}/manifests/{tag}", name.hub, caller, headers)
             commit = _commit_of(name, body)._replace(
-                refs={ref: self._clock.now()}, is_from_hub=True, is_public=not caller.is_user
+                refs={ref: self.clock.now()}, is_from_hub=True, is_public=not caller.is_user
             )
             # Blobs that need a caller's own token must not be kept.
             if not caller.own_token:
@@ -92,15 +86,15 @@ class OllamaManifests:
         async def stored() -> Commit | None:
             commits = [commit for commit in self._stored(name, caller) if ref in commit.refs]
             for commit in sorted(commits, key=lambda commit: -commit.refs[ref]):
-                if await self._known.at_home(commit.repository, [weights_of(commit)]):
+                if await self.known.at_home(commit.repository, [weights_of(commit)]):
                     return commit
             return None
 
-        return await self._catalog.from_hub_or_stored(("manifest", name, tag, user_agent), from_hub, stored, caller)
+        return await self.catalog.from_hub_or_stored(("manifest", name, tag, user_agent), from_hub, stored, caller)
 
     async def keep_if_at_home(self, commit: Commit, caller: Caller) -> None:
         """Call `keep` if the cluster has a manifest's weights. An Ollama that has them, too, asks for nothing else."""
-        if not caller.own_token and await self._known.at_home(commit.repository, [weights_of(commit)]):
+        if not caller.own_token and await self.known.at_home(commit.repository, [weights_of(commit)]):
             await self.keep(commit, caller)
 
     async def keep(self, commit: Commit, caller: Caller) -> None:
@@ -115,15 +109,15 @@ class OllamaManifests:
         # The pull works without this, for example if no disk has room.
         with suppress(AriaClusterError, TimeoutError):
             async with asyncio.timeout(KEEP_WAIT_S):
-                at_home = await self._known.at_home(commit.repository, small)
+                at_home = await self.known.at_home(commit.repository, small)
                 # The copy of another model doesn't count, because it goes when that model does.
                 lacking = [
                     file
                     for file in small
-                    if file.url not in at_home or not await self._known.places_of(commit.repository, file)
+                    if file.url not in at_home or not await self.known.places_of(commit.repository, file)
                 ]
-                await self._downloads.add(commit, lacking, caller)
-        self._downloads.remember(commit, weights)
+                await self.downloads.add(commit, lacking, caller)
+        self.downloads.remember(commit, weights)
 
     async def find_blob(self, name: HubFolder, digest: str, caller: Caller) -> tuple[Commit, str]:
         """Return a commit of the named repository that has the blob `sha256:…`, and the blob's path in it.
@@ -135,15 +129,15 @@ class OllamaManifests:
         for commit in manifests:
             if path := _path_of(digest, commit):
                 return commit, path
-        commit = await self._catalog.whole_commit(name, caller)
+        commit = await self.catalog.whole_commit(name, caller)
         if path := _path_of(digest, commit):
             # A gated repository lists its files for everybody, so the hub must also be ready to send this one.
-            await self._catalog.find_file(commit.repository._replace(path=path), caller)
+            await self.catalog.find_file(commit.repository._replace(path=path), caller)
             return commit, path
         raise NotFound("hub_mirror.no_blob")
 
     def _stored(self, name: HubFolder, caller: Caller) -> list[Commit]:
-        records = self._known.mirror_records(name) if caller.is_user else self._known.public_records(name)
+        records = self.known.mirror_records(name) if caller.is_user else self.known.public_records(name)
         commits = []
         for stored, _, _ in records:
             # An ordinary commit has no manifest, which counts as a malformed one.
