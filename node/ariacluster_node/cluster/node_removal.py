@@ -9,6 +9,7 @@ a node that was away.
 import asyncio
 import contextlib
 from collections.abc import Collection, Iterable
+from dataclasses import dataclass
 from itertools import islice
 
 import structlog
@@ -59,26 +60,21 @@ MIN_PAUSE_S = 0.1
 """Shortest pause between two such checks, in seconds, however often the members change."""
 
 
+@dataclass(eq=False)
 class NodeRemoval:
     """Previews and carries out the removal of a node. On the leader, `run` then redirects the tasks that still name it."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        node_actions: NodeActions,
-        cluster_status: ClusterStatus,
-        clock: Clock,
-    ) -> None:
-        self._replica = replica
-        self._node_status = node_status
-        self._node_actions = node_actions
-        self._cluster_status = cluster_status
-        self._clock = clock
+    replica: Replica
+    node_status: NodeStatuses
+    node_actions: NodeActions
+    cluster_status: ClusterStatus
+    clock: Clock
+
+    def __post_init__(self) -> None:
         self._unchecked: set[str] | None = None
         """The ids of the tasks that have changed since the leader last checked them for removed nodes. None means all tasks."""
         self._wake = WakeEvent()
-        replica.watch(self._on_applied)
+        self.replica.watch(self._on_applied)
 
     # -- plan -----------------------------------------------------------------------------------------------------
 
@@ -88,9 +84,9 @@ class NodeRemoval:
         Raises `NoLeader` or `NoQuorum` if the majority is lost because of other nodes, which may come back.
         """
         try:
-            await self._replica.catch_up()
+            await self.replica.catch_up()
         except (NoLeader, NoQuorum):
-            missing = self._cluster_status.cluster().missing
+            missing = self.cluster_status.cluster().missing
             if not any(name_or_id in (node.id, node.name) for node in missing):
                 self._find(name_or_id)  # A misspelled name is the more useful error.
                 raise
@@ -102,7 +98,7 @@ class NodeRemoval:
 
         The caller must have made sure that the nodes' status reports are recent. Raises `NotFound` or `Conflict`.
         """
-        state, removed = self._replica.state, self._find(name_or_id)
+        state, removed = self.replica.state, self._find(name_or_id)
         member, others = state.members.get(removed.id), self._members_without(removed)
         if not others:
             raise Conflict("refused.only_node", node=removed.name)
@@ -111,21 +107,21 @@ class NodeRemoval:
         plan = RemovalResource(
             node=NamedId(removed.id, removed.name),
             is_member=member is not None,
-            online=member is not None and not needs_recovery and self._node_actions.is_online(member),
+            online=member is not None and not needs_recovery and self.node_actions.is_online(member),
             settings=list(redirection.settings(state.settings).changed_fields(state.settings)),
             targets=self._targets(others),
-            recovery=self._cluster_status.recovery() if needs_recovery else None,
+            recovery=self.cluster_status.recovery() if needs_recovery else None,
         )
         return await asyncio.to_thread(_with_tasks, plan, list(state.tasks.values()), removed, others, redirection)
 
     def _find(self, name_or_id: str) -> RemovedMember:
         """Return the record that a member gets when it is removed, or else that of a node that was removed earlier."""
-        node = self._node_actions.find_ever(name_or_id, prefer_online=False)
-        return RemovedMember.of(node, self._clock.now()) if isinstance(node, Member) else node
+        node = self.node_actions.find_ever(name_or_id, prefer_online=False)
+        return RemovedMember.of(node, self.clock.now()) if isinstance(node, Member) else node
 
     def _members_without(self, removed: RemovedMember) -> list[Member]:
         """Return the members as they will be after the removal."""
-        state = self._replica.state
+        state = self.replica.state
         others = {member.id: member for member in state.members.values() if member.id != removed.id}
         if removed.id in state.members and (successor := successor_of(state, state.members[removed.id])):
             others[successor.id] = successor.with_aliases(removed.references)
@@ -137,7 +133,7 @@ class NodeRemoval:
         Each is given by its name, or by its id if the name is not unique.
         """
         names = [member.name for member in members]
-        ordered = sorted(members, key=lambda member: (member.id != self._replica.node_id, member.name))
+        ordered = sorted(members, key=lambda member: (member.id != self.replica.node_id, member.name))
         storing = (member for member in ordered if not member.is_drained_at_start)
         return [member.name if names.count(member.name) == 1 else member.id for member in storing]
 
@@ -149,9 +145,9 @@ class NodeRemoval:
         A node that is online is removed only with `force`. `deliver_to` is the new target for files that were to be delivered
         to the node; see `RemovedMember`. The caller must have made sure that the nodes' status reports are recent.
         """
-        state, removed = self._replica.state, self._find(name_or_id)
+        state, removed = self.replica.state, self._find(name_or_id)
         member, others = state.members.get(removed.id), self._members_without(removed)
-        if member and self._node_actions.is_online(member) and not force:
+        if member and self.node_actions.is_online(member) and not force:
             raise Conflict("node_error.online", node=member.name)
         removed = replace(removed, deliver_to=removed.name if deliver_to == removed.id else deliver_to)
         if deliver_to is not None and not can_redirect(removed, others):
@@ -161,12 +157,12 @@ class NodeRemoval:
         )
         if member and others and self._must_hand_over(member):
             await self._take_vote(member)
-        command = Unregister(removed.id, removed.deliver_to, owner=self._replica.node_id if IS_TRUSTED.get() else "")
+        command = Unregister(removed.id, removed.deliver_to, owner=self.replica.node_id if IS_TRUSTED.get() else "")
         try:
-            outcome, *_ = await self._replica.propose([command, *redirects])
+            outcome, *_ = await self.replica.propose([command, *redirects])
         except UnknownOutcome:
             # The others may disconnect a node before it has seen its own removal in the log.
-            if removed.id != self._replica.node_id or not await self._was_removed():
+            if removed.id != self.replica.node_id or not await self._was_removed():
                 raise
             return removed
         if isinstance(outcome, Refusal):
@@ -177,19 +173,19 @@ class NodeRemoval:
         """Return whether a member says within a few seconds that this node was removed."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(2 * LEADERLESS_S):
-                while not self._replica.exclusion:  # noqa: ASYNC110  # no event reports this
+                while not self.replica.exclusion:  # noqa: ASYNC110  # no event reports this
                     await asyncio.sleep(BUSY_INTERVAL_S)
-        return self._replica.was_removed
+        return self.replica.was_removed
 
     def _must_hand_over(self, member: Member) -> bool:
         """Return whether this member must give up its vote before its removal, so that the other voters keep a majority.
 
         That holds for every voter that is online, because another voter may have failed a moment ago and still look online.
         """
-        status = self._replica.consensus.status()
+        status = self.replica.consensus.status()
         if member.id not in status.voters:
             return False
-        online = {view.member.id for view in self._node_status.views() if view.online} | {status.me, status.leader}
+        online = {view.member.id for view in self.node_status.views() if view.online} | {status.me, status.leader}
         return member.id in online or 2 * len(online.intersection(status.voters)) <= len(status.voters)
 
     async def _take_vote(self, member: Member) -> None:
@@ -197,13 +193,13 @@ class NodeRemoval:
 
         The member couldn't do that after its removal, because no node talks to it then.
         """
-        await self._replica.change(SetRemoving(member.id, True))
+        await self.replica.change(SetRemoving(member.id, True))
         try:
             async with asyncio.timeout(RELEASE_TIMEOUT_S):
                 while self._must_hand_over(member):  # noqa: ASYNC110  # no event reports this
                     await asyncio.sleep(BUSY_INTERVAL_S)
         except TimeoutError:
-            await self._replica.change(SetRemoving(member.id, False))
+            await self.replica.change(SetRemoving(member.id, False))
             raise Conflict("node_error.needed", node=member.name) from None
 
     # -- redirect the remaining tasks -----------------------------------------------------------------------------
@@ -212,7 +208,7 @@ class NodeRemoval:
         """While this node leads, redirect the tasks that still name a removed node. Runs until cancelled."""
         while True:
             await self._wake.wait(INTERVAL_S, at_least=MIN_PAUSE_S)
-            if not self._replica.is_active_leader or self._replica.standalone:
+            if not self.replica.is_active_leader or self.replica.standalone:
                 self._unchecked = None
                 continue
             try:
@@ -222,7 +218,7 @@ class NodeRemoval:
                 self._unchecked = None
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
-        if not self._replica.state.removed_members:
+        if not self.replica.state.removed_members:
             return
         if applied is None or applied.members_changed:
             self._unchecked = None
@@ -231,7 +227,7 @@ class NodeRemoval:
             self._unchecked.update(after.id for _, after in applied.changes if after)
 
     async def _redirect_unchecked(self) -> None:
-        state = self._replica.state
+        state = self.replica.state
         unchecked, self._unchecked = self._unchecked, set()
         redirection = Redirection(state.members.values(), state.removed_members.values())
         if not redirection:
@@ -241,7 +237,7 @@ class NodeRemoval:
             tasks = filter(None, map(state.tasks.get, task_ids[start : start + TASKS_PER_STEP]))
             redirects = [Redirect(task.id) for task in tasks if redirection.changes(task)]
             for first in range(0, len(redirects), REDIRECTS_PER_ENTRY):
-                await self._replica.propose(redirects[first : first + REDIRECTS_PER_ENTRY])
+                await self.replica.propose(redirects[first : first + REDIRECTS_PER_ENTRY])
             await asyncio.sleep(0)
 
 

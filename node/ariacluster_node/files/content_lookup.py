@@ -9,6 +9,7 @@ import asyncio
 import posixpath
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from contextlib import aclosing, closing, suppress
+from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 import msgspec
@@ -113,25 +114,20 @@ class OutsideFiles(Protocol):
         """Open a file that `find` has returned. Raises `NotFound` for any other file, and `OSError`. Blocking."""
 
 
+@dataclass(eq=False)
 class ContentLookup:
     """Asks this node and all reachable ones for content, and answers their requests."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        files: StoredFiles,
-        peers: PeerClient,
-        node_status: NodeStatuses,
-        arriving: Callable[[Collection[str]], Iterable[Arriving]],
-    ) -> None:
-        """`arriving` returns this node's running downloads of these checksums."""
+    replica: Replica
+    files: StoredFiles
+    peers: PeerClient
+    node_status: NodeStatuses
+    arriving: Callable[[Collection[str]], Iterable[Arriving]]
+    """Returns this node's running downloads of these checksums."""
+
+    def __post_init__(self) -> None:
         self.outside_files: OutsideFiles | None = None
         """Further files that this node offers. An extra sets this."""
-        self._replica = replica
-        self._files = files
-        self._peers = peers
-        self._node_status = node_status
-        self._arriving = arriving
         self._requests = SharedCalls[tuple[str, ContentRequest], ContentAnswer]()
         self._overdue: dict[str, asyncio.Task[ContentAnswer]] = {}
         """By node id: a request that a search has given up. The node is not asked again until that has ended."""
@@ -174,11 +170,11 @@ class ContentLookup:
     async def _answers(self, request: ContentRequest) -> AsyncGenerator[tuple[Member, ContentAnswer], None]:
         """Ask all nodes at once. Yield the answer of this node first, and the others as they come."""
         self._overdue = {node: call for node, call in self._overdue.items() if not call.done()}
-        members = [member for member in self._replica.state.members.values() if self._may_ask(member.id)]
+        members = [member for member in self.replica.state.members.values() if self._may_ask(member.id)]
         calls = {self._requests.start((member.id, request), self._ask): member for member in members}
         deadline = _deadline_of(request)
         while calls:
-            own = [call for call, member in calls.items() if member.id == self._replica.node_id]
+            own = [call for call, member in calls.items() if member.id == self.replica.node_id]
             awaited = own or list(calls)
             done, _ = await asyncio.wait(awaited, timeout=deadline - loop_time(), return_when=asyncio.FIRST_COMPLETED)
             for call in done or awaited:
@@ -189,29 +185,29 @@ class ContentLookup:
                     yield member, call.result()
 
     def _may_ask(self, node: str) -> bool:
-        is_reachable = node == self._replica.node_id or self._node_status.is_reachable(node)
+        is_reachable = node == self.replica.node_id or self.node_status.is_reachable(node)
         return is_reachable and node not in self._overdue
 
     async def _ask(self, question: tuple[str, ContentRequest]) -> ContentAnswer:
         node, request = question
         with suppress(AriaClusterError):
-            if node == self._replica.node_id:
+            if node == self.replica.node_id:
                 return await self.answer(request)
-            if member := self._replica.state.members.get(node):
-                return await self._peers.fetch_content(member, request)
+            if member := self.replica.state.members.get(node):
+                return await self.peers.fetch_content(member, request)
         return ContentAnswer()
 
     def source(self, holder: Holder) -> HeldFile | PeerSource:
         """Return a `Source` whose file 1 is the holder's. Its bytes may not have the checksum."""
-        if holder.member.id == self._replica.node_id:
+        if holder.member.id == self.replica.node_id:
             return self._held(holder.holding)
-        return PeerSource(self._peers, lambda: (_ref_of(holder, FilesKind.CONTENT), [holder.member]))
+        return PeerSource(self.peers, lambda: (_ref_of(holder, FilesKind.CONTENT), [holder.member]))
 
     async def small_files(self, member: Member, request: BatchRequest) -> dict[int, bytes]:
         """Return the contents of small files of a manifest on any node, by number. They may not have their checksums."""
-        if member.id == self._replica.node_id:
-            return await self._files.small_files(request)
-        return await self._peers.fetch_batch(member, request)
+        if member.id == self.replica.node_id:
+            return await self.files.small_files(request)
+        return await self.peers.fetch_batch(member, request)
 
     async def is_proved(self, holder: Holder) -> bool:
         """Let the holder hash its file, once, and return whether that has its checksum."""
@@ -233,10 +229,10 @@ class ContentLookup:
                 yield piece
 
     async def _ask_for_proof(self, holder: Holder) -> None:
-        if holder.member.id == self._replica.node_id:
+        if holder.member.id == self.replica.node_id:
             await self._prove(holder.holding)
         else:
-            await self._peers.fetch_inventory(holder.member, _ref_of(holder, FilesKind.PROVEN_CONTENT))
+            await self.peers.fetch_inventory(holder.member, _ref_of(holder, FilesKind.PROVEN_CONTENT))
 
     # -- answer ---------------------------------------------------------------------------------------------------
 
@@ -244,7 +240,7 @@ class ContentLookup:
         """Return the files and the running downloads with these checksums that this node may offer."""
         checksums = set(filter(identifies_content, request.checksums))
         # The downloads come first, so that one that ends meanwhile is among the files.
-        arriving = tuple(self._arriving(checksums))
+        arriving = tuple(self.arriving(checksums))
         holdings = []
         if self.outside_files:
             holdings = await self.outside_files.find(checksums, _deadline_of(request) - REPLY_S)
@@ -260,7 +256,7 @@ class ContentLookup:
         """Return the user's own files at the paths of the request, without reading them. Blocking."""
         holdings = []
         for checksum, path in zip(request.checksums, request.paths, strict=False):
-            with suppress(OSError, AriaClusterError), closing(self._files.open_unlisted(path)) as file:
+            with suppress(OSError, AriaClusterError), closing(self.files.open_unlisted(path)) as file:
                 status = fstat(file.descriptor)
                 holdings.append(Holding(checksum, status.st_size, fingerprint_of(status), is_public=False, path=path))
         return holdings
@@ -277,8 +273,8 @@ class ContentLookup:
                 ]
 
         by_checksum: dict[str, list[Holding]] = {}
-        for manifest_id, fate, rows in await self._files.from_manifests(query):
-            files, faults, unsure = await self._files.look_at(rows)
+        for manifest_id, fate, rows in await self.files.from_manifests(query):
+            files, faults, unsure = await self.files.look_at(rows)
             is_trusted, touched = self._is_trusted_group(manifest_id), set(unsure)
             async for number, file in in_turns(files.items()):
                 is_allowed = fate is Fate.LISTED or (fate is Fate.GONE and file.is_public)
@@ -304,7 +300,7 @@ class ContentLookup:
 
         The checksum of a single download is no proof: it may be that of the torrent behind its link.
         """
-        state = self._replica.state
+        state = self.replica.state
         group = state.tasks.get(manifest_id)
         return group is not None and not trust.may_be_forged(group, state.members, is_locked=state.lock is not None)
 
@@ -331,16 +327,16 @@ class ContentLookup:
                 raise NotFound("peer.no_file")
             return self.outside_files.open(holding)
         if holding.path:
-            return if_unchanged(self._files.open_unlisted(holding.path), holding)
+            return if_unchanged(self.files.open_unlisted(holding.path), holding)
         try:
-            file = self._files.open_now(holding.manifest, holding.number)
+            file = self.files.open_now(holding.manifest, holding.number)
         except NotFound:
             # The file's download may have been removed since the offer.
-            file = self._files.open_now(retired_id(holding.manifest), holding.number)
+            file = self.files.open_now(retired_id(holding.manifest), holding.number)
         if (file.entry.checksum, file.entry.size) != (holding.checksum, holding.size):
             file.close()
             raise NotFound("peer.no_file")
-        file.reader = self._files.reads.watch(holding.manifest, holding.number, holding.size)
+        file.reader = self.files.reads.watch(holding.manifest, holding.number, holding.size)
         return file
 
     async def _prove(self, holding: Holding) -> None:

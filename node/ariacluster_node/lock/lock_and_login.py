@@ -6,6 +6,7 @@ import re
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 import msgspec
 import structlog
@@ -64,6 +65,7 @@ MAX_TOKEN_NAME_CHARS = 32
 _TOKEN_NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{MAX_TOKEN_NAME_CHARS - 1}}}")
 
 
+@dataclass(eq=False)
 class LockService:
     """Locks and unlocks the cluster, checks logins, and changes the password and the tokens.
 
@@ -71,37 +73,28 @@ class LockService:
     doesn't confirm that, and `Conflict` if it needs a lock and the cluster is open.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        local_node: LocalNode,
-        node_status: NodeStatuses,
-        authenticator: Authenticator,
-        credentials: CredentialStore,
-        peer_client: PeerClient,
-        clock: Clock,
-        guess_limit: GuessLimit,
-    ) -> None:
-        self._replica = replica
-        self._local_node = local_node
-        self._node_status = node_status
-        self._authenticator = authenticator
-        self._credentials = credentials
-        self._peer_client = peer_client
-        self._clock = clock
-        self._guess_limit = guess_limit
+    replica: Replica
+    local_node: LocalNode
+    node_status: NodeStatuses
+    authenticator: Authenticator
+    credentials: CredentialStore
+    peer_client: PeerClient
+    clock: Clock
+    guess_limit: GuessLimit
+
+    def __post_init__(self) -> None:
         self._hashing = asyncio.Lock()
         """Held while a password is checked. Only one check runs at a time, because each takes much memory."""
         self._access_changed = WakeEvent()
-        local_node.watch_access(self._access_changed)
+        self.local_node.watch_access(self._access_changed)
         self._changing = asyncio.Lock()
         """Held while the lock is changed, because only one of several concurrent changes would succeed."""
 
     def plan(self) -> LockPlanResource:
         """Return the members, settings and downloads that the owner has to check before locking the cluster."""
-        state = self._replica.committed
+        state = self.replica.committed
         shown = (state.access_version, sorted(state.members), review_hash(state))
-        public = without_secrets(state.settings, self._credentials)
+        public = without_secrets(state.settings, self.credentials)
         values, unowned = sensitive_values(public), unowned_settings(state)
         for name in values.keys() & SETTINGS:
             values[name] = setting_text(name, getattr(public, name))
@@ -112,7 +105,7 @@ class LockService:
                     id=member.id,
                     name=member.name,
                     address=member.api_address,
-                    online=self._node_status.is_reachable(member.id),
+                    online=self.node_status.is_reachable(member.id),
                 )
                 for member in sorted(state.members.values(), key=lambda member: member.name)
             ],
@@ -132,13 +125,13 @@ class LockService:
         lock = await finish_in_thread(create_lock, password)
         if confirm != self.plan().confirm:
             raise Conflict("auth.plan_changed")
-        state = self._replica.committed
-        await self._replica.change(SetLock(lock, state.access_version, expected_review=review_hash(state)))
+        state = self.replica.committed
+        await self.replica.change(SetLock(lock, state.access_version, expected_review=review_hash(state)))
         return await self._wait_for_members()
 
     async def keep_locked(self, password: str) -> None:
         """Lock the cluster whenever it is open, with the password from this node's settings. Runs until cancelled."""
-        local_node = self._local_node
+        local_node = self.local_node
         while True:
             if local_node.access.lock:
                 await self._access_changed.wait(IDLE_INTERVAL_S)
@@ -154,13 +147,13 @@ class LockService:
 
     async def _lock_unasked(self, lock: Lock) -> None:
         """Lock an open cluster without a user's confirmation, and log a warning. Do nothing if this node can't write yet."""
-        if not (self._replica.has_leader and self._local_node.has_registered):
+        if not (self.replica.has_leader and self.local_node.has_registered):
             return
-        await self._replica.sync_for_write()
-        state, plan = self._replica.committed, self.plan()
+        await self.replica.sync_for_write()
+        state, plan = self.replica.committed, self.plan()
         if plan.locked:
             return
-        await self._replica.change(SetLock(lock, state.access_version, expected_review=review_hash(state)))
+        await self.replica.change(SetLock(lock, state.access_version, expected_review=review_hash(state)))
         log.warning(
             "cluster locked with the password in the settings",
             nodes=[member.name for member in plan.members],
@@ -173,7 +166,7 @@ class LockService:
         servers: list[str] = []
 
         def remove(_: Lock) -> None:
-            servers[:] = self._replica.state.settings.logins
+            servers[:] = self.replica.state.settings.logins
 
         await self._change(remove)
         return replace(await self._wait_for_members(), forgotten_logins=servers)
@@ -183,7 +176,7 @@ class LockService:
 
         A wrong password counts against the IP `address`. Raises `Unauthorized` or `TooManyGuesses`.
         """
-        return self._authenticator.create_session(await self._verify(password, address, field="password"))
+        return self.authenticator.create_session(await self._verify(password, address, field="password"))
 
     async def change_password(self, password: str, old_password: str | None, address: str) -> AccessChangeResource:
         """Set a new password, which ends all logins but keeps tokens and share links.
@@ -204,7 +197,7 @@ class LockService:
 
     def tokens(self) -> list[TokenResource]:
         """Return the tokens, the oldest first."""
-        lock = self._authenticator.lock
+        lock = self.authenticator.lock
         if lock is None:
             return []
         return [
@@ -219,7 +212,7 @@ class LockService:
         """
         if not _TOKEN_NAME.fullmatch(name):
             raise InvalidInput("auth.invalid_name", most=MAX_TOKEN_NAME_CHARS, field="name")
-        secret, now = secrets.token_hex(32), self._clock.now()
+        secret, now = secrets.token_hex(32), self.clock.now()
 
         def add(lock: Lock) -> Lock:
             if any(token.name == name for token in lock.tokens):
@@ -248,26 +241,26 @@ class LockService:
 
     async def confirm(self) -> None:
         """Return once this node enforces all committed changes, and would do so after a restart."""
-        await self._local_node.enforce_committed_access()
+        await self.local_node.enforce_committed_access()
         await self._save()
 
     async def _save(self) -> None:
         """Write the lock and the members that this node enforces to its disk."""
         # Without the shield, the thread of a cancelled call would go on writing at the same time as that of the next call.
-        await asyncio.shield(self._local_node.save_access())
+        await asyncio.shield(self.local_node.save_access())
 
     async def _verify(self, password: str, address: str, *, field: str) -> Lock:
         """Check a password, and return the lock that it opens. That lock may have been replaced during the check.
 
         Raises `Unauthorized` for the request's `field`, or `TooManyGuesses`.
         """
-        lock = _require_lock(self._authenticator.lock)
+        lock = _require_lock(self.authenticator.lock)
 
         async def is_right() -> bool:
             async with self._hashing:
                 return await finish_in_thread(verify_password, password, lock.password_hash, in_slot=False)
 
-        if not await self._guess_limit.check(address, lock.password_hash, is_right):
+        if not await self.guess_limit.check(address, lock.password_hash, is_right):
             log.warning("wrong password", address=address)
             raise Unauthorized("auth.wrong_password", field=field)
         return lock
@@ -276,24 +269,24 @@ class LockService:
         """Commit the result of applying `change` to the current lock; None unlocks. Raises `Conflict` in an open cluster."""
 
         def command() -> SetLock:
-            state = self._replica.committed
+            state = self.replica.committed
             return SetLock(change(_require_lock(state.lock)), state.access_version)
 
         async with self._changing:
-            await self._replica.change_current(command)
+            await self.replica.change_current(command)
 
     async def _wait_for_members(self) -> AccessChangeResource:
         """Wait until all online members enforce the committed lock. Raises `UnknownOutcome` if one doesn't confirm that."""
-        members = sorted(self._replica.committed.members.values(), key=lambda member: member.name)
+        members = sorted(self.replica.committed.members.values(), key=lambda member: member.name)
         confirmed = await asyncio.gather(*map(self._ask_to_confirm, members))
         missing = [member for member, is_done in zip(members, confirmed, strict=True) if not is_done]
-        if online := [member.name for member in missing if self._node_status.is_reachable(member.id)]:
-            if online == [member.name for member in missing if member.id in self._replica.no_path_to]:
-                me = self._replica.state.name_of(self._replica.node_id)
+        if online := [member.name for member in missing if self.node_status.is_reachable(member.id)]:
+            if online == [member.name for member in missing if member.id in self.replica.no_path_to]:
+                me = self.replica.state.name_of(self.replica.node_id)
                 raise UnknownOutcome("auth.unconfirmed_no_path", nodes=online, node=me)
             raise UnknownOutcome("auth.unconfirmed", nodes=online)
         return AccessChangeResource(
-            locked=self._authenticator.lock is not None, offline=[member.name for member in missing]
+            locked=self.authenticator.lock is not None, offline=[member.name for member in missing]
         )
 
     async def _ask_to_confirm(self, member: Member) -> bool:
@@ -304,14 +297,14 @@ class LockService:
         with suppress(TimeoutError):
             async with asyncio.timeout(CONFIRM_TIMEOUT_S):
                 while True:
-                    self._node_status.keep_watching()
+                    self.node_status.keep_watching()
                     with suppress(AriaClusterError):
-                        if member.id == self._replica.node_id:
+                        if member.id == self.replica.node_id:
                             await self._save()
                         else:
-                            await self._peer_client.confirm_access(member)
+                            await self.peer_client.confirm_access(member)
                         return True
-                    if not self._node_status.is_reachable(member.id):
+                    if not self.node_status.is_reachable(member.id):
                         break
                     await asyncio.sleep(RETRY_DELAY_S)
         return False

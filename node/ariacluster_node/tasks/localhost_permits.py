@@ -8,6 +8,7 @@ import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 
 import msgspec
 
@@ -43,41 +44,31 @@ HARMLESS_OPTIONS = frozenset(
 """The options that don't affect what a server is asked. Anybody may change them without voiding a task's permission."""
 
 
+@dataclass(eq=False)
 class LocalhostPermits:
     """Grants, stores and checks the permissions of tasks to download from servers on this machine."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        me: Member,
-        credentials: CredentialStore,
-        permissions: dict[str, Permission],
-        *,
-        save: Callable[[dict[str, Permission]], Awaitable[None]],
-        lookup: Callable[[str], Awaitable[list[str]]] | None,
-        known_hosts: KnownHosts,
-    ) -> None:
-        """Start with the `permissions` (by task id) that were last passed to `save`.
+    replica: Replica
+    me: Member
+    credentials: CredentialStore
+    permissions: dict[str, Permission]
+    """The permissions by task id. At the start, they are those that were last passed to `save`."""
+    _: KW_ONLY
+    save: Callable[[dict[str, Permission]], Awaitable[None]]
+    """Writes all permissions to the disk."""
+    lookup: Callable[[str], Awaitable[list[str]]] | None
+    """Returns the addresses of a name, or raises `OSError`. None if names are left to a proxy to look up."""
+    known_hosts: KnownHosts
+    """The names that the owner has given to this machine."""
 
-        Args:
-            save: Writes all permissions to the disk.
-            lookup: Returns the addresses of a name, or raises `OSError`. None if names are left to a proxy to look up.
-            known_hosts: The names that the owner has given to this machine.
-        """
-        self._known_hosts = known_hosts
-        self._replica = replica
-        self._me = me
-        self._credentials = credentials
-        self._permissions = permissions
-        self._from_earlier_runs = set(permissions)
-        self._save = save
-        self._lookup = lookup
+    def __post_init__(self) -> None:
+        self._from_earlier_runs = set(self.permissions)
         self._saving = asyncio.Lock()
 
     def servers_of(self, task: Task) -> tuple[str, ...]:
         """Return the servers on this machine (`host:port`) that the task may use."""
         with suppress(AriaClusterError):
-            if (known := self._permissions.get(task.id)) and known.request == self._digest(task.spec):
+            if (known := self.permissions.get(task.id)) and known.request == self._digest(task.spec):
                 return known.servers
         return ()
 
@@ -86,7 +77,7 @@ class LocalhostPermits:
 
         The permitted tasks are pinned to this node, because on any other node their links would lead to that node's machine.
         """
-        me = self._replica.state.record_of(self._me)
+        me = self.replica.state.record_of(self.me)
         origins = {
             submit.task: origins_of(submit.spec)
             for submit in submits
@@ -102,13 +93,13 @@ class LocalhostPermits:
             await self._add(new)
         replace = msgspec.structs.replace
         return [
-            replace(submit, spec=replace(submit.spec, node=self._me.id)) if submit.task in new else submit
+            replace(submit, spec=replace(submit.spec, node=self.me.id)) if submit.task in new else submit
             for submit in submits
         ]
 
     async def own_servers(self, spec: TaskSpec) -> tuple[str, ...]:
         """Return the servers that `permit` would allow a task with this spec to use."""
-        me = self._replica.state.record_of(self._me)
+        me = self.replica.state.record_of(self.me)
         origins = origins_of(spec) if me.may_run(spec.node, spec.tags.items()) else ()
         own = await self._own_hosts(map(_host_of, origins))
         return tuple(origin for origin in origins if _host_of(origin) in own)
@@ -121,7 +112,7 @@ class LocalhostPermits:
         async def look_up(name: str) -> None:
             with suppress(OSError):  # `TimeoutError` is an `OSError`, too.
                 async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                    if self._lookup and any(map(is_this_machine, await self._lookup(name))):
+                    if self.lookup and any(map(is_this_machine, await self.lookup(name))):
                         own.add(name)
 
         names = await asyncio.to_thread(self._chosen_by_owner, distinct.keys() - own)
@@ -137,29 +128,29 @@ class LocalhostPermits:
         with suppress(OSError):
             lines = HOSTS_FILE.read_text(encoding="utf-8", errors="replace").lower().splitlines()
             listed = {name for line in lines for name in line.partition("#")[0].split()[1:]}
-        return [host for host in hosts if ip_of(host) is None and (host in listed or host in self._known_hosts)]
+        return [host for host in hosts if ip_of(host) is None and (host in listed or host in self.known_hosts)]
 
     async def _add(self, new: dict[str, Permission]) -> None:
         async with self._saving:
             # Only permissions from earlier runs of the node are cleaned up, because newer tasks may not have reached the
             # state yet.
-            is_complete = self._replica.has_all_tasks
-            removed = self._from_earlier_runs - self._replica.state.tasks.keys() if is_complete else set()
+            is_complete = self.replica.has_all_tasks
+            removed = self._from_earlier_runs - self.replica.state.tasks.keys() if is_complete else set()
             permissions = {
-                task: permission for task, permission in self._permissions.items() if task not in removed
+                task: permission for task, permission in self.permissions.items() if task not in removed
             } | new
             try:
-                await self._save(permissions)
+                await self.save(permissions)
             except StartFailed as error:
                 raise Unavailable(error.message) from None
-            self._permissions = permissions
+            self.permissions = permissions
 
     def _digest(self, spec: TaskSpec) -> str:
         """Return a hash of what the task sends to its servers.
 
         The spec is decrypted first, because a merge of clusters changes the encryption key.
         """
-        spec = self._credentials.decrypt(spec)
+        spec = self.credentials.decrypt(spec)
         options = {key: value for key, value in spec.options.items() if key not in HARMLESS_OPTIONS}
         request = (spec.urls, spec.headers, options, spec.document)
         return hashlib.sha256(msgspec.json.encode(request, order="deterministic")).hexdigest()

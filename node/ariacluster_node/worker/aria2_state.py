@@ -5,6 +5,7 @@ This module also turns tasks into aria2 jobs, applies limits, and notices crashe
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -46,38 +47,33 @@ class PreparedTask(NamedTuple):
     """The name of the partial file to resume; None if there is none."""
 
 
+@dataclass(eq=False)
 class Aria2State:
     """Tracks and changes the downloads of this node's aria2 for the worker."""
 
-    def __init__(
-        self,
-        downloader: Downloader,
-        clock: Callable[[], float],
-        credentials: CredentialStore,
-        logins: RememberedLogins,
-        documents: Documents,
-        local_servers: Callable[[Task], tuple[str, ...]],
-        bandwidth: Bandwidth,
-        reserve: Callable[[Task, int, bool, int], Awaitable[None]],
-    ) -> None:
-        """Start without any known downloads.
+    downloader: Downloader
+    clock: Callable[[], float]
+    """Returns monotonic seconds."""
+    credentials: CredentialStore
+    logins: RememberedLogins
+    documents: Documents
+    local_servers: Callable[[Task], tuple[str, ...]]
+    """Returns the servers on this machine that a task may use (`LocalhostPermits.servers_of`)."""
+    bandwidth: Bandwidth
+    reserve: Callable[[Task, int, bool, int], Awaitable[None]]
+    """Reserves disk space for a task (`DownloadSpace.reserve`)."""
 
-        Args:
-            clock: Returns monotonic seconds.
-            local_servers: Returns the servers on this machine that a task may use (`LocalhostPermits.servers_of`).
-            reserve: Reserves disk space for a task (`DownloadSpace.reserve`).
-        """
+    def __post_init__(self) -> None:
         self.downloads: dict[str, Download] = {}
         """aria2's downloads at the last poll, by GID (which is the task's id)."""
         self.attempts: dict[str, int] = {}
         """For each download, by GID, the number of the task's attempt for which it was added."""
         self.down = False
         """Whether aria2 failed to answer the last poll."""
-        self._downloader = downloader
         self._seen: dict[str, Download] = {}
         """aria2's downloads at the last successful poll. After a crash, they show what was running."""
         self._crash_tracker = CrashTracker()
-        self._crash_count = downloader.crash_count
+        self._crash_count = self.downloader.crash_count
         self._limits: Aria2Limits | None = None
         self._addresses: dict[str, str] = {}
         """The address that this machine had when each active download was first seen."""
@@ -85,13 +81,6 @@ class Aria2State:
         """The Metalinks that `keep_documents` has stored, by GID, so that each is stored only once."""
         self._options: dict[str, Mapping[str, str]] = {}
         """The options of each task at the time when aria2 last got them, by GID."""
-        self._clock = clock
-        self._credentials = credentials
-        self._logins = logins
-        self._documents = documents
-        self._reserve = reserve
-        self._local_servers = local_servers
-        self._bandwidth = bandwidth
 
     @property
     def crashing(self) -> list[CrashingTask]:
@@ -109,14 +98,14 @@ class Aria2State:
 
     async def poll(self) -> str:
         """Update `downloads` and detect crashes. Return the reason if aria2 doesn't answer, else an empty string."""
-        crash_count, fault = self._downloader.crash_count, ""
+        crash_count, fault = self.downloader.crash_count, ""
         try:
-            downloads = await self._downloader.poll()
+            downloads = await self.downloader.poll()
         except Unavailable as error:
             downloads, fault = {}, error.message
         if crash_count != self._crash_count:
             self._crash_count = crash_count
-            self._crash_tracker.crashed(self._running(), self._clock())
+            self._crash_tracker.crashed(self._running(), self.clock())
             self.attempts = {}
         self.downloads, self.down = downloads, bool(fault)
         if not fault:
@@ -147,7 +136,7 @@ class Aria2State:
         """
         runs = [AttemptRef(task.id, task.attempt) for task in tasks]
         running = [AttemptRef(gid, self.attempts.get(gid, NO_ATTEMPT)) for gid in self.downloads if self.runs(gid)]
-        self._crash_tracker.observe(runs, running, self._clock())
+        self._crash_tracker.observe(runs, running, self.clock())
         return self._crash_tracker.held_back(runs)
 
     def clear_suspicion(self, task: Task) -> None:
@@ -169,7 +158,7 @@ class Aria2State:
         attempts = {task.id: task.attempt for task, *_ in prepared_tasks}
         self._options.update((task.id, task.spec.options) for task, *_ in prepared_tasks)
         self.attempts.update((job.gid, attempts[job.gid]) for job in jobs)
-        for job, refusal in zip(jobs, await self._downloader.add_all(jobs) if jobs else (), strict=True):
+        for job, refusal in zip(jobs, await self.downloader.add_all(jobs) if jobs else (), strict=True):
             if refusal is not None:
                 errors[job.gid] = refusal
             if isinstance(refusal, InvalidInput):
@@ -181,17 +170,17 @@ class Aria2State:
     async def _job(self, prepared: PreparedTask) -> Job:
         """Build the aria2 job for a task, with decrypted secrets and with its torrent or Metalink."""
         task, folder, out = prepared
-        spec = self._credentials.decrypt(self._logins.spec_of(task))
+        spec = self.credentials.decrypt(self.logins.spec_of(task))
         if mirror := retry.mirror_to_try(task):
             spec = msgspec.structs.replace(spec, urls=(spec.urls[task.spec.urls.index(mirror)],))
-        document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
+        document = await self.documents.file_of(spec.document, spec.options) if spec.document else None
         linked_document = None
         # A completed task only seeds, which needs the stored torrent and not the link.
         if task.result and task.linked_document:
-            linked_document = await self._documents.file_of(task.linked_document, spec.options)
+            linked_document = await self.documents.file_of(task.linked_document, spec.options)
         elif task.linked_document:
             with suppress(AriaClusterError):  # If no node can send the document now, aria2 requests the link again.
-                linked_document = await self._documents.file_of(task.linked_document, spec.options)
+                linked_document = await self.documents.file_of(task.linked_document, spec.options)
         return Job(
             gid=task.id,
             urls=() if document else spec.urls,
@@ -205,17 +194,17 @@ class Aria2State:
             checksum=spec.checksum,
             group=msgspec.structs.replace(task, spec=spec) if task.is_group else None,
             connections=task.connections,
-            local_servers=self._local_servers(task),
+            local_servers=self.local_servers(task),
             may_use_logins=spec.may_use_logins,
             size=task.size,
             seed_only=task.result is not None,
             uploaded=task.uploaded,
-            reserve=partial(self._reserve, task),
+            reserve=partial(self.reserve, task),
         )
 
     async def share_document(self, file: DocumentFile) -> Document:
         """Store a torrent or Metalink on a majority of the voters. Raises `NoQuorum`."""
-        return await self._documents.share(file)
+        return await self.documents.share(file)
 
     async def keep_documents(self, tasks: Sequence[Task]) -> list[Command]:
         """Store the Metalinks that the tasks' links have led to, and return the commands that record them."""
@@ -229,7 +218,7 @@ class Aria2State:
         for gid, file in found.items():
             with suppress(AriaClusterError):  # The download goes on even if its Metalink can't be stored.
                 is_known = gid in known and known[gid][0] is file
-                self._stored_metalinks[gid] = known[gid] if is_known else (file, await self._documents.keep(file))
+                self._stored_metalinks[gid] = known[gid] if is_known else (file, await self.documents.keep(file))
         return [
             SetFileInfo(task.id, links_hash=hash_links(task.spec), document=kept[1])
             for task in tasks
@@ -238,7 +227,7 @@ class Aria2State:
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
         """Remove downloads from aria2, and return for each one None or the error that prevented it."""
-        errors = await self._downloader.remove_all(gids)
+        errors = await self.downloader.remove_all(gids)
         for gid, error in zip(gids, errors, strict=True):
             if error is None:
                 self.attempts.pop(gid, None)
@@ -251,13 +240,13 @@ class Aria2State:
         for gid, old in self._options.items():
             if gid in tasks and (new := tasks[gid].spec.options) is not old and self.runs(gid):
                 if live_options(new) != live_options(old):
-                    await self._downloader.change_options(gid, live_options(new))
+                    await self.downloader.change_options(gid, live_options(new))
                 self._options[gid] = new
 
     async def reorder(self, tasks: Mapping[str, Task]) -> None:
         """Reorder aria2's queue of waiting downloads, so that urgent ones start first."""
         if gids := corrected_order(self.downloads, tasks):
-            await self._downloader.reorder(gids)
+            await self.downloader.reorder(gids)
 
     def forget_missing(self, present: Collection[str]) -> list[str]:
         """Mark the downloads whose staging folder has vanished for a restart, and return their GIDs.
@@ -307,13 +296,13 @@ class Aria2State:
         limits = Aria2Limits(
             # With 0 slots the leader assigns nothing; running downloads continue.
             slots=max(1, settings.slots_of(member)) + seeding,
-            download_limit=self._bandwidth.divide(limit, active),
+            download_limit=self.bandwidth.divide(limit, active),
             upload_limit=_strictest(member.limits.upload_limit, upload_share),
         )
         if limits != self._limits:
             self._limits = limits
             try:
-                await self._downloader.set_limits(limits)
+                await self.downloader.set_limits(limits)
             except Unavailable as error:
                 log.info("limits deferred until aria2 restarts", reason=error.detail)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine
+from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
@@ -65,36 +66,27 @@ class DecryptingOriginProbe(OriginProbe):
         return await self._origin_probe.connection_error(spec, local_servers=local_servers)
 
 
+@dataclass(eq=False)
 class BackgroundChecks:
     """Runs slow checks without making the worker wait, and keeps each result until the worker fetches it.
 
     There is at most one check of each kind for an attempt of a task.
     """
 
-    def __init__(
-        self,
-        origin_probe: OriginProbe,
-        storage: DownloadStorage,
-        local_servers: Callable[[Task], tuple[str, ...]] = lambda _: (),
-        on_answer: Callable[[], None] = lambda: None,
-        spec_of: Callable[[Task], TaskSpec] = lambda task: task.spec,
-    ) -> None:
-        """Start without any checks.
+    origin_probe: OriginProbe
+    storage: DownloadStorage
+    local_servers: Callable[[Task], tuple[str, ...]] = lambda _: ()
+    """Returns the servers on this machine that a task may use (`LocalhostPermits.servers_of`)."""
+    on_answer: Callable[[], None] = lambda: None
+    """Called whenever a check ends."""
+    spec_of: Callable[[Task], TaskSpec] = lambda task: task.spec
+    """Returns a task's spec with `may_use_logins` filled in (`RememberedLogins.spec_of`)."""
 
-        Args:
-            local_servers: `LocalhostPermits.servers_of`.
-            on_answer: Is called whenever a check ends.
-            spec_of: `RememberedLogins.spec_of`.
-        """
-        self._spec_of = spec_of
-        self._local_servers = local_servers
-        self._origin_probe = origin_probe
-        self._storage = storage
+    def __post_init__(self) -> None:
         self._group: asyncio.TaskGroup | None = None
         self._running: dict[tuple[CheckKind, str, int], asyncio.Task[CheckResult | Exception]] = {}
         """The checks that are running or whose results wait, by kind, task id and attempt."""
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
-        self._on_answer = on_answer
 
     def attach(self, group: asyncio.TaskGroup) -> None:
         """Forget all checks, and run future ones in `group`. Each start of the worker's loop brings a new task group."""
@@ -142,7 +134,7 @@ class BackgroundChecks:
         if check is None:
             assert self._group is not None  # The worker calls `attach` before it starts any check.
             check = self._running[key] = self._group.create_task(run())
-            check.add_done_callback(lambda _: self._on_answer())
+            check.add_done_callback(lambda _: self.on_answer())
         if not check.done():
             return None
         del self._running[key]
@@ -161,17 +153,15 @@ class BackgroundChecks:
     async def _run_check(self, kind: CheckKind, task: Task, request: PublishRequest | None) -> CheckResult | Exception:
         try:
             if request is not None:
-                await self._storage.sync(request)
+                await self.storage.sync(request)
                 return CheckResult(None)
             if kind is CheckKind.SERVERS:
                 async with self._slots:
-                    reason = await self._origin_probe.connection_error(
-                        task.spec, local_servers=self._local_servers(task)
-                    )
+                    reason = await self.origin_probe.connection_error(task.spec, local_servers=self.local_servers(task))
                     return CheckResult(None, reason)
             async with asyncio.timeout(CHECK_TIMEOUT_S), self._slots:
-                spec = self._spec_of(task)
-                return CheckResult(await self._origin_probe.probe(spec, local_servers=self._local_servers(task)))
+                spec = self.spec_of(task)
+                return CheckResult(await self.origin_probe.probe(spec, local_servers=self.local_servers(task)))
         except (TimeoutError, AriaClusterError):
             return CheckResult(None)
         except Exception as error:

@@ -6,6 +6,7 @@ Both ends apply the same rules to their own copy of the state, so relays need ne
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
+from dataclasses import dataclass
 
 import msgspec
 from msgspec.structs import replace
@@ -69,29 +70,22 @@ class RelayClient(Relays):
         return await self._peers.open_relay(member, task_id, msgspec.json.encode(request))
 
 
+@dataclass(eq=False)
 class RelayServer:
     """Fetches ranges and small files from servers on behalf of other nodes, within this node's speed limits.
 
     `me` is this node, with the tags that it was started with.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        network: OriginNetwork,
-        credentials: CredentialStore,
-        usage: UsageMeter,
-        clock: Clock,
-        me: Member,
-    ) -> None:
-        self._replica = replica
-        self._node_status = node_status
-        self._network = network
-        self._credentials = credentials
-        self._usage = usage
-        self._clock = clock
-        self._me = me
+    replica: Replica
+    node_status: NodeStatuses
+    network: OriginNetwork
+    credentials: CredentialStore
+    usage: UsageMeter
+    clock: Clock
+    me: Member
+
+    def __post_init__(self) -> None:
         self.sent = SpeedMeter()
         """Measures the speed at which this node passes data on to other nodes."""
         self._throttle = Throttle(self._speed_limit)
@@ -119,26 +113,26 @@ class RelayServer:
 
     def _allowed_task(self, node: str, task_id: str) -> Task:
         """Return the task that `node` runs. Raises `NotReady` unless this node may relay for it now."""
-        state = self._replica.state
-        me = state.record_of(self._me)
+        state = self.replica.state
+        me = state.record_of(self.me)
         task = state.tasks.get(task_id)
-        is_idle = me.id in state.members and idle_nodes(state, [self._node_status.view(me.id)])
-        if not (is_idle and task and task.assigned_to == node and may_relay(state, task, me, self._clock.now())):
+        is_idle = me.id in state.members and idle_nodes(state, [self.node_status.view(me.id)])
+        if not (is_idle and task and task.assigned_to == node and may_relay(state, task, me, self.clock.now())):
             raise NotReady("relay.refused")
         # The data cap is checked here, because the status report shows it only seconds later.
-        if problem := self._usage.cap_problem():
+        if problem := self.usage.cap_problem():
             raise NotReady(problem)
         return task
 
     async def _send(self, task: Task, request: RelayRequest | FileRequest, begin: Begin) -> None:
         """Check that the requested link belongs to the task, and then relay the file or the range."""
-        state = self._replica.state
+        state = self.replica.state
         may_use_logins = trust.may_use_logins(task, state.members, is_locked=state.lock is not None)
-        spec = replace(self._credentials.decrypt(task.spec), may_use_logins=may_use_logins)
+        spec = replace(self.credentials.decrypt(task.spec), may_use_logins=may_use_logins)
         task_validation.check_before_download(task.id, spec)
         task_validation.check_link(request.link)
         is_on_group_server = task.is_group and is_trusted(request.link, spec.urls)
-        session = OriginSession.of(self._network, self._clock, spec, ())
+        session = OriginSession.of(self.network, self.clock, spec, ())
         if isinstance(request, FileRequest):
             if not is_on_group_server:
                 raise InvalidInput("relay.refused")
@@ -150,7 +144,7 @@ class RelayServer:
 
     async def _send_file(self, task: Task, session: OriginSession, request: FileRequest, begin: Begin) -> None:
         async def admit(length: int) -> None:
-            self._usage.count(task, length)
+            self.usage.count(task, length)
             while length:
                 length -= await self._throttle.take(length)
 
@@ -166,7 +160,7 @@ class RelayServer:
             left = min(request.stop - request.start, response.extent.length or 0)
             write = await begin(left)
             async for block in response.blocks():
-                self._usage.count(task, len(block))
+                self.usage.count(task, len(block))
                 while block := block[:left]:
                     length = await self._throttle.take(len(block))
                     await write(block[:length])
@@ -176,5 +170,5 @@ class RelayServer:
                     return
 
     def _speed_limit(self) -> int:
-        limits = self._replica.state.members.get(self._me.id, self._me).limits
+        limits = self.replica.state.members.get(self.me.id, self.me).limits
         return min(filter(None, (limits.download_limit, limits.upload_limit)), default=0)

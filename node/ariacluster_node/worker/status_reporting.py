@@ -205,43 +205,37 @@ class OwnReport:
         return self._stats
 
 
+@dataclass(eq=False)
 class LeaderStream:
     """The leader's end of the connection over which one other node sends its status reports.
 
     The stream is valid only while this node is the leader of the Raft term `term`.
     """
 
-    def __init__(
-        self,
-        term: int,
-        node_status: NodeStatuses,
-        speed_shares: SpeedShares,
-        upload_shares: SpeedShares,
-        clock: ClusterClock,
-        require_lead: Callable[[], int],
-    ) -> None:
-        self.term = term
+    term: int
+    node_status: NodeStatuses
+    speed_shares: SpeedShares
+    upload_shares: SpeedShares
+    clock: ClusterClock
+    require_lead: Callable[[], int]
+
+    def __post_init__(self) -> None:
         self.node = ""
         """Id of the reporting node; empty until its first report."""
-        self._node_status = node_status
-        self._speed_shares = speed_shares
-        self._upload_shares = upload_shares
-        self._clock = clock
-        self._require_lead = require_lead
         self._wake = asyncio.Event()
         self._ended = self._asked = False
         self._speeds_sent_until = 0
 
     def receive(self, frame: ReportFrame) -> None:
         """Store a report. Raises `NoLeader` if this node stopped leading, `InvalidInput` for another node's report."""
-        if self._ended or self._require_lead() != self.term:
+        if self._ended or self.require_lead() != self.term:
             raise NoLeader("raft.not_leader")
         node = frame.report.node
         if not node or self.node not in ("", node):
             raise InvalidInput("peer.own_status")
         self.node = node
-        self._node_status.set_leading(True)
-        self._node_status.update(frame.report)
+        self.node_status.set_leading(True)
+        self.node_status.update(frame.report)
         if frame.watching:
             self._asked = True
             self._wake.set()
@@ -254,18 +248,18 @@ class LeaderStream:
         while not self._ended:
             if self._asked:
                 self._asked = False
-                now = self._clock.monotonic()
-                nodes = self._node_status.reports()
-                speeds = self._node_status.speeds.after(self._speeds_sent_until)
-                self._speeds_sent_until = self._node_status.speeds.end
+                now = self.clock.monotonic()
+                nodes = self.node_status.reports()
+                speeds = self.node_status.speeds.after(self._speeds_sent_until)
+                self._speeds_sent_until = self.node_status.speeds.end
                 return Overview(
                     tuple(
                         ReceivedReport(report, max(0.0, now - at))
                         for id, (report, at) in nodes.items()
                         if id != self.node
                     ),
-                    self._speed_shares.share_of(self.node),
-                    self._upload_shares.share_of(self.node),
+                    self.speed_shares.share_of(self.node),
+                    self.upload_shares.share_of(self.node),
                     speeds,
                 )
             self._wake.clear()
