@@ -12,6 +12,7 @@ import structlog
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import host_port
+from ariacluster_node.system.concurrency import cancel_and_wait
 
 log = structlog.get_logger()
 
@@ -157,8 +158,7 @@ class Rpc:
 
     async def close(self) -> None:
         """Close the connection; pending calls raise `Unavailable`. Idempotent."""
-        self._reader.cancel()
-        await asyncio.gather(self._reader, return_exceptions=True)
+        await cancel_and_wait(self._reader)
         self._end()
         await self._socket.close()
         await self._session.close()

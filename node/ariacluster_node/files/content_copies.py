@@ -15,6 +15,7 @@ from ariacluster_node.storage.open_files import LocalFile
 from ariacluster_node.storage.safe_paths import fingerprint_of
 from ariacluster_node.storage.transfer import PIECE_BYTES, Mismatch, block_digests, whole_file
 from ariacluster_node.system.check_meter import checking, count_checked
+from ariacluster_node.system.concurrency import cancel_and_wait
 
 T = TypeVar("T")
 
@@ -118,5 +119,4 @@ async def read_pieces(place: Source | Incoming, span: range) -> AsyncGenerator[b
                 reading = request(offset)
             yield piece
     finally:
-        reading.cancel()
-        await asyncio.gather(reading, return_exceptions=True)
+        await cancel_and_wait(reading)

@@ -19,6 +19,7 @@ from ariacluster_node.gateway.errors import GIVE_UP, TRY_AGAIN, GatewayError
 from ariacluster_node.gateway.ftp_tunnel import CONNECTED, run_tunnel
 from ariacluster_node.gateway.remote_file import ByteRange
 from ariacluster_node.system.accepting import ProtocolServer
+from ariacluster_node.system.concurrency import cancel_and_wait
 
 log = structlog.get_logger()
 
@@ -79,10 +80,7 @@ class Gateway:
         if server is not None:
             await server.stop()
         self._downloads.clear()
-        handlers = [*self._idle, *self._busy]
-        for handler in handlers:
-            handler.cancel()
-        await asyncio.gather(*handlers, return_exceptions=True)
+        await cancel_and_wait(*self._idle, *self._busy)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> asyncio.Task[None]:
         def forget(handler: asyncio.Task[None]) -> None:

@@ -49,7 +49,7 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.safe_paths import open_regular, remove
 from ariacluster_node.system.byte_ranges import Ranges, byte_count, covers, merged, without
 from ariacluster_node.system.check_meter import checking, count_checked
-from ariacluster_node.system.concurrency import Throttle
+from ariacluster_node.system.concurrency import Throttle, cancel_and_wait
 from ariacluster_node.system.speed_meter import SpeedMeter
 
 log = structlog.get_logger()
@@ -374,9 +374,7 @@ class Transfer:
                 await sync
         finally:
             tasks = [task for task in (check, sync, *(reading for *_, reading in flight)) if task]
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
         await self._reject(damage)
         with checking():
             for number, file in self._files.items():

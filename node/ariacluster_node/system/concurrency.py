@@ -108,6 +108,13 @@ async def race(*coroutines: Coroutine[Any, Any, object]) -> None:
     await _wait([asyncio.create_task(coroutine) for coroutine in coroutines], asyncio.FIRST_COMPLETED)
 
 
+async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
+    """Cancel the tasks, and wait until all have ended. Their results and errors are discarded."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
 @asynccontextmanager
 async def holding_thread_slot() -> AsyncIterator[None]:
     """Wait until the current request's client may use a thread (`thread_slot`), and keep that right for the whole block."""
@@ -170,9 +177,7 @@ async def _wait(tasks: list[asyncio.Task[Any]], return_when: str) -> None:
     try:
         done, _ = await asyncio.wait(tasks, return_when=return_when)
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
     for task in tasks:
         if task in done:
             task.result()

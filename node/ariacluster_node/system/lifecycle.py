@@ -14,6 +14,7 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError, FatalError, StartFailed
 from ariacluster.host import heap, processes, signals, terminal
 from ariacluster.timing import Backoff, loop_time
+from ariacluster_node.system.concurrency import cancel_and_wait
 
 log = structlog.get_logger()
 
@@ -118,8 +119,7 @@ async def keep_running(service: Callable[[], Coroutine[Any, Any, T]]) -> T:
             # cancellation that arrives together with an error.
             await asyncio.wait({run})
         finally:
-            run.cancel()
-            await asyncio.gather(run, return_exceptions=True)
+            await cancel_and_wait(run)
         try:
             return run.result()
         except* (FatalError, StartFailed):

@@ -5,6 +5,8 @@ import contextvars
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
+from ariacluster_node.system.concurrency import cancel_and_wait
+
 K = TypeVar("K")
 T = TypeVar("T")
 
@@ -37,7 +39,4 @@ class SharedCalls(Generic[K, T]):
         try:
             await asyncio.Event().wait()
         finally:
-            calls = list(self._running.values())
-            for call in calls:
-                call.cancel()
-            await asyncio.gather(*calls, return_exceptions=True)
+            await cancel_and_wait(*self._running.values())

@@ -35,7 +35,7 @@ from ariacluster_node.cluster.mdns.records import (
     to_service_info,
 )
 from ariacluster_node.peers.node_info import NodeInfo
-from ariacluster_node.system.concurrency import until_next
+from ariacluster_node.system.concurrency import cancel_and_wait, until_next
 
 log = structlog.get_logger()
 
@@ -351,10 +351,7 @@ class ZeroconfDiscovery:
         zeroconf, self._zeroconf = self._zeroconf, None
         browser, self._browser = self._browser, None
         self._info = None
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         self._entries.clear()
         self._nodes.clear()
         if zeroconf is None:
