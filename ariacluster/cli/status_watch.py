@@ -227,7 +227,7 @@ def _problems(state: DashboardState, width: int) -> list[Text]:
 def _events(state: DashboardState, width: int, max_lines: int) -> list[Text]:
     if max_lines < 1 or not state.events:
         return []
-    return [event_line(entry, width, short=True) for entry in list(state.events)[-max_lines:]]
+    return [event_line(entry, width) for entry in list(state.events)[-max_lines:]]
 
 
 def _footer(state: DashboardState, width: int) -> Text:

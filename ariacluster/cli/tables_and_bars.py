@@ -215,20 +215,20 @@ def bar(share: float, width: int, *, style: str = "blue") -> Text:
     return text.append("─" * (width - (halves + 1) // 2), style="bright_black")
 
 
-def activity_bar(redraws: int, width: int, *, style: str = "blue") -> Text:
+def activity_bar(redraws: int, width: int) -> Text:
     """Return a bar for an unknown size: a segment that moves by one cell per redraw."""
     piece = max(1, width // 4)
     start = redraws % (2 * max(1, width - piece))
     start = min(start, 2 * (width - piece) - start)
     text = Text("─" * start, style="bright_black")
-    text.append("━" * piece, style=style)
+    text.append("━" * piece, style="blue")
     return text.append("─" * (width - start - piece), style="bright_black")
 
 
 TICKS = "▁▂▃▄▅▆▇█"
 
 
-def sparkline(values: Sequence[float], width: int, *, style: str = "cyan") -> Text:
+def sparkline(values: Sequence[float], width: int) -> Text:
     """Return a graph of the last `width` values, the newest on the right, scaled to the highest."""
     shown = list(values)[-width:] if width > 0 else []
     highest = max(shown, default=0.0)
@@ -237,7 +237,7 @@ def sparkline(values: Sequence[float], width: int, *, style: str = "cyan") -> Te
         if value <= 0:
             text.append(TICKS[0], style="bright_black")
         else:
-            text.append(TICKS[min(len(TICKS) - 1, int(value / highest * len(TICKS)))], style=style)
+            text.append(TICKS[min(len(TICKS) - 1, int(value / highest * len(TICKS)))], style="cyan")
     return text
 
 

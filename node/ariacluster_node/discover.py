@@ -20,9 +20,9 @@ ADDRESSES = ("::", "127.0.0.1")
 POLL_INTERVAL_S = 0.05
 
 
-async def discover_nodes(seconds: float, addresses: tuple[str, ...] = ADDRESSES) -> None:
+async def discover_nodes(seconds: float) -> None:
     """Print nodes as they are found, for `seconds`."""
-    discoveries = [ZeroconfDiscovery(address) for address in addresses]
+    discoveries = [ZeroconfDiscovery(address) for address in ADDRESSES]
     printed: set[str] = set()
     try:
         await asyncio.gather(*(discovery.listen() for discovery in discoveries))

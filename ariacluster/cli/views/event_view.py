@@ -36,10 +36,10 @@ MIN_WIDTH_FOR_DATE = 60
 OTHER_EVENT_ICON = ("·", "bright_black")
 
 
-def event_line(entry: HistoryEntry, width: int, *, short: bool = False) -> Text:
-    """Return an event on one line. With `short`, the date is left out, and the text is cut to `width`."""
-    head = _time_and_icon(entry, short=short)
-    sentence = truncate(entry.text, width - head.cell_len) if short else plain(entry.text)
+def event_line(entry: HistoryEntry, width: int) -> Text:
+    """Return an event on one line, without its date. The text is cut to `width`."""
+    head = _time_and_icon(entry, short=True)
+    sentence = truncate(entry.text, width - head.cell_len)
     return head.append(sentence).append(_requested_by(entry), style="dim")
 
 

@@ -116,10 +116,10 @@ class Rpc:
         """
         return await self._send(method, [self._token, *params], timeout)
 
-    async def multicall(self, calls: Sequence[Call], *, timeout: float = CALL_TIMEOUT_S) -> list[Any]:
+    async def multicall(self, calls: Sequence[Call]) -> list[Any]:
         """Run the calls atomically and return their results in order, with a `Refused` for each failed one."""
         inner = [{"methodName": call.method, "params": [self._token, *call.params]} for call in calls]
-        answers = await self._send("system.multicall", [inner], timeout)
+        answers = await self._send("system.multicall", [inner], CALL_TIMEOUT_S)
         return [
             answer[0] if isinstance(answer, list) else Refused(int(answer["code"]), answer["message"])
             for answer in answers

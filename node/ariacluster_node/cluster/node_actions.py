@@ -57,12 +57,12 @@ class NodeActions:
         has_successor = any(member.id in other.aliases for other in self._replica.state.members.values())
         return self._node_status.is_reachable(member.id) and not has_successor
 
-    def named(self, name_or_id: str, *, field: str = "node") -> Member:
+    def named(self, name_or_id: str) -> Member:
         """Return the member that a field of a request body names. Unlike `find`, raises `InvalidInput` if there is none."""
         try:
             return self.find(name_or_id)
         except NotFound as error:
-            raise InvalidInput(error.message, field=field) from None
+            raise InvalidInput(error.message, field="node") from None
 
     async def drain(self, name_or_id: str, finish_within: float) -> Member:
         """Assign no new tasks to a node, and move those that it doesn't finish within this many seconds."""

@@ -96,9 +96,9 @@ class LazyList:
     `summary` replaces the list if it doesn't fit.
     """
 
-    def __init__(self, items: Callable[[], Iterable[Struct]], summary: Summary | None = None) -> None:
+    def __init__(self, items: Callable[[], Iterable[Struct]]) -> None:
         self._items = items
-        self.summary = summary
+        self.summary: Summary | None = None
 
     def __iter__(self) -> Iterator[Struct]:
         return iter(self._items())
