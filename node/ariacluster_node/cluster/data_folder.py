@@ -167,10 +167,7 @@ class DataFolder:
 
     async def server_keys(self) -> dict[str, ServerKeys]:
         """Return the keys of SFTP servers that this node has learned without a leader. A missing or damaged file has none."""
-        try:
-            saved = await asyncio.to_thread(self._load, "server-keys.json", _SavedServerKeys)
-        except StartFailed:
-            return {}
+        saved = await asyncio.to_thread(self._load_if_intact, "server-keys.json", _SavedServerKeys)
         return saved.servers if saved else {}
 
     async def save_server_keys(self, servers: dict[str, ServerKeys]) -> None:
@@ -179,10 +176,7 @@ class DataFolder:
 
     async def home_networks(self) -> list[str]:
         """Return the names of a laptop's home networks. A missing or damaged file names none."""
-        try:
-            saved = await asyncio.to_thread(self._load, "home-networks.json", _SavedHomes)
-        except StartFailed:
-            return []
+        saved = await asyncio.to_thread(self._load_if_intact, "home-networks.json", _SavedHomes)
         return saved.networks if saved else []
 
     async def save_home_networks(self, names: list[str]) -> None:
@@ -194,10 +188,7 @@ class DataFolder:
 
         The result is empty if the file is missing or damaged.
         """
-        try:
-            saved = await asyncio.to_thread(self._load, f"known-addresses-{secret_name}.json", _SavedAddresses)
-        except StartFailed:
-            return {}
+        saved = await asyncio.to_thread(self._load_if_intact, f"known-addresses-{secret_name}.json", _SavedAddresses)
         return saved.addresses if saved else {}
 
     async def save_known_addresses(self, secret_name: str, addresses: dict[str, str]) -> None:
@@ -340,6 +331,13 @@ class DataFolder:
         for path in self.path.glob("pending-import-*"):
             if keep is None or path != self._pending_import_path(keep):
                 path.unlink(missing_ok=True)
+
+    def _load_if_intact(self, name: str, type: type[Saved]) -> Saved | None:
+        """Load a file that the node can do without. Returns None if it is missing or damaged."""
+        try:
+            return self._load(name, type)
+        except StartFailed:
+            return None
 
     def _load(self, name: str, type: type[Saved]) -> Saved | None:
         path = self.path / name
