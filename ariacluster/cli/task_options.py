@@ -13,7 +13,7 @@ from ariacluster import units
 from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.typer_setup import FILTER_SECTION
 from ariacluster.domain.task import ATTENTION, UNFINISHED_STATES, TaskState
-from ariacluster.domain.task_spec import Copies
+from ariacluster.domain.task_spec import PRIORITIES, Copies
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
 
 if TYPE_CHECKING:
@@ -82,6 +82,17 @@ def tag_option(name: str, text: str) -> Any:
     return typer.Option(name, metavar="KEY=VALUE", help=text, autocompletion=complete_tags, rich_help_panel=PLACEMENT)
 
 
+def priority_option() -> Any:
+    """Return the option that sets the priority of a download."""
+    return typer.Option(
+        "--priority",
+        metavar="NAME",
+        help=f"One of {', '.join(PRIORITIES)}.",
+        autocompletion=lambda: PRIORITIES,
+        rich_help_panel=TIMING,
+    )
+
+
 def _complete_states(incomplete: str) -> list[str]:
     before, comma, _ = incomplete.rpartition(",")
     return [f"{before}{comma}{state}" for state in (*STATES, UNFINISHED, ATTENTION)]
@@ -97,6 +108,9 @@ StateOption = Annotated[
         autocompletion=_complete_states,
         rich_help_panel=FILTER_SECTION,
     ),
+]
+NodeArgument = Annotated[
+    str, typer.Argument(metavar="NODE", help="Name or id of the node.", autocompletion=complete_nodes)
 ]
 NodeOption = Annotated[
     str | None, node_option("--node", "Downloads that run on this node or have files there.", FILTER_SECTION)
@@ -144,6 +158,9 @@ ReplaceOption = Annotated[
     ),
 ]
 
+CopiesOption = Annotated[
+    str | None, typer.Option("--copies", metavar="N", help="Keep the files on N nodes, or on 'all'.")
+]
 EveryOption = Annotated[
     str | None,
     typer.Option(

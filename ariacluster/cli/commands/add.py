@@ -29,6 +29,7 @@ from ariacluster.cli.task_options import (
     PLACEMENT,
     REQUEST,
     TIMING,
+    CopiesOption,
     EveryOption,
     ExcludeOption,
     ReplaceOption,
@@ -39,6 +40,7 @@ from ariacluster.cli.task_options import (
     parse_interval,
     parse_pairs,
     parse_start_time,
+    priority_option,
     tag_option,
 )
 from ariacluster.cli.typer_setup import Invocation, command
@@ -48,7 +50,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.checksums import normalize_checksum
 from ariacluster.domain.errors import AriaClusterError, Duplicate
 from ariacluster.domain.file_selection import PAUSE_METADATA
-from ariacluster.domain.task_spec import DEFAULT_PRIORITY, HERE, PRIORITIES
+from ariacluster.domain.task_spec import DEFAULT_PRIORITY, HERE
 from ariacluster.messages import to_text
 from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.groups import GroupCreate
@@ -144,10 +146,7 @@ async def add(
             "--include", metavar="PATTERN", help="Only the folder's files whose path matches, such as '*.gguf'."
         ),
     ] = None,
-    copies: Annotated[
-        str | None,
-        typer.Option("--copies", metavar="N", help="Keep the files on N nodes, or on 'all'."),
-    ] = None,
+    copies: CopiesOption = None,
     input_file: Annotated[
         str | None,
         typer.Option(
@@ -239,16 +238,7 @@ async def add(
             rich_help_panel=REQUEST,
         ),
     ] = False,
-    priority: Annotated[
-        str,
-        typer.Option(
-            "--priority",
-            metavar="NAME",
-            help=f"One of {', '.join(PRIORITIES)}.",
-            autocompletion=lambda: PRIORITIES,
-            rich_help_panel=TIMING,
-        ),
-    ] = DEFAULT_PRIORITY,
+    priority: Annotated[str, priority_option()] = DEFAULT_PRIORITY,
     not_before: Annotated[
         str | None,
         typer.Option(

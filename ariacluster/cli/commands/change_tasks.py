@@ -25,6 +25,7 @@ from ariacluster.cli.task_options import (
     PLACEMENT,
     REQUEST,
     TIMING,
+    CopiesOption,
     EveryOption,
     describe_filter,
     node_on_this_machine,
@@ -33,6 +34,7 @@ from ariacluster.cli.task_options import (
     parse_copies,
     parse_interval,
     parse_start_time,
+    priority_option,
     tag_option,
 )
 from ariacluster.cli.task_selection import (
@@ -52,7 +54,7 @@ from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidTransition
 from ariacluster.domain.task import ATTENTION, TRANSITIONS, TaskState
-from ariacluster.domain.task_spec import HERE, PRIORITIES
+from ariacluster.domain.task_spec import HERE
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.requests import ServerLogin, TaskFilter, TaskPatch, TrustRequest
@@ -240,9 +242,7 @@ async def edit(
     out: Annotated[
         str | None, typer.Option("--out", "-O", metavar="NAME", help="File name; '' for the name from the server.")
     ] = None,
-    copies: Annotated[
-        str | None, typer.Option("--copies", metavar="N", help="Keep the files on N nodes, or on 'all'.")
-    ] = None,
+    copies: CopiesOption = None,
     every: EveryOption = None,
     replaces: Annotated[
         bool | None,
@@ -274,16 +274,7 @@ async def edit(
             rich_help_panel=REQUEST,
         ),
     ] = None,
-    priority: Annotated[
-        str | None,
-        typer.Option(
-            "--priority",
-            metavar="NAME",
-            help=f"One of {', '.join(PRIORITIES)}.",
-            autocompletion=lambda: PRIORITIES,
-            rich_help_panel=TIMING,
-        ),
-    ] = None,
+    priority: Annotated[str | None, priority_option()] = None,
     not_before: Annotated[
         str | None,
         typer.Option(

@@ -14,7 +14,7 @@ from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import node_state
-from ariacluster.cli.task_options import parse_changed_pairs
+from ariacluster.cli.task_options import NodeArgument, parse_changed_pairs
 from ariacluster.cli.typer_setup import Invocation, command, group
 from ariacluster.cli.views.cluster_view import drain_sentence, drain_warning_lines, node_details, node_table
 from ariacluster.client.client import NodeClient
@@ -23,11 +23,6 @@ from ariacluster.protocol.requests import NodePatch
 
 POLL_INTERVAL_S = 1.0
 """Seconds between two requests while waiting for a node to drain: nodes report once a second."""
-
-Node = Annotated[
-    str,
-    typer.Argument(metavar="NODE", help="Name or id of the node.", autocompletion=complete_nodes),
-]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -77,7 +72,7 @@ async def status(
 
 async def drain(
     invocation: Invocation,
-    node: Node,
+    node: NodeArgument,
     finish_within: Annotated[
         str,
         typer.Option(
@@ -112,7 +107,7 @@ async def drain(
 
 async def set_(
     invocation: Invocation,
-    node: Node,
+    node: NodeArgument,
     slots: Annotated[
         str | None,
         typer.Option(

@@ -5,10 +5,9 @@ from typing import Annotated
 import typer
 
 from ariacluster.cli import prompt
-from ariacluster.cli.completion import complete_nodes
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
-from ariacluster.cli.task_options import node_on_this_machine, node_option
+from ariacluster.cli.task_options import NodeArgument, node_on_this_machine, node_option
 from ariacluster.cli.task_watch import nodes_named
 from ariacluster.cli.typer_setup import Invocation
 from ariacluster.client.client import NodeClient
@@ -24,7 +23,7 @@ RETRY_COMMAND = "ariacluster retry --status attention"
 
 async def rm(
     invocation: Invocation,
-    node: Annotated[str, typer.Argument(metavar="NODE", help="Name or id of the node.", autocompletion=complete_nodes)],
+    node: NodeArgument,
     deliver_to: Annotated[
         str | None,
         node_option(
