@@ -40,7 +40,6 @@ OURS = System(name="ours", module="tests.bench.raft.ours", options={"synced": Tr
 UNSYNCED = System(name="ours, no sync", module="tests.bench.raft.ours", options={"synced": False})
 STOCK = System(name="stock", module="tests.bench.raft.stock", options={"best": False})
 BEST = System(name="stock at its best", module="tests.bench.raft.stock", options={"best": True})
-SYSTEMS = (OURS, UNSYNCED, STOCK, BEST)
 
 
 class NodeError(Exception):
