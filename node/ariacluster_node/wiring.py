@@ -217,7 +217,7 @@ class Wiring:
         self.reserve = ReserveKeeper(self.settings.data_folder)
         self.document_folder = DocumentFolder(self.settings.data_folder / "documents")
         self.peer_addresses = self.adapters.peer_addresses
-        self._peer_client = cast(PeerClient, CancellableRequests(self.adapters.peer_client))
+        self._peers = cast(PeerClient, CancellableRequests(self.adapters.peer_client))
 
     def _create_replication(self) -> None:
         """Create this node's copy of the state. `node.py` attaches Raft to it, once for each cluster."""
@@ -238,7 +238,7 @@ class Wiring:
         replica, data_folder = self.replica, self.adapters.data_folder
         self.known_keys = KnownKeys(replica, data_folder.server_keys, data_folder.save_server_keys)
         self.logins = RememberedLogins(replica, self.credentials, self.home_networks.is_private)
-        relays = RelayClient(replica, self.node_status, self._peer_client, self.clock)
+        relays = RelayClient(replica, self.node_status, self._peers, self.clock)
         self.engine = self.adapters.create_engine(self.known_keys, self.logins, relays)
 
     def _create_downloads(self, permissions: dict[str, Permission]) -> None:
@@ -343,7 +343,7 @@ class Wiring:
         adapters, replica, clock, links = self.adapters, self.replica, self.clock, self.adapters.links
         self.node_status = NodeStatuses(replica, clock)
         self.discovered = DiscoveredNodes(
-            adapters.discovery, self._peer_client, clock, lambda: self.local_node.announcement(), links
+            adapters.discovery, self._peers, clock, lambda: self.local_node.announcement(), links
         )
         self.local_node: LocalNode = LocalNode(
             self.me,
@@ -365,7 +365,7 @@ class Wiring:
             replica,
             self.node_status,
             self.discovered,
-            self._peer_client,
+            self._peers,
             links,
             adapters.call_backs,
             lambda: self.home_networks.private,
@@ -374,7 +374,7 @@ class Wiring:
     def _create_joining(self) -> None:
         """Create the services with which a node enters a cluster, admits others, merges, or goes on alone."""
         local_node, replica, discovered, clock = self.local_node, self.replica, self.discovered, self.clock
-        peers, data_folder = self._peer_client, self.adapters.data_folder
+        peers, data_folder, credentials = self._peers, self.adapters.data_folder, self.credentials
         self.invitations = Invitations(local_node, replica, clock, self.node_status)
         self.join_requests = JoinRequests(local_node, replica, discovered, clock, self.settings.join_secret)
         self.bootstrap = bootstrap = Bootstrap(
@@ -384,15 +384,7 @@ class Wiring:
             replica, local_node, data_folder, clock, lambda *versions: merge_listings(self.listings, *versions)
         )
         self.cluster_merge = ClusterMerge(
-            local_node,
-            replica,
-            discovered,
-            bootstrap,
-            peers,
-            data_folder,
-            clock,
-            self.credentials,
-            self.standalone.move_to,
+            local_node, replica, discovered, bootstrap, peers, data_folder, clock, credentials, self.standalone.move_to
         )
         self.manual_join = ManualJoin(
             local_node, replica, discovered, bootstrap, self.cluster_merge, self.invitations, self.node_status, peers
@@ -411,27 +403,19 @@ class Wiring:
             forget_after=self.settings.forget_after,
         )
         self.node_actions = NodeActions(replica, node_status, clock)
-        self.leadership = LeadershipTransfer(replica, self.local_node, self.node_actions, self._peer_client)
+        self.leadership = LeadershipTransfer(replica, self.local_node, self.node_actions, self._peers)
 
     def _create_cluster_status(self) -> None:
         """Create the description of the cluster and its problems, and the removal of nodes, which warns of these."""
         replica, node_status, local_node, clock = self.replica, self.node_status, self.local_node, self.clock
-        home_networks, discovered = self.home_networks, self.discovered
+        home_networks, discovered, bootstrap = self.home_networks, self.discovered, self.bootstrap
 
         def task_problems() -> list[str]:
             return [*login_problems(replica.state), *setting_problems(replica.state), *self.copy_leader_loop.problems()]
 
         reachability = Reachability(replica, node_status, discovered)
         problems = ClusterProblems(
-            replica,
-            node_status,
-            reachability,
-            local_node,
-            discovered,
-            home_networks,
-            self.bootstrap,
-            clock,
-            task_problems,
+            replica, node_status, reachability, local_node, discovered, home_networks, bootstrap, clock, task_problems
         )
         self.cluster_status = ClusterStatus(
             replica,
@@ -471,7 +455,7 @@ class Wiring:
         )
         self.required_permits = None if settings.allow_local else self.localhost_permits
         """The `localhost_permits`, or None if links to this machine need no permission."""
-        self.documents = Documents(replica, self.document_folder, self._peer_client, self.clock)
+        self.documents = Documents(replica, self.document_folder, self._peers, self.clock)
         self.listings: Listings = Listings(self.documents)
         self.hub_choice = HubChoice(replica, self.credentials, os.environ.get("HF_ENDPOINT", ""), settings.allow_host)
         self.hub_access = HubAccess(self.engine.lister, self.localhost_permits, calling_all(self.hooks.not_public))
@@ -483,7 +467,7 @@ class Wiring:
         self.folder_reconciler = FolderReconciler(
             replica,
             files,
-            self._peer_client,
+            self._peers,
             self.bandwidth,
             self.clock,
             self.check_schedule,
@@ -497,7 +481,7 @@ class Wiring:
         def arriving(checksums: Collection[str]) -> list[Arriving]:
             return [*self.worker.arriving(checksums), *self.group_downloads.arriving(checksums)]
 
-        self.content_lookup = ContentLookup(replica, files, self._peer_client, self.node_status, arriving)
+        self.content_lookup = ContentLookup(replica, files, self._peers, self.node_status, arriving)
 
     def _create_downloading(self) -> None:
         """Create the services that download this node's tasks, and that relay parts of other nodes' tasks."""
@@ -540,7 +524,7 @@ class Wiring:
 
     def _worker_context(self, space: DownloadSpace) -> WorkerContext:
         replica, storage, lookup, bandwidth = self.replica, self.adapters.storage, self.content_lookup, self.bandwidth
-        servers_of, spec_of = self.localhost_permits.servers_of, self.logins.spec_of
+        downloads, servers_of, spec_of = self.group_downloads, self.localhost_permits.servers_of, self.logins.spec_of
         now, account = asyncio.get_running_loop().time, self.adapters.stored_files.account
         probe = DecryptingOriginProbe(self.engine.origin_probe, self.credentials)
         machine = self.adapters.create_machine(self.settings.download_folder)
@@ -550,14 +534,7 @@ class Wiring:
             replica, storage, lookup, bandwidth, lambda task: LinkCheck(lookup, probe, servers_of(task)), spec_of
         )
         aria2 = Aria2State(
-            self.group_downloads,
-            now,
-            self.credentials,
-            self.logins,
-            self.documents,
-            servers_of,
-            bandwidth,
-            space.reserve,
+            downloads, now, self.credentials, self.logins, self.documents, servers_of, bandwidth, space.reserve
         )
         return WorkerContext(
             replica=replica,
@@ -566,7 +543,7 @@ class Wiring:
             staging=StagingIndex(storage, self.check_schedule),
             health=HealthMonitor(storage, machine, self.check_schedule, lambda: account.evictable.get("", 0)),
             checks=BackgroundChecks(probe, storage, servers_of, wake, spec_of),
-            transfers=IncomingTransfers(replica, storage, self._peer_client, bandwidth, search, errors, on_end=wake),
+            transfers=IncomingTransfers(replica, storage, self._peers, bandwidth, search, errors, on_end=wake),
             errors=errors,
             wake=wake,
         )
@@ -589,7 +566,7 @@ class Wiring:
             self.replica,
             self.node_status,
             self.local_node,
-            self._peer_client,
+            self._peers,
             self.clock,
             self.worker,
             own_report,
@@ -600,12 +577,7 @@ class Wiring:
 
     def _create_file_serving(self) -> None:
         """Create the services that send files to clients and to other nodes."""
-        replica, status, reconciler, peers = (
-            self.replica,
-            self.cluster_status,
-            self.folder_reconciler,
-            self._peer_client,
-        )
+        replica, status, reconciler, peers = self.replica, self.cluster_status, self.folder_reconciler, self._peers
         self.task_files = TaskFiles(
             replica, status, self.node_status, self.group_downloads, self.adapters.stored_files, reconciler, peers
         )
@@ -621,17 +593,10 @@ class Wiring:
 
     def _create_task_changes(self) -> None:
         """Create the services that add, edit, pause and remove tasks."""
-        replica, clock = self.replica, self.clock
+        replica, clock, permits, refresh = self.replica, self.clock, self.required_permits, self.task_files.refresh
         self.attention: AttentionIndex = AttentionIndex(replica, self.node_status, clock)
         self.submissions = Submissions(
-            replica,
-            self.local_node,
-            clock,
-            self.credentials,
-            self.documents,
-            self.task_files.refresh,
-            self.required_permits,
-            self.logins,
+            replica, self.local_node, clock, self.credentials, self.documents, refresh, permits, self.logins
         )
         self.downloaded_files = DownloadedFiles(replica, self.listings, self.task_files)
         moved_files = MovedFiles(self.downloaded_files, clock)
@@ -656,7 +621,7 @@ class Wiring:
             replica, task_actions, node_actions, index, self.attention, self.contents, self.clock
         )
         self.bulk_actions = BulkActions(replica, self.task_query, task_actions, node_actions, self.attention)
-        self.live_details = LiveDetails(replica, task_actions, self.group_downloads, self._peer_client, self.contents)
+        self.live_details = LiveDetails(replica, task_actions, self.group_downloads, self._peers, self.contents)
 
     def _create_groups(self) -> None:
         """Create the services that add and synchronize folders, models and named lists."""
@@ -690,7 +655,7 @@ class Wiring:
 
     def _create_lock(self) -> None:
         """Create the services that check passwords, tokens and share links."""
-        replica, local_node, clock, peers = self.replica, self.local_node, self.clock, self._peer_client
+        replica, local_node, clock, peers = self.replica, self.local_node, self.clock, self._peers
         self.owner_token = secrets.token_hex(32)
         self.authenticator = authenticator = Authenticator(local_node, clock, self.owner_token)
         guess_limit = GuessLimit("password", self.adapters.data_folder, clock)
