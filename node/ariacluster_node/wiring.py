@@ -304,13 +304,8 @@ class Wiring:
         ]
         if self.settings.password:
             services.append(self._keep_locked)
-        return [
-            *services,
-            self.worker.run,
-            self.group_downloads.run,
-            self.folder_reconciler.run,
-            *self.hooks.cluster_services,
-        ]
+        services += [self.worker.run, self.group_downloads.run, self.folder_reconciler.run]
+        return services + self.hooks.cluster_services
 
     def create_app(self, guard: RequestGuard | None = None) -> web.Application:
         """Return the HTTP application with all routes: the API, those for other nodes, and those of the extras."""

@@ -40,7 +40,7 @@ class Peer:
 
     def __init__(self, node: SiteNode, server: Server) -> None:
         self.node, self.server, self.id, self.links = node, server, node.me.id, node.adapters.links
-        self.client = node.member_links._peer_client = HttpPeerClient(node.adapters.peer_tls)
+        self.client = node.member_links.peer_client = HttpPeerClient(node.adapters.peer_tls)
         self.client.links, self.client.call_backs = self.links, node.adapters.call_backs
 
     @property

@@ -93,7 +93,7 @@ class HourlyRound(CountedAccesses):
         """Add the routine checks that other rounds do without."""
         settings = replace(node.settings, hf_cache=str(node.machine.data / "hf"))
         links = HfCacheReconciler(settings, node.replica, node.storage.files, node.listings, node.check_schedule, "")
-        node.status_reporter._own_report.machine = LocalMachine(node.machine.folder.root)
+        node.status_reporter.own_report.machine = LocalMachine(node.machine.folder.root)
         node.process.spawn(links.run())
         node.process.spawn(node._watch_disks())
 

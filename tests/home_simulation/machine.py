@@ -238,7 +238,7 @@ class HomeNode(Node):
         self.wiring = self._wiring = Wiring(settings, adapters, me, saved.membership if saved else admitted, {})
         set_up_extras(self.wiring)
         self.wiring.replica.knows_time.clear()
-        self.wiring.member_links._is_private = lambda: machine.is_away
+        self.wiring.member_links.is_private = lambda: machine.is_away
         self.main = self.process.spawn(self.run())
 
     def trust_all(self) -> None:

@@ -7,6 +7,7 @@ is enough to find all others. Anybody can forge an announcement or a report, so 
 
 import asyncio
 from collections.abc import Callable, Container, Iterable, Mapping
+from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 import structlog
@@ -77,23 +78,18 @@ class _Sighting(NamedTuple):
     at: float
 
 
+@dataclass(eq=False)
 class DiscoveredNodes:
     """The other nodes that this node has heard of, through mDNS or in exchanges with other nodes."""
 
-    def __init__(
-        self,
-        discovery: Discovery | None,
-        peer_client: PeerClient,
-        clock: Clock,
-        announcement: Callable[[], NodeInfo],
-        links: LinkTable,
-    ) -> None:
-        self._links = links
-        self._discovery = discovery
-        """The mDNS service; None if multicast is switched off."""
-        self._peer_client = peer_client
-        self._clock = clock
-        self._announcement = announcement
+    discovery: Discovery | None
+    """The mDNS service; None if multicast is switched off."""
+    peer_client: PeerClient
+    clock: Clock
+    announcement: Callable[[], NodeInfo]
+    links: LinkTable
+
+    def __post_init__(self) -> None:
         """Returns this node's description of itself."""
         self._last_announcement: tuple[NodeInfo, bool] | None = None
         self._reported: dict[tuple[str, str], _Sighting] = {}
@@ -113,15 +109,15 @@ class DiscoveredNodes:
 
         `LocalNode` sets this later, because it needs this object for its own construction.
         """
-        if discovery is not None:
-            discovery.watch_addresses(self.note_host)
+        if self.discovery is not None:
+            self.discovery.watch_addresses(self.note_host)
         self.only: Container[str] | None = None
         """On a laptop away from home: the API addresses of the only nodes that it lists and talks to. Otherwise None."""
 
     @property
     def duplicate_ids(self) -> tuple[str, ...]:
         """The API addresses of other nodes that announce this node's id. Empty on a laptop away from home."""
-        return self._discovery.duplicate_ids if self._discovery is not None and self.only is None else ()
+        return self.discovery.duplicate_ids if self.discovery is not None and self.only is None else ()
 
     def nodes(self) -> list[NodeInfo]:
         """Return the other nodes, sorted by id. A laptop away from home lists only the nodes in `only`."""
@@ -129,21 +125,21 @@ class DiscoveredNodes:
 
     def joinable_nodes(self) -> list[NodeInfo]:
         """Return the other nodes, except those where a join has recently failed because either side lacked a credential."""
-        since = self._clock.monotonic() - EXPIRE_S
+        since = self.clock.monotonic() - EXPIRE_S
         self._refused_at = {address: at for address, at in self._refused_at.items() if at > since}
         return [node for node in self.nodes() if node.api_address not in self._refused_at]
 
     def announced_for(self, node: str) -> float:
         """Return the age in seconds of a node's mDNS announcement as a member of this cluster; 0 if there is none."""
         announced = self._read_announcements().get(node)
-        if announced is None or announced.node.cluster_id != self._announcement().cluster_id:
+        if announced is None or announced.node.cluster_id != self.announcement().cluster_id:
             return 0.0
-        return self._clock.monotonic() - announced.at
+        return self.clock.monotonic() - announced.at
 
     def note_refusal(self, api_address: str) -> None:
         """Leave the node at this address out of `joinable_nodes` for `EXPIRE_S` seconds."""
         if len(self._refused_at) < MAX_NODES:
-            self._refused_at[api_address] = self._clock.monotonic()
+            self._refused_at[api_address] = self.clock.monotonic()
 
     def _is_considered(self, api_address: str) -> bool:
         return self.only is None or api_address in self.only
@@ -161,7 +157,7 @@ class DiscoveredNodes:
         `is_at` selects descriptions by API address before they are compared. So the last announcement of a laptop that has
         left home doesn't hide its new address.
         """
-        since = self._clock.monotonic() - EXPIRE_S
+        since = self.clock.monotonic() - EXPIRE_S
         self._reported = {key: report for key, report in self._reported.items() if report.at > since}
         self._own_reports = {node: report for node, report in self._own_reports.items() if report.at > since}
         known = {report.node_id: report for report, _ in self._reported.values() if is_at(report.api_address)}
@@ -177,13 +173,13 @@ class DiscoveredNodes:
             if answer and answer.at > since and answer.node.api_address == api_address and is_at(api_address):
                 known[node] = answer.node
         known |= {node.node_id: node for node in self._linked() if is_at(node.api_address)}
-        known.pop(self._announcement().node_id, None)
+        known.pop(self.announcement().node_id, None)
         return [known[node] for node in sorted(known)]
 
     def _read_announcements(self) -> dict[str, _Sighting]:
         """Return the current mDNS announcements by node id. An unchanged announcement keeps the time when it was first seen."""
-        now, before = self._clock.monotonic(), self._announced
-        entries = self._discovery.nodes() if self._discovery is not None else []
+        now, before = self.clock.monotonic(), self._announced
+        entries = self.discovery.nodes() if self.discovery is not None else []
         self._announced = {}
         for node in entries:
             known = before.get(node.node_id)
@@ -193,7 +189,7 @@ class DiscoveredNodes:
 
     def addresses_of(self, node: str) -> list[str]:
         """Return the API addresses that others have recently reported for the id `node`, which may be this node's own id."""
-        since = self._clock.monotonic() - EXPIRE_S
+        since = self.clock.monotonic() - EXPIRE_S
         reports = [report for report, at in self._reported.values() if report.node_id == node and at > since]
         return [report.api_address for report in reports[-MAX_REPORTED_ADDRESSES:]]
 
@@ -204,7 +200,7 @@ class DiscoveredNodes:
         hints += self.addresses_of(member)
         if last_address := self.member_addresses().get(member):
             # A machine keeps its port when it gets a new address, and a stranger may have announced any other.
-            port, since = int(last_address.rpartition(":")[2]), self._clock.monotonic() - EXPIRE_S
+            port, since = int(last_address.rpartition(":")[2]), self.clock.monotonic() - EXPIRE_S
             hints += [host_port(host, port) for host, at in self._hosts.get(member, {}).items() if at > since]
         return hints
 
@@ -213,12 +209,12 @@ class DiscoveredNodes:
         if node in self.member_addresses():
             hosts = self._hosts.setdefault(node, {})
             hosts.pop(host, None)
-            hosts[host] = self._clock.monotonic()
+            hosts[host] = self.clock.monotonic()
             if len(hosts) > MAX_HOSTS:
                 del hosts[next(iter(hosts))]
 
     def _linked(self) -> list[NodeInfo]:
-        return [link.description for link in self._links.all_best().values()]
+        return [link.description for link in self.links.all_best().values()]
 
     def linked_at(self, api_address: str) -> str:
         """Return the id of the linked member that `nodes` lists at this address; empty if there is none."""
@@ -226,15 +222,15 @@ class DiscoveredNodes:
 
     def query(self) -> None:
         """Ask all nodes on the LAN to announce themselves again. Does nothing if multicast is switched off."""
-        if self._discovery is not None:
-            self._discovery.query()
+        if self.discovery is not None:
+            self.discovery.query()
 
     async def announce(self) -> None:
         """Update this node's mDNS announcement if its description has changed, or if it has left home or come back."""
-        own, private = self._announcement(), self.only is not None
-        if self._discovery is not None and (own, private) != self._last_announcement:
+        own, private = self.announcement(), self.only is not None
+        if self.discovery is not None and (own, private) != self._last_announcement:
             self._last_announcement = own, private
-            await self._discovery.update(own)
+            await self.discovery.update(own)
 
     def add(self, report: NodeInfo, *, itself: bool = False) -> None:
         """Store the description of a node. `itself` says that the described node has sent it, and not a third one."""
@@ -242,7 +238,7 @@ class DiscoveredNodes:
         key = (report.node_id, report.api_address)
         if key in self._reported or len(self._reported) < MAX_NODES:
             self._reported.pop(key, None)  # Move the entry to the end, because the last address of a node wins.
-            self._reported[key] = _Sighting(report, self._clock.monotonic())
+            self._reported[key] = _Sighting(report, self.clock.monotonic())
             if itself:
                 self._own_reports[report.node_id] = self._reported[key]
 
@@ -256,7 +252,7 @@ class DiscoveredNodes:
         async def exchange_with(api_address: str) -> NodeInfo | None:
             async with slots:
                 try:
-                    known = await self._peer_client.exchange_nodes(api_address, self._announcement(), pinned=pinned)
+                    known = await self.peer_client.exchange_nodes(api_address, self.announcement(), pinned=pinned)
                 except AriaClusterError as error:
                     log.debug("peer exchange failed", api_address=api_address, reason=error.detail)
                     return None
@@ -265,7 +261,7 @@ class DiscoveredNodes:
             if not known:
                 return None
             if self.member_addresses().get(known[0].node_id) == api_address:
-                self._answers[known[0].node_id] = _Sighting(known[0], self._clock.monotonic())
+                self._answers[known[0].node_id] = _Sighting(known[0], self.clock.monotonic())
             return known[0]
 
         answers = await asyncio.gather(*map(exchange_with, filter(self._is_considered, dict.fromkeys(api_addresses))))

@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
 
 import structlog
 
@@ -59,27 +60,20 @@ MAX_HOMES = 32
 """Limit for the remembered home networks. The oldest is forgotten first."""
 
 
+@dataclass(eq=False)
 class HomeNetworks:
     """Decides whether this node is private: a laptop away from its home networks, which serves no strangers."""
 
-    def __init__(
-        self,
-        local_node: LocalNode,
-        replica: Replica,
-        discovered: DiscoveredNodes,
-        links: LinkTable,
-        data_folder: DataFolder,
-        clock: Clock,
-        read_networks: Callable[[], list[AttachedNetwork]] | None,
-    ) -> None:
-        self._local_node = local_node
-        self._replica = replica
-        self._discovered = discovered
-        self._links = links
-        self._data_folder = data_folder
-        self._clock = clock
-        self._read_networks = read_networks
-        """Returns the networks that this machine is attached to, and may block. None for a node that never becomes private."""
+    local_node: LocalNode
+    replica: Replica
+    discovered: DiscoveredNodes
+    links: LinkTable
+    data_folder: DataFolder
+    clock: Clock
+    read_networks: Callable[[], list[AttachedNetwork]] | None
+    """Returns the networks that this machine is attached to, and may block. None for a node that never becomes private."""
+
+    def __post_init__(self) -> None:
         self._networks: list[AttachedNetwork] = []
         self._read_at: int | None = None
         self._changed_at = 0.0
@@ -106,21 +100,21 @@ class HomeNetworks:
 
         The HTTP servers add theirs when they start, which is after this object was created.
         """
-        links.watch(lambda _node: self._wake())
+        self.links.watch(lambda _node: self._wake())
 
     async def is_private(self) -> bool:
         """Return whether this node is private on the networks that it is attached to now."""
-        local_node = self._local_node
-        if self._read_networks is None or local_node.membership is None or local_node.member.machine != "laptop":
+        local_node = self.local_node
+        if self.read_networks is None or local_node.membership is None or local_node.member.machine != "laptop":
             return False
         async with self._lock:
             if self._homes is None:
-                self._homes = await self._data_folder.home_networks()
+                self._homes = await self.data_folder.home_networks()
             # Don't use the monotonic clock: it may stop during sleep, and a laptop often wakes up in another network.
-            now = self._clock.now()
+            now = self.clock.now()
             if self._read_at is None or not 0 <= now - self._read_at < MAX_AGE_MS:
                 has_slept = self._read_at is not None and abs(now - self._read_at) > MAX_GAP_MS
-                self._follow(await asyncio.to_thread(self._read_networks), has_slept)
+                self._follow(await asyncio.to_thread(self.read_networks), has_slept)
                 self._read_at = now
             self._is_new = self._is_new and local_node.is_unused
             if (
@@ -140,11 +134,11 @@ class HomeNetworks:
 
         Every kind of node does this, because a machine may be recognized as a laptop only later.
         """
-        if self._read_networks is None:
+        if self.read_networks is None:
             return
         self._changed_at = loop_time()
         for _ in range(ROUTER_LOOKS):
-            self._networks = await asyncio.to_thread(self._read_networks)
+            self._networks = await asyncio.to_thread(self.read_networks)
             if all(network.is_distinct for network in self._networks):
                 break
             await asyncio.sleep(MAX_AGE_MS / 1000)
@@ -178,7 +172,7 @@ class HomeNetworks:
     async def _watch(self) -> None:
         while True:
             if await self.is_private():
-                await self._discovered.announce()
+                await self.discovered.announce()
             await asyncio.sleep(until_next(POLL_INTERVAL_S))
 
     def _follow(self, networks: list[AttachedNetwork], has_slept: bool) -> None:
@@ -192,7 +186,7 @@ class HomeNetworks:
             self._members.clear()
             # Dialing again finds the best paths of the new networks at once. A dead link would take seconds to time out.
             self._changed_at = loop_time()
-            self._links.close_all()
+            self.links.close_all()
         self._decide()
         if changed:
             self._wake()
@@ -207,7 +201,7 @@ class HomeNetworks:
             return
         self._homes = homes
         try:
-            await self._data_folder.save_home_networks(self._homes)
+            await self.data_folder.save_home_networks(self._homes)
         except StartFailed as error:
             log.warning("home networks not saved", reason=error.detail)
 
@@ -221,13 +215,13 @@ class HomeNetworks:
                 for callback in self.on_private:
                     callback()
         self.private = private
-        self._discovered.only = self._members if private else None
+        self.discovered.only = self._members if private else None
 
     # -- find members ---------------------------------------------------------------------------------------------
 
     async def _search_while_private(self) -> None:
         while True:
-            with contextlib.closing(_Beacon(self._local_node.member.port)) as beacon:
+            with contextlib.closing(_Beacon(self.local_node.member.port)) as beacon:
                 while self.private:
                     await self._search(beacon)
                     await self._wake.wait(until_next(SEARCH_INTERVAL_S))
@@ -235,23 +229,23 @@ class HomeNetworks:
 
     async def _search(self, beacon: "_Beacon") -> None:
         """Look once for members in the current networks. A network becomes home if a member there is at home."""
-        me, networks = self._local_node.member, self._networks
-        if not self._discovered.member_addresses() or not networks:
+        me, networks = self.local_node.member, self._networks
+        if not self.discovered.member_addresses() or not networks:
             return
         laptops = [
             member
-            for member in self._replica.state.members.values()
+            for member in self.replica.state.members.values()
             if member.id != me.id and member.machine == "laptop"
         ]
-        self._discovered.query()
+        self.discovered.query()
         for host in beacon.exchange(networks, {laptop.port for laptop in laptops}):
             for laptop in laptops:
-                self._discovered.note_host(laptop.id, host)
-        for link in self._links.all_best().values():
+                self.discovered.note_host(laptop.id, host)
+        for link in self.links.all_best().values():
             if link.began_at < self._changed_at:
                 # Its handshake may have taken place in the previous network, just before the laptop fell asleep.
-                self._links.close(link)
-        links = [link for link in self._links.all_best().values() if link.began_at >= self._changed_at]
+                self.links.close(link)
+        links = [link for link in self.links.all_best().values() if link.began_at >= self._changed_at]
         hosts = [link.socket.remote[0] for link in links if _leads_to_member_at_home(link)]
         homes = await asyncio.to_thread(lambda: {found for host in hosts if (found := network_of(host, networks))})
         await self.is_private()

@@ -8,6 +8,7 @@ import asyncio
 import math
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
 
 import msgspec
 import structlog
@@ -53,29 +54,21 @@ MAX_CALL_BACKS = 16
 """Limit for the call backs of one link that are being dialed. Further ones wait."""
 
 
+@dataclass(eq=False)
 class MemberLinks:
     """Opens and holds the links to the other members, and passes on what they show: to Raft, the status and the members."""
 
-    def __init__(
-        self,
-        local_node: LocalNode,
-        replica: Replica,
-        node_status: NodeStatuses,
-        discovered: DiscoveredNodes,
-        peer_client: PeerClient,
-        links: LinkTable,
-        call_backs: CallBacks,
-        is_private: Callable[[], bool],
-    ) -> None:
-        self._local_node = local_node
-        self._replica = replica
-        self._node_status = node_status
-        self._discovered = discovered
-        self._peer_client = peer_client
-        self._links = links
-        self._call_backs = call_backs
-        self._is_private = is_private
-        """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
+    local_node: LocalNode
+    replica: Replica
+    node_status: NodeStatuses
+    discovered: DiscoveredNodes
+    peer_client: PeerClient
+    links: LinkTable
+    call_backs: CallBacks
+    is_private: Callable[[], bool]
+    """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
+
+    def __post_init__(self) -> None:
         self._observer = missing_paths.Observer()
         self._remembered_paths: list[MissingPath] = []
         self._presence: Presence | None = None
@@ -91,8 +84,8 @@ class MemberLinks:
         self._hinted_dials = asyncio.Semaphore(MAX_HINTED_DIALS)
         self._wake = WakeEvent()
         self._wake_dialer: dict[str, WakeEvent] = {}
-        local_node.watch_access(self._wake)
-        links.watch(self._on_link_changed)
+        self.local_node.watch_access(self._wake)
+        self.links.watch(self._on_link_changed)
 
     async def run(self) -> None:
         """Keep the links until cancelled, also while this node moves to another cluster."""
@@ -100,7 +93,7 @@ class MemberLinks:
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
-                    others = self._local_node.access.certificates.keys() - {self._local_node.member.id}
+                    others = self.local_node.access.certificates.keys() - {self.local_node.member.id}
                     self._update(others)
                     for node in sorted(others - dialers.keys()):
                         dialers[node] = group.create_task(self._keep_dialing(node))
@@ -109,7 +102,7 @@ class MemberLinks:
                     await self._wake.wait(until_next(POLL_INTERVAL_S), at_least=DEBOUNCE_S)
         finally:
             self._presence = None
-            self._links.close_all()
+            self.links.close_all()
 
     async def accept(self, node: str, socket: LinkSocket) -> None:
         """Hold a link that the member with the id `node` has dialed, until it ends."""
@@ -121,7 +114,7 @@ class MemberLinks:
                     # The member dials several addresses, and answers only on the link that it keeps.
                     hello = await self._receive_hello(node, socket)
                 link = Link(node, socket, hello, is_dialed=False, began_at=began_at)
-                self._links.add(link)
+                self.links.add(link)
                 await self._hold(link, sent)
         finally:
             await socket.close()
@@ -131,10 +124,10 @@ class MemberLinks:
         if self._presence is None:
             return {}
         unusual = {}
-        for member in self._replica.state.members.values():
-            link = self._links.best(member.id)
+        for member in self.replica.state.members.values():
+            link = self.links.best(member.id)
             route = link.route if link else None
-            if member.id != self._replica.node_id and route != Route(member.address):
+            if member.id != self.replica.node_id and route != Route(member.address):
                 unusual[member.id] = route
         return unusual
 
@@ -147,7 +140,7 @@ class MemberLinks:
 
     def _update(self, others: set[str]) -> None:
         """Bring Raft, the status and this node's presence up to date. `others` are the ids of the other members."""
-        local_node, status, all_links = self._local_node, self._replica.status, self._links.all_best()
+        local_node, status, all_links = self.local_node, self.replica.status, self.links.all_best()
         # A member that has moved to another cluster keeps its link only so that one of the two can follow the other.
         links = {
             node: link for node, link in all_links.items() if link.presence.node.cluster_id == local_node.cluster_id
@@ -157,7 +150,7 @@ class MemberLinks:
         own = Presence(
             node=local_node.announcement(),
             api_addresses=local_node.member.api_addresses,
-            is_private=self._is_private(),
+            is_private=self.is_private(),
             leader=(status.leader or "") if status else "",
             without_link=frozenset(others - all_links.keys()),
             without_raft=frozenset(filter(self._lacks_raft_connection, links)),
@@ -171,8 +164,8 @@ class MemberLinks:
         self._forwarded = [presence.forwarded for presence in presences.values() if presence.forwarded]
         observed = self._observer.observe(presences | {local_node.member.id: own}, loop_time())
         own = msgspec.structs.replace(own, observed=observed)
-        self._node_status.missing_paths = missing_paths.combine([own, *presences.values()])
-        self._node_status.leader_of_others = self._leader_of_others(presences)
+        self.node_status.missing_paths = missing_paths.combine([own, *presences.values()])
+        self.node_status.leader_of_others = self._leader_of_others(presences)
         self._remember_missing_paths(presences | {local_node.member.id: own})
         if own != self._presence:
             self._presence = own
@@ -181,8 +174,8 @@ class MemberLinks:
 
     def _leader_of_others(self, presences: Mapping[str, Presence]) -> str:
         """Return the id of a leader that linked members follow without this node, or an empty string."""
-        status, me, now = self._replica.status, self._local_node.member.id, loop_time()
-        if status and status.leader and self._replica.has_leader:
+        status, me, now = self.replica.status, self.local_node.member.id, loop_time()
+        if status and status.leader and self.replica.has_leader:
             self._followed_at[status.leader] = now
         for node, presence in presences.items():
             may_have_died = now - self._followed_at.get(presence.leader, -math.inf) < OUTDATED_S
@@ -194,27 +187,27 @@ class MemberLinks:
 
     def _remember_missing_paths(self, presences: Mapping[str, Presence]) -> None:
         """Keep the missing paths for placement while an end is offline, because it will wake up with the same firewall."""
-        paths = (*self._remembered_paths, *self._node_status.missing_paths)
+        paths = (*self._remembered_paths, *self.node_status.missing_paths)
         self._remembered_paths = missing_paths.not_seen_linked(paths, presences)
-        self._node_status.had_no_path_to = other_ends(self._remembered_paths)
+        self.node_status.had_no_path_to = other_ends(self._remembered_paths)
 
     def _point_raft_at(self, links: Mapping[str, Link]) -> None:
-        if self._replica.status is None:
+        if self.replica.status is None:
             return
-        consensus = self._replica.consensus
+        consensus = self.replica.consensus
         known = consensus.addresses()
         for node, best in links.items():
             if not consensus.is_connected(node):
-                address = (self._links.dialed(node) or best).description.raft_address
+                address = (self.links.dialed(node) or best).description.raft_address
                 if address and address != known.get(node):
                     consensus.set_address(node, address)
 
     def _has_raft_connection(self, node: str) -> bool:
-        return self._replica.status is not None and self._replica.consensus.is_connected(node)
+        return self.replica.status is not None and self.replica.consensus.is_connected(node)
 
     def _lacks_raft_connection(self, node: str) -> bool:
         """Return whether Raft should be connected to this member, but isn't. Raft's `_update_connections` has the same rule."""
-        status = self._replica.status
+        status = self.replica.status
         if status is None or self._has_raft_connection(node):
             return False
         wants_everybody = status.leader is None or status.me in status.voters or len(status.voters) <= 1
@@ -222,10 +215,10 @@ class MemberLinks:
 
     def _note_away(self, links: Mapping[str, Link]) -> None:
         """Update `Member.away`. It stays set until the laptop is at home, so that a flaky VPN doesn't fill the log."""
-        if not self._is_private():
-            self._local_node.set_away(False)
+        if not self.is_private():
+            self.local_node.set_away(False)
         elif any(link.is_tunnel and not link.presence.is_private for link in links.values()):
-            self._local_node.set_away(True)
+            self.local_node.set_away(True)
 
     # -- dial -----------------------------------------------------------------------------------------------------
 
@@ -235,11 +228,11 @@ class MemberLinks:
         backoff, due, last_situation = Backoff(FIRST_RETRY_S, MAX_RETRY_S), 0.0, None
         async with asyncio.TaskGroup() as holders:
             while True:
-                if (link := self._links.dialed(node)) and not any(link.drawbacks):
+                if (link := self.links.dialed(node)) and not any(link.drawbacks):
                     await link.closed.wait()
                     last_situation = None
                 addresses, hints = self._candidates(node)
-                best, me = self._links.best(node), self._local_node.member
+                best, me = self.links.best(node), self.local_node.member
                 situation = (addresses, hints, best, me.addresses, self._has_raft_connection(node))
                 if situation != last_situation:
                     last_situation, due = situation, 0.0
@@ -251,12 +244,12 @@ class MemberLinks:
 
     def _candidates(self, node: str) -> tuple[list[str], set[str]]:
         """Return the API addresses of a member that come from members, the best first, and those that anybody has announced."""
-        best, dialed = self._links.best(node), self._links.dialed(node)
+        best, dialed = self.links.best(node), self.links.dialed(node)
         # The address from which the member has dialed may be new to both nodes, such as that of a container's host.
         seen_at = [best.description.api_address] if best else []
         seen_at += [forwarded[node] for forwarded in self._forwarded if node in forwarded]
-        addresses = dict.fromkeys([*self._named.get(node, ()), *self._local_node.addresses_of(node), *seen_at])
-        hints = set() if best else set(self._discovered.hints_for(node)) - addresses.keys()
+        addresses = dict.fromkeys([*self._named.get(node, ()), *self.local_node.addresses_of(node), *seen_at])
+        hints = set() if best else set(self.discovered.hints_for(node)) - addresses.keys()
         if dialed:
             addresses.pop(dialed.description.api_address, None)
         return list(addresses), hints
@@ -295,19 +288,19 @@ class MemberLinks:
         async with AsyncExitStack() as unless_kept:
             try:
                 async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-                    socket = await self._peer_client.open_link(node, address)
+                    socket = await self.peer_client.open_link(node, address)
                     unless_kept.push_async_callback(socket.close)
                     hello = await self._receive_hello(node, socket)
             except (AriaClusterError, OSError):
                 return None
-            link, present = Link(node, socket, hello, is_dialed=True, began_at=began_at), self._links.dialed(node)
+            link, present = Link(node, socket, hello, is_dialed=True, began_at=began_at), self.links.dialed(node)
             # A stranger can announce its own address, and forward to the member. The hello has named the true ones.
             if is_hint and link.is_forwarded:
                 return None
             if present and present.drawbacks <= link.drawbacks:
                 return None
             unless_kept.pop_all()
-        self._links.add(link)
+        self.links.add(link)
         return link
 
     # -- hold -----------------------------------------------------------------------------------------------------
@@ -317,13 +310,13 @@ class MemberLinks:
         if (presence := self._presence) is None:
             raise ConnectionRefusedError
         # A laptop may have left home since the last update, and another one must not take this network for a home.
-        presence = msgspec.structs.replace(presence, is_private=self._is_private())
+        presence = msgspec.structs.replace(presence, is_private=self.is_private())
         await socket.send(Hello(presence, socket.local, socket.is_tunnel))
         return presence
 
     async def _receive_hello(self, node: str, socket: LinkSocket) -> Hello:
         hello = await socket.receive()
-        if not isinstance(hello, Hello) or self._presence is None or node == self._local_node.member.id:
+        if not isinstance(hello, Hello) or self._presence is None or node == self.local_node.member.id:
             raise ConnectionRefusedError
         self._named[node] = hello.presence.api_addresses
         return hello
@@ -333,7 +326,7 @@ class MemberLinks:
             with suppress(OSError):
                 await self._hold(link, await self._send_hello(link.socket))
         finally:
-            self._links.close(link)
+            self.links.close(link)
             await link.socket.close()
 
     async def _hold(self, link: Link, sent: Presence) -> None:
@@ -343,7 +336,7 @@ class MemberLinks:
         try:
             await race(self._send_changes(link, sent), self._receive(link), link.closed.wait())
         finally:
-            self._links.close(link)
+            self.links.close(link)
             log.info("link closed", **facts)
 
     async def _send_changes(self, link: Link, sent: Presence) -> None:
@@ -359,9 +352,9 @@ class MemberLinks:
 
         async def call_back(ticket: bytes) -> None:
             try:
-                await self._call_backs.answer(link, ticket)
+                await self.call_backs.answer(link, ticket)
             except OSError:
-                self._links.close(link)  # The link no longer proves that a new connection gets through.
+                self.links.close(link)  # The link no longer proves that a new connection gets through.
             finally:
                 slots.release()
 
@@ -375,4 +368,4 @@ class MemberLinks:
                         case CallBack(ticket):
                             await slots.acquire()
                             calls.create_task(call_back(ticket))
-            self._links.close(link)
+            self.links.close(link)

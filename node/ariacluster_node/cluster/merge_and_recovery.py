@@ -19,6 +19,7 @@ waits until the import is done, because its tasks aren't in the new state yet.
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
@@ -115,31 +116,22 @@ class _Move(NamedTuple):
     """
 
 
+@dataclass(eq=False)
 class ClusterMerge:
     """Decides whether this node moves to another cluster, and takes its state there."""
 
-    def __init__(
-        self,
-        local_node: LocalNode,
-        replica: Replica,
-        discovered: DiscoveredNodes,
-        bootstrap: Bootstrap,
-        peer_client: PeerClient,
-        data_folder: DataFolder,
-        clock: Clock,
-        credentials: CredentialStore,
-        pack: Callable[[Membership], Awaitable[ClusterState]],
-    ) -> None:
-        self._pack = pack
-        """Saves the changes that this node has made without a leader for the next cluster, and returns the state to import."""
-        self._local_node = local_node
-        self._replica = replica
-        self._discovered = discovered
-        self._bootstrap = bootstrap
-        self._peer_client = peer_client
-        self._data_folder = data_folder
-        self._clock = clock
-        self._credentials = credentials
+    local_node: LocalNode
+    replica: Replica
+    discovered: DiscoveredNodes
+    bootstrap: Bootstrap
+    peer_client: PeerClient
+    data_folder: DataFolder
+    clock: Clock
+    credentials: CredentialStore
+    pack: Callable[[Membership], Awaitable[ClusterState]]
+    """Saves the changes that this node has made without a leader for the next cluster, and returns the state to import."""
+
+    def __post_init__(self) -> None:
         self._target: asyncio.Future[Membership] | None = None
         """Gets the membership in the next cluster once a move is decided. None until `wait_for_merge` has started."""
         self._merged = asyncio.Event()
@@ -152,9 +144,9 @@ class ClusterMerge:
         self._logged_clusters: frozenset[str] = frozenset()
         self._unproven: dict[str, float] = {}
         """When each cluster, by id, last claimed to be our successor without proof (monotonic seconds)."""
-        self._invitations = {address: code for address, code in bootstrap.invited_by.items() if code}
+        self._invitations = {address: code for address, code in self.bootstrap.invited_by.items() if code}
         """The invitation codes of `--join` that this node has not tried yet, by API address."""
-        if local_node.membership is None:
+        if self.local_node.membership is None:
             self._invitations.clear()  # A new node uses its invitations in `Bootstrap`.
         self._move = _Move()
 
@@ -164,10 +156,10 @@ class ClusterMerge:
         """Wait until this node has to leave its cluster. Return the membership in the next one."""
         self._target = asyncio.get_running_loop().create_future()
         self._others_seen_at = self._leaderless_since = None
-        self._local_node.leaving = False
+        self.local_node.leaving = False
         self._move = _Move()
         while not self._target.done():
-            access = self._local_node.access
+            access = self.local_node.access
             if (into := await self._find_target()) and not self._target.done():
                 if not self._move.is_alone:  # A move by invitation is the owner's decision, and is never called off.
                     self._move = self._move._replace(decided_under=access)
@@ -177,17 +169,17 @@ class ClusterMerge:
 
     async def _find_target(self) -> Membership | None:
         """Check once whether this node has to move. Return its membership in the next cluster, or None if it stays."""
-        status, own = self._replica.status, self._local_node.membership
+        status, own = self.replica.status, self.local_node.membership
         if status is None or own is None:
             return None
-        if (successor := self._replica.state.successor) is not None:
+        if (successor := self.replica.state.successor) is not None:
             return successor if _is_new(successor, own) else None
         self._log_other_clusters()
-        now = self._clock.monotonic()
+        now = self.clock.monotonic()
         if status.leader is not None:
-            self._leaderless_since, self._replica.exclusion = None, ""
-            await self._local_node.set_locked_out(False)
-            if self._local_node.has_registered and (into := await self._accept_invitation(own)):
+            self._leaderless_since, self.replica.exclusion = None, ""
+            await self.local_node.set_locked_out(False)
+            if self.local_node.has_registered and (into := await self._accept_invitation(own)):
                 return into
             await self._contact_invited(own, now)
             await self._contact_missing(own, now)
@@ -210,7 +202,7 @@ class ClusterMerge:
         machine only. The other members stay behind, because strangers may be among them.
         """
         if self._invitations and self._works_with_another_member():
-            for node in await self._discovered.exchange_nodes(self._invitations):
+            for node in await self.discovered.exchange_nodes(self._invitations):
                 if node.cluster_id != own.cluster_id:
                     log.warning(
                         "invitation not used: this node has other members",
@@ -219,7 +211,7 @@ class ClusterMerge:
             self._invitations.clear()
         for api_address, code in list(self._invitations.items()):
             try:
-                into = (await self._bootstrap.request_join(api_address, code=code)).membership
+                into = (await self.bootstrap.request_join(api_address, code=code)).membership
             except (Unavailable, UnknownOutcome):
                 continue
             except AriaClusterError as error:
@@ -228,18 +220,18 @@ class ClusterMerge:
                 continue
             del self._invitations[api_address]
             if into.cluster_id != own.cluster_id:
-                self._local_node.leaving = True
+                self.local_node.leaving = True
                 self._move = self._move._replace(is_alone=True)
                 return into
-            self._local_node.learn(into)
+            self.local_node.learn(into)
         return None
 
     def _works_with_another_member(self) -> bool:
         """Return whether this node is connected to its leader or, if it leads, to a follower."""
-        consensus = self._replica.consensus
+        consensus = self.replica.consensus
         if consensus.status().is_leader:
             return any(follower.connected for follower in consensus.followers())
-        return self._replica.has_leader
+        return self.replica.has_leader
 
     async def _ask_members(self, own: Membership) -> None:
         """Ask the other members for the current member list, and record whether they refuse this node.
@@ -247,7 +239,7 @@ class ClusterMerge:
         A node without a leader needs the list, because the leader may have joined while this node was away. A node that was
         removed learns that here, and asks to join again only after a restart.
         """
-        local_node, bootstrap = self._local_node, self._bootstrap
+        local_node, bootstrap = self.local_node, self.bootstrap
 
         async def ask(node: NodeInfo) -> str | None:
             """Return the message with which the member refuses this node: empty if it accepts it, None if that is unknown."""
@@ -261,7 +253,7 @@ class ClusterMerge:
                 local_node.learn(response.membership)
             return ""
 
-        nodes = [node for node in self._discovered.nodes() if node.cluster_id == own.cluster_id]
+        nodes = [node for node in self.discovered.nodes() if node.cluster_id == own.cluster_id]
         known = [node for node in nodes if node.node_id in local_node.access.certificates]
         answers = [answer for answer in await asyncio.gather(*map(ask, known)) if answer is not None]
         if answers:
@@ -273,9 +265,9 @@ class ClusterMerge:
             await local_node.set_locked_out(True)
         unknown = [message("join.unknown_node", address=node.api_address) for node in nodes if node not in known]
         refusal = max(answers or unknown, default="")
-        if refusal and refusal != self._replica.exclusion:
+        if refusal and refusal != self.replica.exclusion:
             log.warning("node can't return to its cluster", reason=to_text(refusal))
-        self._replica.exclusion = refusal
+        self.replica.exclusion = refusal
 
     async def _contact_invited(self, own: Membership, now: float) -> None:
         """Exchange known nodes with the addresses of `--join` that don't belong to members.
@@ -284,20 +276,20 @@ class ClusterMerge:
         """
         if now - self._contacted_at >= CONTACT_INTERVAL_S:
             self._contacted_at = now
-            await self._discovered.exchange_nodes(set(self._bootstrap.invited_by) - set(own.api_addresses.values()))
+            await self.discovered.exchange_nodes(set(self.bootstrap.invited_by) - set(own.api_addresses.values()))
 
     async def _contact_missing(self, own: Membership, now: float) -> None:
         """On the leader, exchange known nodes with all members that are not connected.
 
         A missing member may have recovered the cluster, and without multicast the leader would never hear of that.
         """
-        if not self._replica.is_active_leader or now - self._asked_at < LEADERLESS_S:
+        if not self.replica.is_active_leader or now - self._asked_at < LEADERLESS_S:
             return
-        present = {follower.node for follower in self._replica.consensus.followers() if follower.connected}
-        present.add(self._local_node.member.id)
+        present = {follower.node for follower in self.replica.consensus.followers() if follower.connected}
+        present.add(self.local_node.member.id)
         if missing := [address for node, address in own.api_addresses.items() if node not in present]:
             self._asked_at = now
-            await self._discovered.exchange_nodes(missing)
+            await self.discovered.exchange_nodes(missing)
 
     async def _find_better_cluster(self, own: Membership, now: float) -> Membership | None:
         """Look for a cluster to move to, while this node's cluster has a leader.
@@ -306,9 +298,9 @@ class ClusterMerge:
         is alone and a larger cluster admits it, the result is the membership there.
         """
         nodes = self._find_nodes()
-        announced = self._local_node.announcement()
+        announced = self.local_node.announcement()
         if successors := cluster_choice.recovered_cluster(announced, nodes):
-            if self._replica.is_active_leader and (into := await self._join_successor(successors, own)):
+            if self.replica.is_active_leader and (into := await self._join_successor(successors, own)):
                 log.info("merging into recovered cluster", cluster=into.cluster_id)
                 await self._propose_merge(into)
             return None
@@ -317,13 +309,13 @@ class ClusterMerge:
             return None
         if now - self._asked_at >= QUERY_INTERVAL_S:
             self._asked_at = now
-            self._discovered.query()
+            self.discovered.query()
         if not self._cluster_to_join():
             self._others_seen_at = None
             return None
         if self._others_seen_at is None:
             self._others_seen_at = now
-            await self._discovered.exchange_nodes(
+            await self.discovered.exchange_nodes(
                 node.api_address for node in nodes if node.cluster_name == own.cluster_name
             )
         if now - self._others_seen_at < MERGE_DELAY_S:
@@ -331,33 +323,33 @@ class ClusterMerge:
         return await self._join_larger_cluster(own)
 
     def _cluster_to_join(self) -> Join | None:
-        own, nodes = self._local_node.announcement(), self._discovered.joinable_nodes()
+        own, nodes = self.local_node.announcement(), self.discovered.joinable_nodes()
         return cluster_choice.cluster_to_join(own, nodes) or cluster_choice.cluster_to_join_instead(own, nodes)
 
     async def _join_larger_cluster(self, own: Membership) -> Membership | None:
         """Ask the best other cluster to admit this node. Return None if that fails, or if this node is no longer alone."""
         # A newcomer that joins us now would be left behind. So stop admitting nodes, and then check again that we are alone.
-        self._local_node.leaving = True
+        self.local_node.leaving = True
         better = self._cluster_to_join()
         into = None
         with contextlib.suppress(AriaClusterError):
             into = await self._request_join(better, own) if better else None
-        if into is None or not self._local_node.announcement().single_node:
-            self._local_node.leaving = False
+        if into is None or not self.local_node.announcement().single_node:
+            self.local_node.leaving = False
             return None
         log.info("joining larger cluster", cluster=into.cluster_id)
         return into
 
     async def _find_successor(self, own: Membership) -> Membership | None:
         """Look for the successor of a cluster without a leader: it may have been recovered or merged."""
-        await self._discovered.exchange_nodes(
-            api_address for node, api_address in own.api_addresses.items() if node != self._local_node.member.id
+        await self.discovered.exchange_nodes(
+            api_address for node, api_address in own.api_addresses.items() if node != self.local_node.member.id
         )
-        self._discovered.query()
+        self.discovered.query()
         nodes = self._find_nodes()
         # Members come first, because a stranger can announce any number of better successors.
-        members = [node for node in nodes if node.node_id in self._local_node.access.certificates]
-        announced = self._local_node.announcement()
+        members = [node for node in nodes if node.node_id in self.local_node.access.certificates]
+        announced = self.local_node.announcement()
         successors = cluster_choice.recovered_cluster(announced, members)
         successors = successors or cluster_choice.recovered_cluster(announced, nodes)
         if successors and (into := await self._join_successor(successors, own)):
@@ -372,12 +364,12 @@ class ClusterMerge:
 
         So a cluster that falsely claims to have replaced this node's cluster looks like any other cluster.
         """
-        since = self._clock.monotonic() - UNPROVEN_RETRY_S
+        since = self.clock.monotonic() - UNPROVEN_RETRY_S
         return [
             msgspec.structs.replace(node, recovered_from="")
             if self._unproven.get(node.cluster_id, float("-inf")) > since
             else node
-            for node in self._discovered.nodes()
+            for node in self.discovered.nodes()
         ]
 
     async def _join_successor(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
@@ -391,18 +383,18 @@ class ClusterMerge:
         """
         is_claim_unproven = False
         for node in target.nodes:
-            if node.node_id not in self._local_node.access.certificates:
+            if node.node_id not in self.local_node.access.certificates:
                 # A node that isn't one of our members can't prove the claim, so don't wait for its answer.
                 if not disconnected:
                     is_claim_unproven = True
                 continue
             try:
-                response = await self._bootstrap.request_join(node.api_address, pinned=True, disconnected=disconnected)
+                response = await self.bootstrap.request_join(node.api_address, pinned=True, disconnected=disconnected)
             except AriaClusterError as error:
                 if isinstance(error, Forbidden) and not disconnected:
                     is_claim_unproven = True
                 continue
-            version, access = response.left_at_version, self._local_node.access
+            version, access = response.left_at_version, self.local_node.access
             is_current = version is not None and (access.lock is None or version >= access.version)
             if is_current and _is_new(response.membership, own):
                 return response.membership
@@ -423,7 +415,7 @@ class ClusterMerge:
             )
         if len(self._unproven) >= MAX_UNPROVEN:
             self._unproven.clear()
-        self._unproven[cluster] = self._clock.monotonic()
+        self._unproven[cluster] = self.clock.monotonic()
 
     async def _request_join(
         self, target: Join, own: Membership, code: str = "", companions: tuple[Member, ...] = ()
@@ -434,11 +426,11 @@ class ClusterMerge:
         """
         refusal: AriaClusterError = Conflict("merge.refused", node=target.nodes[0].node_name)
         # Members behind firewalls would each cost seconds. If none answers, one is asked all the same, to get the reason.
-        reachable = await self._bootstrap.find_reachable(target.nodes) if len(target.nodes) > 1 else []
+        reachable = await self.bootstrap.find_reachable(target.nodes) if len(target.nodes) > 1 else []
         for node in reachable or target.nodes[:1]:
             try:
                 membership = (
-                    await self._bootstrap.request_join(node.api_address, code=code, companions=companions)
+                    await self.bootstrap.request_join(node.api_address, code=code, companions=companions)
                 ).membership
             except AriaClusterError as error:
                 refusal = error if isinstance(error, NotReady) else Conflict(error.message)
@@ -450,7 +442,7 @@ class ClusterMerge:
     async def _propose_merge(self, into: Membership) -> None:
         """Propose `MergeInto`, the last command of this cluster's log. Every member that applies it moves to `into`."""
         try:
-            await self._replica.change(MergeInto(_without_credentials(into), self._local_node.access.version))
+            await self.replica.change(MergeInto(_without_credentials(into), self.local_node.access.version))
         except AriaClusterError as error:
             log.info("merge delayed", reason=error.detail)
 
@@ -458,9 +450,9 @@ class ClusterMerge:
 
     def other_clusters(self) -> list[tuple[NodeInfo, ...]]:
         """Return the nodes of each other cluster with this name, the preferred cluster first."""
-        clusters = cluster_choice.other_clusters(self._local_node.announcement(), self._find_nodes())
+        clusters = cluster_choice.other_clusters(self.local_node.announcement(), self._find_nodes())
         # `_find_nodes` hides an unproven claim to be our successor. Restore it: it may be true, and the advice depends on it.
-        announced = {node.node_id: node for node in self._discovered.nodes()}
+        announced = {node.node_id: node for node in self.discovered.nodes()}
         return [tuple(announced.get(node.node_id, node) for node in nodes) for nodes in clusters]
 
     def find_cluster(self, into: str) -> tuple[NodeInfo, ...]:
@@ -471,7 +463,7 @@ class ClusterMerge:
         """
         found = [nodes for nodes in self.other_clusters() if nodes[0].cluster_id.startswith(into)]
         if not found:
-            raise NotFound("merge.not_found", name=repr(self._local_node.cluster_name), field="into")
+            raise NotFound("merge.not_found", name=repr(self.local_node.cluster_name), field="into")
         if len(found) > 1:
             ids = " and ".join(nodes[0].cluster_id for nodes in found)
             raise Conflict("merge.several", n=len(found), ids=ids, field="into")
@@ -479,7 +471,7 @@ class ClusterMerge:
 
     async def merge(self, into: str, code: str = "", version: int | None = None) -> None:
         """Merge this cluster into another one; see `MergeRequest`. Returns once this node has moved."""
-        if self._local_node.membership is None:
+        if self.local_node.membership is None:
             raise NotReady("cluster.not_joined")
         await self.merge_into(self.find_cluster(into), code, version)
 
@@ -489,26 +481,26 @@ class ClusterMerge:
         `code` is an invitation, or empty. `version` is the version of the member list and lock that the user has agreed to,
         or None. Raises `Conflict` if they have changed since.
         """
-        own = self._local_node.membership
+        own = self.local_node.membership
         if own is None or self._target is None:
             raise NotReady("cluster.not_joined")
         # Fail early without a majority: the join would use up the invitation for nothing.
-        await self._replica.catch_up()
+        await self.replica.catch_up()
         # With a code, only the present members are admitted, so a stranger who joins now must not stop the merge halfway.
-        expected_version = None if code else self._replica.committed.access_version
-        if version not in (None, self._replica.committed.access_version):
+        expected_version = None if code else self.replica.committed.access_version
+        if version not in (None, self.replica.committed.access_version):
             raise Conflict("refused.access_changed", field="version")
         companions = await self._present_members() if code else ()
         membership = await self._request_join(Join(nodes), own, code, companions)
         self._merged.clear()
-        await self._replica.change(MergeInto(_without_credentials(membership), expected_version))
+        await self.replica.change(MergeInto(_without_credentials(membership), expected_version))
         await self._wait_until_merged()
 
     async def move_alone(self, into: Membership) -> None:
         """Move to a cluster that has admitted this node, without the other members. Returns once this node has moved."""
-        if self._target is None or self._target.done() or into.cluster_id == self._local_node.cluster_id:
+        if self._target is None or self._target.done() or into.cluster_id == self.local_node.cluster_id:
             raise NotReady("merge.not_ready")
-        self._local_node.leaving = True
+        self.local_node.leaving = True
         self._move = _Move(is_alone=True)
         self._merged.clear()
         self._target.set_result(into)
@@ -520,7 +512,7 @@ class ClusterMerge:
         if self._target is not None and self._target.done():
             return self._target.result().cluster_id
         # The node notices a committed merge only at its next check.
-        successor = self._replica.state.successor
+        successor = self.replica.state.successor
         return successor.cluster_id if successor else ""
 
     async def _present_members(self) -> tuple[Member, ...]:
@@ -530,12 +522,12 @@ class ClusterMerge:
         advance.
         """
         others = [
-            member for member in self._replica.committed.members.values() if member.id != self._local_node.member.id
+            member for member in self.replica.committed.members.values() if member.id != self.local_node.member.id
         ]
 
         async def if_present(member: Member) -> Member | None:
             try:
-                await self._peer_client.confirm_access(member)
+                await self.peer_client.confirm_access(member)
             except AriaClusterError:
                 return None
             return member
@@ -547,20 +539,20 @@ class ClusterMerge:
 
         Returns once this node has moved. Raises `Conflict` if the cluster still has a majority.
         """
-        if self._local_node.membership is None or self._target is None or self._target.done():
+        if self.local_node.membership is None or self._target is None or self._target.done():
             raise NotReady("merge.not_ready")
-        replica, status = self._replica, self._replica.status
+        replica, status = self.replica, self.replica.status
         # A single voter that was restored from a backup leads again, although the others have entries that it lacks.
         votes_alone = status is not None and status.voters == (status.me,) and len(replica.state.members) > 1
         lacks_majority = not replica.has_leader and (replica.quorum_lost() or replica.standalone)
         if not (votes_alone or lacks_majority):
             raise Conflict("merge.has_majority")
-        into = self._bootstrap.create_membership(
-            self._local_node.access.lock, recovered_from=self._local_node.membership.cluster_id
+        into = self.bootstrap.create_membership(
+            self.local_node.access.lock, recovered_from=self.local_node.membership.cluster_id
         )
         log.warning("recovering as new cluster", cluster=into.cluster_id, recovered_from=into.recovered_from)
         self._merged.clear()
-        self._move = self._move._replace(is_recovery=True, decided_under=self._local_node.access)
+        self._move = self._move._replace(is_recovery=True, decided_under=self.local_node.access)
         self._target.set_result(into)
         await self._wait_until_merged()
 
@@ -569,15 +561,15 @@ class ClusterMerge:
         try:
             async with asyncio.timeout(MERGE_TIMEOUT_S):
                 await self._merged.wait()
-                if self._replica.unsynced:
+                if self.replica.unsynced:
                     # This returns once the changes that the node has made without a leader are in the new cluster.
-                    await self._replica.sync_for_write(fall_back=True)
+                    await self.replica.sync_for_write(fall_back=True)
         except TimeoutError:
             raise NotReady("merge.in_progress") from None
 
     def _log_other_clusters(self) -> None:
         """Warn once of each other cluster, unless one of the two is about to join the other by itself."""
-        own = self._local_node.announcement()
+        own = self.local_node.announcement()
         others = {}
         for nodes in self.other_clusters():
             if not cluster_choice.unite_by_themselves(own, cluster_choice.best_informed(nodes)):
@@ -599,51 +591,51 @@ class ClusterMerge:
         The node stays if the lock or the members have changed since it decided to move. Otherwise a stranger who delays an
         answer could lead it out of a cluster that has just been locked.
         """
-        has_access_changed = self._move.decided_under not in (None, self._local_node.access)
-        if self._replica.committed.successor is None and has_access_changed:
+        has_access_changed = self._move.decided_under not in (None, self.local_node.access)
+        if self.replica.committed.successor is None and has_access_changed:
             log.info("move called off", cluster=into.cluster_id)
-            self._replica.clear()  # The consensus starts again, and replays the log into an empty state.
+            self.replica.clear()  # The consensus starts again, and replays the log into an empty state.
             return
-        left = self._local_node.membership
+        left = self.local_node.membership
         assert left is not None
-        version = None if self._move.is_alone else self._local_node.access.version
+        version = None if self._move.is_alone else self.local_node.access.version
         predecessors = left.predecessors | {left.cluster_id: version}
         into = msgspec.structs.replace(into, predecessors=predecessors)
-        await self._data_folder.save_pending_import(await self._export_state(left, into))
-        await self._local_node.save_membership(into)
-        self._replica.import_done = False
-        self._replica.clear()
-        await self._data_folder.tidy(into.cluster_id)
+        await self.data_folder.save_pending_import(await self._export_state(left, into))
+        await self.local_node.save_membership(into)
+        self.replica.import_done = False
+        self.replica.clear()
+        await self.data_folder.tidy(into.cluster_id)
         log.info("moved to another cluster", cluster=into.cluster_id, left=left.cluster_id)
 
     async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
         """Return the cluster state with its secrets encrypted for the new cluster."""
-        taken = snapshot.take(await self._pack(into))
+        taken = snapshot.take(await self.pack(into))
         # Take the members from `access`: the state may still list nodes whose removal this node has only heard of.
-        trusted = [self._local_node.member.id] if self._move.is_alone else self._local_node.access.certificates
-        if self._move.is_alone or self._local_node.access.lock:
+        trusted = [self.local_node.member.id] if self._move.is_alone else self.local_node.access.certificates
+        if self._move.is_alone or self.local_node.access.lock:
             members = {node: member for node, member in taken.members.items() if node in trusted}
             taken = msgspec.structs.replace(taken, members=members)
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
         # A node that moves alone names a source of its own, so that the members that stay behind can still merge later.
-        source = f"{left.cluster_id}/{self._local_node.member.name}" if self._move.is_alone else left.cluster_id
+        source = f"{left.cluster_id}/{self.local_node.member.name}" if self._move.is_alone else left.cluster_id
         return PendingImport(source=source, target=into.cluster_id, chunks=chunks, recovers=self._move.is_recovery)
 
     def _reencrypted(self, taken: snapshot.Snapshot, old: bytes, new: bytes) -> list[bytes]:
-        return list(log_codec.encode_snapshot(self._credentials.reencrypt(taken, old, new)))
+        return list(log_codec.encode_snapshot(self.credentials.reencrypt(taken, old, new)))
 
     async def import_state(self) -> None:
         """Import the saved state into this cluster, if there is any. This node must be registered."""
-        own = self._local_node.membership
-        pending_import = await self._data_folder.pending_import(own.cluster_id) if own else None
+        own = self.local_node.membership
+        pending_import = await self.data_folder.pending_import(own.cluster_id) if own else None
         if pending_import is not None:
             state = await asyncio.to_thread(log_codec.decode_snapshot, pending_import.chunks)
             # After a merge all members bring the same state, so one import is enough. After a recovery they differ.
-            if state.successor is None or not self._replica.committed.merged_clusters.get(pending_import.source):
+            if state.successor is None or not self.replica.committed.merged_clusters.get(pending_import.source):
                 await self._import_saved(state, pending_import.source, created_target=pending_import.recovers)
-            await self._data_folder.drop_pending_import()
+            await self.data_folder.drop_pending_import()
             log.info("state imported", tasks=len(state.tasks), source=pending_import.source)
-        self._replica.import_done = True
+        self.replica.import_done = True
         self._merged.set()
 
     async def _import_saved(self, state: ClusterState, source: str, *, created_target: bool = False) -> None:
@@ -652,13 +644,13 @@ class ClusterMerge:
         `created_target` says that this node has run the recovery itself. A locked cluster trusts the state of that node, and a
         state with the same lock. Any other state may have been changed by strangers, so its import is restricted.
         """
-        own = self._local_node.membership
+        own = self.local_node.membership
         replaces_source = own is not None and own.recovered_from == source
-        lock = self._replica.committed.lock
+        lock = self.replica.committed.lock
         has_same_lock = lock and state.lock and state.lock.signing_key == lock.signing_key
         if lock and not (created_target or has_same_lock):
             shared_until = own.created_at if own and replaces_source else 0
-            state = await asyncio.to_thread(restrict_import, state, self._replica.committed.tasks, shared_until)
+            state = await asyncio.to_thread(restrict_import, state, self.replica.committed.tasks, shared_until)
         commands = export_commands(state, source, replaces_source=replaces_source, recovers=created_target)
         while batch := list(islice(commands, CHUNK_SIZE)):
             await self._import_commands(batch)
@@ -667,7 +659,7 @@ class ClusterMerge:
         """Propose these commands until the cluster has taken them. A single task that is too large is logged and skipped."""
         while True:
             try:
-                outcomes = await self._replica.propose(commands)
+                outcomes = await self.replica.propose(commands)
                 if any(isinstance(outcome, Refusal) and outcome.code == ClusterMerging.code for outcome in outcomes):
                     # This cluster is merging, too. Keep trying until `wait_for_merge` cancels the import.
                     raise ClusterMerging("cluster.merging")

@@ -8,6 +8,7 @@ import contextlib
 import heapq
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, islice
 from typing import Any, NamedTuple
@@ -186,24 +187,18 @@ class SentSummary(NamedTuple):
     frame: EncodedFrame
 
 
+@dataclass(eq=False)
 class EventHub:
     """Sends changes of tasks, nodes and history to subscribers."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        local_node: LocalNode,
-        cluster_status: ClusterStatus,
-        task_actions: TaskActions,
-        history: HistoryService,
-    ) -> None:
-        self._replica = replica
-        self._node_status = node_status
-        self._local_node = local_node
-        self._cluster_status = cluster_status
-        self._task_actions = task_actions
-        self._history = history
+    replica: Replica
+    node_status: NodeStatuses
+    local_node: LocalNode
+    cluster_status: ClusterStatus
+    task_actions: TaskActions
+    history: HistoryService
+
+    def __post_init__(self) -> None:
         self._subscriptions: set[Subscription] = set()
         self._sent_tasks: dict[str, WatchedTask] = {}
         self._missing: set[str] = set()
@@ -216,10 +211,10 @@ class EventHub:
         """The ids of watched tasks that may have changed since they were last sent."""
         self._tick = 0
         self._closed = False
-        self._newest = history.newest
+        self._newest = self.history.newest
         self._wake = WakeEvent()
-        replica.watch(self._on_applied)
-        history.watch(self._on_history)
+        self.replica.watch(self._on_applied)
+        self.history.watch(self._on_history)
 
     @property
     def subscribers(self) -> int:
@@ -240,22 +235,22 @@ class EventHub:
             watch: The ids of the tasks whose changes to send.
             top: How many of the fastest downloads each summary includes.
         """
-        if not self._replica.standalone and (not self._replica.ready or (since or 0) > self._history.newest):
+        if not self.replica.standalone and (not self.replica.ready or (since or 0) > self.history.newest):
             # This node is starting, another one was ahead of it, or the subscriber comes from another cluster.
             with contextlib.suppress(AriaClusterError):
-                await self._replica.sync(timeout=CATCH_UP_S)
-        if not (self._replica.ready or self._replica.standalone or self._history.newest):
+                await self.replica.sync(timeout=CATCH_UP_S)
+        if not (self.replica.ready or self.replica.standalone or self.history.newest):
             raise NotReady("cluster.not_current")
         if len(self._subscriptions) >= MAX_SUBSCRIPTIONS:
             raise Overloaded("request.many_subscribers", n=MAX_SUBSCRIPTIONS)
         subscription = Subscription(topics, watch=watch, top=top)
-        missed = None if since is None else self._history.since(since)
-        if since is not None and since > self._history.newest and self._replica.stale:
+        missed = None if since is None else self.history.since(since)
+        if since is not None and since > self.history.newest and self.replica.stale:
             subscription.last_event, missed = since, []  # This node has yet to catch up with the subscriber.
         hello = Hello(
-            node=NamedId(self._local_node.member.id, self._local_node.member.name),
-            version=self._local_node.member.version,
-            seq=self._history.newest,
+            node=NamedId(self.local_node.member.id, self.local_node.member.name),
+            version=self.local_node.member.version,
+            seq=self.history.newest,
             resumed=missed is not None,
         )
         wanted = missed if missed and "history" in subscription.topics else []
@@ -292,7 +287,7 @@ class EventHub:
             if is_tick:
                 due = loop.time() + PERIOD
                 self._tick += 1
-                self._node_status.keep_watching()
+                self.node_status.keep_watching()
             try:
                 await self._send_changes(is_tick)
                 failed = False
@@ -323,7 +318,7 @@ class EventHub:
         subscriptions = self._subscribed_to("nodes")
         if not subscriptions:
             return
-        nodes = {node.id: node for node in self._cluster_status.nodes()}
+        nodes = {node.id: node for node in self.cluster_status.nodes()}
         pulse = self._tick % PULSE_TICKS == 0
         updates = [change for node in nodes.values() if (change := _node_change(self._nodes.get(node.id), node, pulse))]
         gone = [node for node in self._nodes if node not in nodes]
@@ -346,9 +341,9 @@ class EventHub:
         subscriptions = self._subscribed_to("summary")
         if not subscriptions:
             return
-        status, stale = self._cluster_status.status(), self._replica.stale
+        status, stale = self.cluster_status.status(), self.replica.stale
         count = max(subscription.top for subscription in subscriptions)
-        fastest = list(self._task_actions.resources(self._fastest(count))) if count else []
+        fastest = list(self.task_actions.resources(self._fastest(count))) if count else []
         fresh: dict[int, SentSummary] = {}
         for subscription in subscriptions:
             known = self._summaries.get(subscription.top)
@@ -364,11 +359,11 @@ class EventHub:
 
     def _fastest(self, count: int) -> list[Task]:
         """Return the fastest downloads of the cluster, the fastest first. Those that are being verified come last."""
-        state = self._replica.state
+        state = self.replica.state
         speeds = {
             task_id: progress.speed
-            for node, (report, _) in self._node_status.reports().items()
-            if self._node_status.view(node).online
+            for node, (report, _) in self.node_status.reports().items()
+            if self.node_status.view(node).online
             for task_id, progress in report.tasks.items()
             if (progress.speed or progress.checked is not None)
             and (task := state.tasks.get(task_id)) is not None
@@ -410,12 +405,12 @@ class EventHub:
                 self._wake()
 
     def _may_have_changed(self, task_id: str) -> bool:
-        task, sent = self._replica.state.tasks.get(task_id), self._sent_tasks.get(task_id)
+        task, sent = self.replica.state.tasks.get(task_id), self._sent_tasks.get(task_id)
         if task is None:
             return task_id not in self._missing
         if sent is None or task is not sent.task:
             return True
-        if self._node_status.progress(task.node, task_id) != sent.progress:
+        if self.node_status.progress(task.node, task_id) != sent.progress:
             return True
         # The reason shown for a task that waits, reuses a file or has copies also depends on other tasks and on the nodes.
         may_change = task.state in (TaskState.PENDING, TaskState.QUEUED) or bool(task.source or task.copies)
@@ -426,16 +421,16 @@ class EventHub:
         """Describe these tasks again. Add their changed fields as JSON to `updates`, and the ids of removed tasks to `gone`."""
         tasks = []
         for task_id in ids:
-            if (task := self._replica.state.tasks.get(task_id)) is not None:
+            if (task := self.replica.state.tasks.get(task_id)) is not None:
                 tasks.append(task)
                 self._missing.discard(task_id)
             else:
                 self._missing.add(task_id)
                 self._sent_tasks.pop(task_id, None)
                 gone.add(task_id)
-        for task, resource in zip(tasks, self._task_actions.resources(tasks), strict=True):
+        for task, resource in zip(tasks, self.task_actions.resources(tasks), strict=True):
             before = self._sent_tasks.get(task.id)
-            self._sent_tasks[task.id] = WatchedTask(task, self._node_status.progress(task.node, task.id), resource)
+            self._sent_tasks[task.id] = WatchedTask(task, self.node_status.progress(task.node, task.id), resource)
             if before is None:
                 updates[task.id] = msgspec.json.encode(resource)
             elif change := _changed_fields(before.resource, resource):
@@ -466,8 +461,8 @@ class EventHub:
     # -- callbacks ------------------------------------------------------------------------------------------------
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
-        if applied is None and self._history.newest < self._newest:
-            self._newest = self._history.newest
+        if applied is None and self.history.newest < self._newest:
+            self._newest = self.history.newest
             self._end_all("not_ready", "This node is in another cluster now. Subscribe again.")
         if not self._subscriptions:
             return
@@ -483,7 +478,7 @@ class EventHub:
     def _on_history(self, entries: Sequence[Entry]) -> None:
         if entries[0].seq > self._newest + 1:
             self._end_all("not_ready", "This node has missed some events. Subscribe again.")
-        self._newest = self._history.newest
+        self._newest = self.history.newest
         subscriptions = self._subscribed_to("history")
         if not subscriptions:
             return
@@ -492,7 +487,7 @@ class EventHub:
             for subscription in subscriptions:
                 if entry.seq > subscription.last_event:
                     subscription.put(frame)
-                elif not self._replica.stale:
+                elif not self.replica.stale:
                     # The subscriber's last event may be from another cluster, which only a new subscription checks.
                     subscription.end("not_ready", "This node has reached its cluster. Subscribe again.")
 

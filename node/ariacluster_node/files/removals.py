@@ -8,6 +8,7 @@ of them does this work.
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import chain, islice
 from math import inf
 
@@ -30,6 +31,7 @@ TASKS_PER_BATCH = 200
 """The number of removed tasks whose manifests are forgotten together, with one fsync."""
 
 
+@dataclass(eq=False)
 class Removals:
     """Deletes or forgets the files of removed tasks in this node's download folder.
 
@@ -37,26 +39,19 @@ class Removals:
     stopped.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        files: StoredFiles,
-        fetcher: CopyFetcher,
-        mount: MountWatch,
-        delays: RetryDelays,
-        enqueue: Callable[[Iterable[str]], None],
-    ) -> None:
+    replica: Replica
+    files: StoredFiles
+    fetcher: CopyFetcher
+    mount: MountWatch
+    delays: RetryDelays
+    enqueue: Callable[[Iterable[str]], None]
+
+    def __post_init__(self) -> None:
         self.undeleted: dict[str, str] = {}
         """Why the files of a removed task could not be deleted yet, by task id."""
         self.wake = WakeEvent()
         """Call this to make `run` look for leftover files."""
-        self._replica = replica
-        self._files = files
-        self._fetcher = fetcher
-        self._deletion = fetcher.deletion
-        self._mount = mount
-        self._delays = delays
-        self._enqueue = enqueue
+        self._deletion = self.fetcher.deletion
         self._waiting: dict[str, None] = {}
         """The ids of the removed tasks that are still to be handled, as an ordered set."""
         self._slow: asyncio.Queue[str] = asyncio.Queue()
@@ -70,9 +65,9 @@ class Removals:
 
     def on_removed(self, task: Task) -> None:
         """Remember whether a task that has just been removed leaves files to delete. The state may soon forget that."""
-        if self._replica.state.removed_ids.get(task.id):
+        if self.replica.state.removed_ids.get(task.id):
             self._tombstones.add(task.id)
-        elif task.is_group and (copy := task.copy_in(self._files.folder)) and copy.is_temporary:
+        elif task.is_group and (copy := task.copy_in(self.files.folder)) and copy.is_temporary:
             self._removed_in_transit[task.id] = task
 
     def add(self, task_id: str) -> None:
@@ -82,7 +77,7 @@ class Removals:
 
     def fate_of(self, task_id: str) -> Fate:
         """Return whether a task is still in the list, was removed with its files, or is gone without them."""
-        state = self._replica.state
+        state = self.replica.state
         if task_id in state.tasks:
             return Fate.LISTED
         return Fate.DELETED if task_id in self._tombstones or state.removed_ids.get(task_id) else Fate.GONE
@@ -94,14 +89,14 @@ class Removals:
             if not self._waiting:
                 # Half-fetched files may be left on a disk that was away when their copy was canceled.
                 with suppress(AriaClusterError):
-                    self._enqueue(await self._files.incoming_tasks())
+                    self.enqueue(await self.files.incoming_tasks())
             while task_ids := list(islice(self._waiting, TASKS_PER_BATCH)):
                 for task_id in task_ids:
                     del self._waiting[task_id]
                 await self._remove(task_ids, max_bytes=BLOCK_BYTES)
             with suppress(AriaClusterError):
-                if self._mount.may_work and self._replica.has_all_tasks:
-                    await self._files.discard_abandoned(self._replica.state.members, self._has_ended)
+                if self.mount.may_work and self.replica.has_all_tasks:
+                    await self.files.discard_abandoned(self.replica.state.members, self._has_ended)
 
     async def run_slow(self) -> None:
         """Delete the files that must first be read to show that they are unchanged, as on exFAT. Run until cancelled.
@@ -113,7 +108,7 @@ class Removals:
 
     def _has_ended(self, task_id: str) -> bool:
         """Return whether the task was removed or canceled, or a current member has completed it."""
-        state = self._replica.state
+        state = self.replica.state
         if (task := state.tasks.get(task_id)) is None:
             return task_id in state.removed_ids
         return task.state is TaskState.CANCELED or (task.state is TaskState.COMPLETED and task.node in state.members)
@@ -121,10 +116,10 @@ class Removals:
     async def _remove(self, task_ids: list[str], max_bytes: float = inf) -> None:
         """Call `_remove_now` for the tasks that don't wait for a retry. If the whole batch fails, postpone each task."""
         try:
-            await self._remove_now([task_id for task_id in task_ids if not self._delays.is_waiting(task_id)], max_bytes)
+            await self._remove_now([task_id for task_id in task_ids if not self.delays.is_waiting(task_id)], max_bytes)
         except AriaClusterError as error:
             for task_id in task_ids:
-                self._delays.postpone(task_id, error)
+                self.delays.postpone(task_id, error)
 
     async def _remove_now(self, task_ids: list[str], max_bytes: float) -> None:
         """Delete the files of the tasks that have a tombstone, and forget the manifests of removed tasks.
@@ -133,8 +128,8 @@ class Removals:
         A group whose files stay keeps its manifest, so that a later group with the same source can inherit them.
         A task goes to `run_slow` if more than `max_bytes` of its files must be read before the deletion.
         """
-        heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(*task_ids))
-        incoming = set(await self._files.incoming_tasks())
+        heads = await self.files.from_manifests(lambda manifests: manifests.heads_of(*task_ids))
+        incoming = set(await self.files.incoming_tasks())
         staying: set[str] = set()
         """The tasks whose files stay on the disk."""
         done: dict[str, list[str]] = {}
@@ -142,14 +137,14 @@ class Removals:
         for task_id in task_ids:
             manifests = [head for head in heads if head.task == task_id]
             # `with_data` says whether the files are to be deleted. It is None if the cluster has no record of the removal.
-            with_data = task_id in self._tombstones or self._replica.state.removed_ids.get(task_id)
+            with_data = task_id in self._tombstones or self.replica.state.removed_ids.get(task_id)
             try:
                 if task_id in incoming:
-                    await self._fetcher.discard(task_id)
-                if manifests and await self._files.is_staged(task_id):
+                    await self.fetcher.discard(task_id)
+                if manifests and await self.files.is_staged(task_id):
                     continue  # The worker enqueues the task again when it has deleted the staging folder.
                 if with_data:
-                    checked = [await self._files.survey(head.id, Depth.SURE, max_bytes=max_bytes) for head in manifests]
+                    checked = [await self.files.survey(head.id, Depth.SURE, max_bytes=max_bytes) for head in manifests]
                     if any(findings.unsure for findings in checked):
                         self._slow.put_nowait(task_id)
                         continue
@@ -171,26 +166,26 @@ class Removals:
         if with_data is None:
             return []
         for manifest in manifests:
-            await self._files.release(manifest, is_deleted=is_deleted)
+            await self.files.release(manifest, is_deleted=is_deleted)
             if manifest.has_parts:
-                await self._files.discard_originals(manifest.task)
+                await self.files.discard_originals(manifest.task)
         return [manifest.id for manifest in manifests if with_data or not manifest.has_parts]
 
     async def _forget(self, heads: list[Manifest], done: dict[str, list[str]], staying: set[str]) -> None:
         """Forget the manifests, tombstones and errors of the tasks that are `done`. `heads` has all manifests of the batch."""
         if any(head.has_parts for head in heads):
-            await self._files.forget_gone_groups()
-        await self._files.from_manifests(
+            await self.files.forget_gone_groups()
+        await self.files.from_manifests(
             lambda manifests: manifests.forget(chain.from_iterable(done.values()), retire=staying)
         )
         self._tombstones -= done.keys()
         for task_id in done:
             self.undeleted.pop(task_id, None)
-            self._delays.reset(task_id)
+            self.delays.reset(task_id)
 
     async def _on_failed(self, task_id: str, error: Exception) -> None:
         """Schedule another try of a task's clean-up, and add its first failure to the history."""
-        self._delays.postpone(task_id, error)
+        self.delays.postpone(task_id, error)
         is_first_failure = task_id not in self.undeleted
         self.undeleted[task_id] = shorten(explain(error), MAX_MESSAGE_CHARS)
         if is_first_failure:

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice, repeat
 from typing import Any
@@ -84,22 +85,15 @@ class _Refusals:
             self.items.append(BatchItem(id=task_id, problem=problem_of(error)))
 
 
+@dataclass(eq=False)
 class BulkActions:
     """Runs an action on many tasks."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        task_query: TaskQuery,
-        task_actions: TaskActions,
-        node_actions: NodeActions,
-        attention: AttentionIndex,
-    ) -> None:
-        self._attention = attention
-        self._replica = replica
-        self._task_query = task_query
-        self._task_actions = task_actions
-        self._node_actions = node_actions
+    replica: Replica
+    task_query: TaskQuery
+    task_actions: TaskActions
+    node_actions: NodeActions
+    attention: AttentionIndex
 
     async def run_action(self, request: BulkRequest) -> BulkResult:
         """Run the request's action on each matching task, and report which tasks have accepted or refused it.
@@ -112,12 +106,12 @@ class BulkActions:
         refusals = _Refusals()
         found, skipped_count = await self._select(request, selector, refusals)
         check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
-        sizes = await self._task_actions.stored_sizes(found if request.action == "delete" else ())
-        freed_on = sorted(member.name for member in self._replica.state.members.values() if member.folder in sizes)
+        sizes = await self.task_actions.stored_sizes(found if request.action == "delete" else ())
+        freed_on = sorted(member.name for member in self.replica.state.members.values() if member.folder in sizes)
         # A node without a leader must not change its own tasks first, and then give up at another node's task.
         if request.dry_run or request.action not in COMMANDS:
             for task_id in found:
-                self._replica.check_own(task_id)
+                self.replica.check_own(task_id)
         leaves_list = request.action in ("remove", "delete")
         scheduled = self._scheduled_names() if leaves_list else {}
         models = self._model_names() if leaves_list else {}
@@ -150,7 +144,7 @@ class BulkActions:
                 "request.action", name=repr(request.action), valid=", ".join(TASK_BULK_ACTIONS), field="action"
             )
         try:
-            selector = self._task_query.parse_filter(request.matching)
+            selector = self.task_query.parse_filter(request.matching)
         except NotFound as error:
             raise InvalidInput(error.message, field="matching.node") from None
         if selector.selects_all:
@@ -159,7 +153,7 @@ class BulkActions:
 
     async def _select(self, request: BulkRequest, selector: TaskSelector, refusals: _Refusals) -> tuple[list[str], int]:
         """Return the tasks to change, and the number of matching tasks that can't take the change. Refuse the spared ones."""
-        matching = await self._task_query.matching(selector)
+        matching = await self.task_query.matching(selector)
         found = await self._suitable(request, matching) if request.action in ("edit", "remove") else matching
         spared = await self._spared(request, selector, found) if request.action in DESTRUCTIVE_ACTIONS else {}
         async for task_id in in_turns(spared):
@@ -173,7 +167,7 @@ class BulkActions:
         done: list[str] = []
         task_ids = iter(found)
         while chunk := list(islice(task_ids, CHUNK_SIZE)):
-            with self._task_actions.deleting_from(freed), _reporting_partial(has_changed=bool(done)):
+            with self.task_actions.deleting_from(freed), _reporting_partial(has_changed=bool(done)):
                 outcomes = await run(chunk)
             for task_id, refusal in zip(chunk, outcomes, strict=True):
                 if refusal is None:
@@ -184,19 +178,19 @@ class BulkActions:
 
     def _scheduled_names(self) -> dict[str, str]:
         """Return the names of the groups that are synced at an interval, by id."""
-        state = self._replica.state
+        state = self.replica.state
         return {task_id: name_of(state.tasks[task_id]) for task_id in state.scheduled}
 
     def _model_names(self) -> dict[str, str]:
         """Return the names of the downloaded models, by id."""
-        groups = (self._replica.state.tasks[task_id] for task_id in self._replica.state.groups)
+        groups = (self.replica.state.tasks[task_id] for task_id in self.replica.state.groups)
         return {group.id: name_of(group) for group in groups if group.is_model and group.result}
 
     async def _suitable(self, request: BulkRequest, found: list[str]) -> list[str]:
         """Return those of the tasks that can take the request's kind of change."""
         fields = {name for name, value in asdict(request.changes or TaskPatch()).items() if value is not msgspec.UNSET}
         suits = _can_leave_list if request.action == "remove" else partial(_can_take, fields=fields)
-        tasks = self._replica.state.tasks
+        tasks = self.replica.state.tasks
         return [task_id async for task_id in in_turns(found) if task_id not in tasks or suits(tasks[task_id])]
 
     async def _spared(self, request: BulkRequest, selector: TaskSelector, found: list[str]) -> dict[str, str]:
@@ -204,11 +198,11 @@ class BulkActions:
 
         A task is skipped if it also has files that the filter doesn't cover, for example on another node.
         """
-        state, spared = self._replica.state, {}
+        state, spared = self.replica.state, {}
         folders = folders_of(state.members)
         deletes = request.action == "delete"
         node_name = request.matching.chosen_node
-        node = self._node_actions.find_ever(node_name) if deletes and node_name else None
+        node = self.node_actions.find_ever(node_name) if deletes and node_name else None
         # Without a node in the filter, only a group can match in part.
         candidates = found if node else sorted(state.groups.keys() & found)
         async for task_id in in_turns(candidates):
@@ -225,8 +219,8 @@ class BulkActions:
 
     async def _propose(self, action: str, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
         if action == "retry":
-            await self._task_actions.refresh_copies(task_ids)
-        outcomes = await self._replica.propose_many(list(map(COMMANDS[action], task_ids)), at_once=MAX_IN_FLIGHT)
+            await self.task_actions.refresh_copies(task_ids)
+        outcomes = await self.replica.propose_many(list(map(COMMANDS[action], task_ids)), at_once=MAX_IN_FLIGHT)
         return [by_code(refusal.code)(refusal.detail) if refusal else None for refusal in outcomes]
 
     async def _retry_troubled(self, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
@@ -239,10 +233,10 @@ class BulkActions:
     def _advice(self, task_ids: Sequence[str]) -> dict[str, AriaClusterError]:
         """Return an error with advice for each of the tasks whose trouble a retry can't fix, by task id."""
         advice: dict[str, AriaClusterError] = {}
-        judge = self._attention.judge()
-        for task in map(self._replica.state.tasks.get, task_ids):
-            if task and (trouble := self._attention.trouble_of(task, judge)) and trouble not in RETRY_HELPS:
-                advice[task.id] = Conflict(advice_for(self._replica.state, task, trouble))
+        judge = self.attention.judge()
+        for task in map(self.replica.state.tasks.get, task_ids):
+            if task and (trouble := self.attention.trouble_of(task, judge)) and trouble not in RETRY_HELPS:
+                advice[task.id] = Conflict(advice_for(self.replica.state, task, trouble))
         return advice
 
     def _one_by_one(self, request: BulkRequest) -> _Run:
@@ -251,22 +245,22 @@ class BulkActions:
         if request.action in ("move", "copy"):
             if request.node is None:
                 raise InvalidInput("request.no_node", action=request.action, field="node")
-            target, source = self._node_actions.named(request.node), request.matching.chosen_node
-            change = partial(self._task_actions.copy, target=target)
+            target, source = self.node_actions.named(request.node), request.matching.chosen_node
+            change = partial(self.task_actions.copy, target=target)
             if request.action == "move":
                 change = partial(
-                    self._task_actions.move,
+                    self.task_actions.move,
                     target=target,
-                    source=self._node_actions.find_ever(source) if source else None,
+                    source=self.node_actions.find_ever(source) if source else None,
                 )
         elif request.action == "remove-copy":
             if request.node is None:
                 raise InvalidInput("request.no_copy_node", field="node")
-            change = partial(self._task_actions.remove_copy, node=self._node_actions.named(request.node))
+            change = partial(self.task_actions.remove_copy, node=self.node_actions.named(request.node))
         else:
             if request.changes in (None, TaskPatch()):
                 raise InvalidInput("request.no_changes", field="changes")
-            change = partial(self._task_actions.edit, patch=request.changes)
+            change = partial(self.task_actions.edit, patch=request.changes)
         return partial(_change_each, change)
 
 

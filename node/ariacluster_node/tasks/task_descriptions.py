@@ -1,6 +1,7 @@
 """Describe tasks for the API, with their live progress and the reason why they wait."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 from msgspec.structs import replace
@@ -52,33 +53,28 @@ ALMOST_DONE = 99.99
 """The highest progress in percent that a group shows while any of its files is missing."""
 
 
+@dataclass(eq=False)
 class TaskResources:
     """Converts tasks to API resources, using one snapshot of the nodes taken at `now` (ms since the epoch)."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        attention: AttentionIndex,
-        now: int,
-        why_unlinked: Callable[[Task], str],
-    ) -> None:
-        self._why_unlinked = why_unlinked
-        self._replica = replica
-        self._node_status = node_status
-        self._now = now
-        self._state = state = replica.state
+    replica: Replica
+    node_status: NodeStatuses
+    attention: AttentionIndex
+    now: int
+    why_unlinked: Callable[[Task], str]
+
+    def __post_init__(self) -> None:
+        self._state = state = self.replica.state
         nodes: list[Member | RemovedMember] = [*state.removed_members.values(), *state.members.values()]
         self._names = {reference: node.name for node in nodes for reference in node.references}
-        self._candidates = decisions.candidates(state, node_status.views())
-        self._copies = LocationResources(state, self._candidates, now)
+        self._candidates = decisions.candidates(state, self.node_status.views())
+        self._copies = LocationResources(state, self._candidates, self.now)
         self._folders = folders_of(state.members)
-        self._attention = attention
-        self._judge = Judge(state, self._candidates, now)
+        self._judge = Judge(state, self._candidates, self.now)
 
     def describe(self, task: Task) -> TaskResource:
         """Return the task as an API resource, with its live progress, its copies and the reason for its status."""
-        progress = self._node_status.last_progress(task)
+        progress = self.node_status.last_progress(task)
         reason, fields = self._copies.describe(task)
         if task.spec.group:
             fields["group"] = group = self._group(task, task.spec.group, progress)
@@ -91,7 +87,7 @@ class TaskResources:
         standalone_reason, standalone_fields = self._describe_standalone(task)
         reason = standalone_reason or reason
         fields |= standalone_fields
-        if trouble := self._attention.trouble_of(task, self._judge):
+        if trouble := self.attention.trouble_of(task, self._judge):
             fields["attention"] = trouble.value
         if trouble is Trouble.NO_TARGET:
             reason = message("file_error.no_target", node=self._state.name_of(task.spec.deliver_to or ""))
@@ -110,9 +106,9 @@ class TaskResources:
         """Return a message about how standalone mode affects the task (empty if there is none), and the fields about it."""
         reason = ""
         fields: dict[str, Any] = {}
-        if is_unsynced := task.id in self._replica.unsynced:
+        if is_unsynced := task.id in self.replica.unsynced:
             fields["unsynced"] = True
-        if spared := spared_keepers(self._replica, task, self._folders):
+        if spared := spared_keepers(self.replica, task, self._folders):
             fields["spared_keepers"] = spared
             if task.is_group and task.state is TaskState.PAUSED and is_unsynced:
                 reason = message("standalone.paused_here", nodes=spared)
@@ -129,7 +125,7 @@ class TaskResources:
         failed = min(counts.failed_files, file_count - completed)
         by_status = {"completed": completed, "failed": failed, "pending": file_count - completed - failed}
         keepers = (node for folder in keeping_folders(task, self._folders) for node in self._folders[folder].members)
-        cache_problem = self._why_unlinked(task) if any(node.hf_cache for node in keepers) else ""
+        cache_problem = self.why_unlinked(task) if any(node.hf_cache for node in keepers) else ""
         return GroupResource(
             file_count=file_count,
             files_by_status={status: count for status, count in by_status.items() if count},
@@ -141,13 +137,13 @@ class TaskResources:
             include=list(spec.include),
             exclude=list(spec.exclude),
             skipped=SkippedResource.of(spec.listing.skipped),
-            sync=_sync_schedule(task, self._now),
+            sync=_sync_schedule(task, self.now),
             **text_fields("cache_problem", cache_problem),
         )
 
     def _waits_for_unreachable_nodes(self, task: Task) -> bool:
         """Return whether this node has no leader, and waits for files from nodes that it doesn't reach."""
-        replica = self._replica
+        replica = self.replica
         if not replica.standalone or not is_wanted_in(task, replica.folder, self._folders):
             return False
         if task.state is TaskState.PENDING:
@@ -155,14 +151,14 @@ class TaskResources:
         if task.state not in (*ASSIGNED, *DOWNLOADED):
             return False
         senders = [task.node] if task.assigned_to else [member.id for member in senders_of(task, self._folders)]
-        return not any(self._node_status.is_reachable(node) for node in senders if node)
+        return not any(self.node_status.is_reachable(node) for node in senders if node)
 
     def _reason(self, task: Task, progress: Progress | None) -> str:
         """Return a message that says why the task waits or stalls, or that it seeds; else the reason stored in the task."""
         if task.state is TaskState.PENDING:
-            if self._replica.standalone and not self._replica.runs_alone(task.id):
+            if self.replica.standalone and not self.replica.runs_alone(task.id):
                 return "waiting.cluster"
-            return placement.explain(self._state, task, self._candidates, self._now)
+            return placement.explain(self._state, task, self._candidates, self.now)
         if task.seeding:
             code = "seeding.active" if progress else "seeding.waiting"
             uploaded = format_size(max(task.uploaded, progress.uploaded if progress else 0))
@@ -175,7 +171,7 @@ class TaskResources:
             return stall_reason(60 * progress.stalled_for, progress.connections)
         if (node := task.assigned_to) and (problem := next((c.problem for c in self._candidates if c.id == node), "")):
             return message("waiting.node", problem=problem)
-        return placement.server_wait_reason(self._state, task, self._now) or task.reason
+        return placement.server_wait_reason(self._state, task, self.now) or task.reason
 
 
 def keeping_nodes(group: Task, folders: Folders) -> list[Member]:

@@ -272,32 +272,22 @@ class LeaderStream:
         self._wake.set()
 
 
+@dataclass(eq=False)
 class StatusReporter:
     """Sends this node's status reports to the leader, or receives those of the other nodes if this node is the leader."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        local_node: LocalNode,
-        peers: PeerClient,
-        clock: ClusterClock,
-        worker: Worker,
-        own_report: OwnReport,
-        speed_shares: SpeedShares,
-        upload_shares: UploadShares,
-        check_schedule: CheckSchedule,
-    ) -> None:
-        self._replica = replica
-        self._node_status = node_status
-        self._local_node = local_node
-        self._peers = peers
-        self._clock = clock
-        self._worker = worker
-        self._own_report = own_report
-        self._speed_shares = speed_shares
-        self._upload_shares = upload_shares
-        self._check_schedule = check_schedule
+    replica: Replica
+    node_status: NodeStatuses
+    local_node: LocalNode
+    peers: PeerClient
+    clock: ClusterClock
+    worker: Worker
+    own_report: OwnReport
+    speed_shares: SpeedShares
+    upload_shares: UploadShares
+    check_schedule: CheckSchedule
+
+    def __post_init__(self) -> None:
         self._report: StatusReport | None = None
         self._last_usage: DayUsage | None = None
         self._traffic_at = float("-inf")
@@ -313,11 +303,11 @@ class StatusReporter:
         """Wakes the loop that sends reports, which also checks whether the leader is still the same."""
         self._leader_changed = WakeEvent()
         """Wakes the loop that connects to the leader, because the leader may have changed."""
-        worker.on_problem_change(self._wake)
+        self.worker.on_problem_change(self._wake)
 
     async def run(self) -> None:
         """Create and send this node's status reports until cancelled."""
-        self._replica.consensus.on_change(self._on_change)
+        self.replica.consensus.on_change(self._on_change)
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._observe())
@@ -338,7 +328,7 @@ class StatusReporter:
 
         Until the leader knows the new rate, it assigns too few tasks to this node.
         """
-        if self._report and self._worker.completion_rate > 1.5 * self._report.completion_rate + 1:
+        if self._report and self.worker.completion_rate > 1.5 * self._report.completion_rate + 1:
             self._wake()
 
     # -- this node's report ---------------------------------------------------------------------------------------
@@ -348,42 +338,42 @@ class StatusReporter:
         while True:
             self._check_lead()
             self._check_clock()
-            self._report = self._with_time(await self._own_report.create(self._report))
-            self._node_status.update(self._report)
+            self._report = self._with_time(await self.own_report.create(self._report))
+            self.node_status.update(self._report)
             if _has_work(self._report) or self._report.cache_problem:
-                self._check_schedule.note_activity()
+                self.check_schedule.note_activity()
             # The other nodes' reports are kept fresh, because a download must know at once which nodes can relay for it.
-            if uses_relays(self._replica.state):
-                self._node_status.keep_watching()
-            self._speed_shares.update()
-            self._upload_shares.update()
+            if uses_relays(self.replica.state):
+                self.node_status.keep_watching()
+            self.speed_shares.update()
+            self.upload_shares.update()
             self._report_due()
             await self._wake.wait(until_next(REPORT_INTERVAL_S))
 
     def _check_clock(self) -> None:
         """Correct this node's clock by those of the other members, and tell the replica once the time can be trusted."""
-        replica, status = self._replica, self._replica.status
+        replica, status = self.replica, self.replica.status
         if status is None or not status.ready:
             return  # While its state is still empty, this node would seem to be the only member.
         present = {
             member.id for member in replica.state.members.values() if not (member.lost_since or member.vote_released)
         }
-        self._clock.correct(present | {status.me, status.leader or status.me}, status.leader)
-        if self._clock.is_agreed:
+        self.clock.correct(present | {status.me, status.leader or status.me}, status.leader)
+        if self.clock.is_agreed:
             replica.knows_time.set()
         elif not replica.knows_time.is_set():
             asyncio.get_running_loop().call_later(FIRST_COMPARISON_S, replica.knows_time.set)
 
     def _with_time(self, report: StatusReport) -> StatusReport:
-        agreed_time = self._clock.now() if self._clock.is_agreed else 0
-        return msgspec.structs.replace(report, clock=self._clock.machine_now(), agreed_time=agreed_time)
+        agreed_time = self.clock.now() if self.clock.is_agreed else 0
+        return msgspec.structs.replace(report, clock=self.clock.machine_now(), agreed_time=agreed_time)
 
     # -- to the leader --------------------------------------------------------------------------------------------
 
     def _other_leader(self) -> Member | None:
         """Return the leader; None if there is none or this node is the leader."""
-        leader = self._local_node.leader()
-        return None if leader is None or leader.id == self._replica.node_id else leader
+        leader = self.local_node.leader()
+        return None if leader is None or leader.id == self.replica.node_id else leader
 
     async def _follow(self) -> None:
         """Keep a connection for status reports open to the current leader, and reconnect after errors and elections."""
@@ -395,7 +385,7 @@ class StatusReporter:
                 failed_attempts = 0
                 await self._leader_changed.wait(until_next(REPORT_INTERVAL_S))
                 continue
-            began = self._clock.monotonic()
+            began = self.clock.monotonic()
             try:
                 await self._report_to(leader)
             except AriaClusterError as error:
@@ -403,7 +393,7 @@ class StatusReporter:
             else:
                 failed_attempts = 0
                 continue
-            failed_attempts = 1 if self._clock.monotonic() - began > MAX_RETRY_S else failed_attempts + 1
+            failed_attempts = 1 if self.clock.monotonic() - began > MAX_RETRY_S else failed_attempts + 1
             if failed_attempts == 1:
                 backoff.reset()
             else:
@@ -414,7 +404,7 @@ class StatusReporter:
 
     async def _report_to(self, leader: Member) -> None:
         """Report to this leader while it leads. Raises an `AriaClusterError` when the stream breaks."""
-        async with self._peers.report_stream(leader) as stream:
+        async with self.peers.report_stream(leader) as stream:
             # The node asks for one overview at a time, so that overviews don't pile up on a slow node.
             answered = asyncio.Event()
             answered.set()
@@ -422,11 +412,11 @@ class StatusReporter:
 
     async def _send_reports(self, leader: Member, stream: ReportStream, answered: asyncio.Event) -> None:
         while self._is_still_leader(leader):
-            needs_clocks = self._age() > (CLOCK_INTERVAL_S if self._clock.is_confirmed else DOUBTED_CLOCK_INTERVAL_S)
-            watching = (self._node_status.is_watched or needs_clocks or self._needs_speeds()) and answered.is_set()
+            needs_clocks = self._age() > (CLOCK_INTERVAL_S if self.clock.is_confirmed else DOUBTED_CLOCK_INTERVAL_S)
+            watching = (self.node_status.is_watched or needs_clocks or self._needs_speeds()) and answered.is_set()
             if watching:
                 answered.clear()
-            report = self._report or await self._own_report.create(None)
+            report = self._report or await self.own_report.create(None)
             await stream.send(ReportFrame(self._with_time(report), watching))
             # The timeout makes the node repeat its last report if a hanging disk delays the next one.
             await self._report_due.wait(2 * REPORT_INTERVAL_S)
@@ -438,7 +428,7 @@ class StatusReporter:
 
     def _needs_speeds(self) -> bool:
         """Return whether it is time to copy the leader's speed history, which is needed only while some node has traffic."""
-        now, usage = self._clock.monotonic(), next(reversed(self._replica.state.usage.values()), None)
+        now, usage = self.clock.monotonic(), next(reversed(self.replica.state.usage.values()), None)
         if usage != self._last_usage:
             self._last_usage, self._traffic_at = usage, now
         return now - self._traffic_at < RECORD_INTERVAL_S and self._age() > SPEEDS_INTERVAL_S
@@ -452,21 +442,21 @@ class StatusReporter:
         if leader is None or self._report is None:
             return
         with contextlib.suppress(AriaClusterError, TimeoutError):
-            async with asyncio.timeout(STOP_TIMEOUT_S), self._peers.report_stream(leader) as stream:
+            async with asyncio.timeout(STOP_TIMEOUT_S), self.peers.report_stream(leader) as stream:
                 await stream.send(ReportFrame(msgspec.structs.replace(self._with_time(self._report), stopping=True)))
 
     async def _listen(self, stream: ReportStream, answered: asyncio.Event) -> None:
         while True:
             overview = await stream.receive()
-            self._node_status.update_all(overview)
+            self.node_status.update_all(overview)
             self._check_clock()
-            self._speed_shares.receive(overview.speed_share)
-            self._upload_shares.receive(overview.upload_share)
+            self.speed_shares.receive(overview.speed_share)
+            self.upload_shares.receive(overview.upload_share)
             answered.set()
             await self._mark_refreshed()
 
     async def _mark_refreshed(self) -> None:
-        self._refreshed_at = self._clock.monotonic()
+        self._refreshed_at = self.clock.monotonic()
         async with self._refreshed:
             self._refreshed.notify_all()
 
@@ -475,7 +465,7 @@ class StatusReporter:
 
         The leader then keeps sending these reports for a while.
         """
-        self._node_status.keep_watching()
+        self.node_status.keep_watching()
         if self._other_leader() is None or self._age() < MAX_AGE_S:
             return
         self._report_due()
@@ -488,7 +478,7 @@ class StatusReporter:
 
     def _age(self) -> float:
         """Return the seconds since the other nodes' reports were last refreshed."""
-        return self._clock.monotonic() - self._refreshed_at
+        return self.clock.monotonic() - self._refreshed_at
 
     # -- as the leader --------------------------------------------------------------------------------------------
 
@@ -499,12 +489,12 @@ class StatusReporter:
         Raises `NoLeader` unless this node is the leader.
         """
         stream = LeaderStream(
-            self._local_node.require_lead(),
-            self._node_status,
-            self._speed_shares,
-            self._upload_shares,
-            self._clock,
-            self._local_node.require_lead,
+            self.local_node.require_lead(),
+            self.node_status,
+            self.speed_shares,
+            self.upload_shares,
+            self.clock,
+            self.local_node.require_lead,
         )
         self._follower_streams.add(stream)
         try:
@@ -512,13 +502,13 @@ class StatusReporter:
         finally:
             self._follower_streams.discard(stream)
             if stream.node and all(other.node != stream.node for other in self._follower_streams):
-                self._node_status.disconnected(stream.node)
+                self.node_status.disconnected(stream.node)
 
     def _check_lead(self) -> None:
         """End the incoming report streams if this node no longer leads, so that the other nodes look for the new leader."""
-        leads = self._replica.is_active_leader
-        status = self._replica.status
-        self._node_status.set_leading(leads)
+        leads = self.replica.is_active_leader
+        status = self.replica.status
+        self.node_status.set_leading(leads)
         for stream in self._follower_streams:
             if not leads or status is None or stream.term != status.term:
                 stream.end()

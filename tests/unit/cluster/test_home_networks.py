@@ -75,7 +75,7 @@ async def test_node_of_any_kind_records_its_homes_only_with_its_first_cluster(
     monkeypatch.setattr(home_networks, "ROUTER_LOOKS", 2)
     node = SiteNode(FakeSite(), "a", membership=None)
     await node.data_folder.save_home_networks([CAFE.name])
-    node.home_networks._read_networks = chain(looks, repeat([CAFE])).__next__
+    node.home_networks.read_networks = chain(looks, repeat([CAFE])).__next__
     await node.bootstrap.run()
     node.local_node.member = msgspec.structs.replace(node.me, machine="laptop")
     await node.bootstrap.run()
@@ -94,7 +94,7 @@ async def test_member_without_saved_homes_has_none(laptop: Laptop) -> None:
 async def test_only_a_laptop_on_a_network_is_told_to_call_it_home(
     laptop: Laptop, networks: list[AttachedNetwork], code: str
 ) -> None:
-    laptop.node.cluster_status._problems._home_networks = laptop.homes
+    laptop.node.cluster_status.problems.home_networks = laptop.homes
     assert await laptop.is_private_on(*networks)
     assert laptop.node.cluster_status.status().problem_codes[0] == code
 
@@ -135,7 +135,7 @@ async def test_new_node_whose_router_stays_unknown_takes_only_one_network_for_ho
     monkeypatch.setattr(home_networks, "ROUTER_WAIT_S", 0)
     site = FakeSite()
     node = SiteNode(site, "a", membership=None)
-    node.home_networks._read_networks = lambda: [NO_ANSWER]
+    node.home_networks.read_networks = lambda: [NO_ANSWER]
     await node.bootstrap.run()
     await node.join_log()
     node.local_node.member = msgspec.structs.replace(node.me, machine="laptop")
@@ -185,7 +185,7 @@ async def test_machine_is_on_a_network_only_if_the_route_to_it_starts_there() ->
 @pytest.mark.parametrize("has_task", [False, True])
 async def test_first_network_after_an_offline_start_is_home_only_for_a_new_node(has_task: bool) -> None:
     node = SiteNode(FakeSite(), "a", membership=None)
-    node.home_networks._read_networks = chain([list[AttachedNetwork]()], repeat([CAFE])).__next__
+    node.home_networks.read_networks = chain([list[AttachedNetwork]()], repeat([CAFE])).__next__
     await node.bootstrap.run()
     await node.join_log()
     if has_task:

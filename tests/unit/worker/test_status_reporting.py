@@ -71,7 +71,7 @@ async def test_idle_node_measures_its_disk_less_often_unless_it_is_watched(site:
 
     async def reported(free: int) -> int:
         node.machine.now = msgspec.structs.replace(node.machine.now, disk_free=free)
-        return (await node.status_reporter._own_report.create(node.status_reporter._report)).disk_free
+        return (await node.status_reporter.own_report.create(node.status_reporter._report)).disk_free
 
     assert [await reported(free) for free in range(7)] == [0, 0, 0, 0, 0, 5, 5]
     node.node_status.keep_watching()

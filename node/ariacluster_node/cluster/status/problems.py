@@ -5,6 +5,7 @@ A problem is a message (`ariacluster/messages`): a code with values, which the C
 
 import shlex
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Trouble
@@ -33,31 +34,20 @@ MAX_LISTED_ORIGINS = 5
 """The status names at most this many servers that asked for fewer requests, and only counts the rest."""
 
 
+@dataclass(eq=False)
 class ClusterProblems:
     """Lists what is wrong in the cluster, as far as this node knows, with advice on what to do."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        reachability: Reachability,
-        local_node: LocalNode,
-        discovered: DiscoveredNodes,
-        home_networks: HomeNetworks,
-        bootstrap: Bootstrap,
-        clock: ClusterClock,
-        file_problems: Callable[[], list[str]],
-    ) -> None:
-        self._replica = replica
-        self._node_status = node_status
-        self._reachability = reachability
-        self._local_node = local_node
-        self._discovered = discovered
-        self._home_networks = home_networks
-        self._bootstrap = bootstrap
-        self._clock = clock
-        self._file_problems = file_problems
-        """Returns the problems with settings and copies, which packages above this one find."""
+    replica: Replica
+    node_status: NodeStatuses
+    reachability: Reachability
+    local_node: LocalNode
+    discovered: DiscoveredNodes
+    home_networks: HomeNetworks
+    bootstrap: Bootstrap
+    clock: ClusterClock
+    file_problems: Callable[[], list[str]]
+    """Returns the problems with settings and copies, which packages above this one find."""
 
     def find(
         self,
@@ -77,26 +67,26 @@ class ClusterProblems:
         return [
             *self._cluster_problems(cluster, other_clusters),
             *self._node_problems(online),
-            *self._file_problems(),
+            *self.file_problems(),
             *_attention_problems(troubles),
             *self._throttled_servers(),
         ]
 
     def _cluster_problems(self, cluster: ClusterResource, other_clusters: Sequence[tuple[NodeInfo, ...]]) -> list[str]:
         """Return the problems with membership: this node is cut off, members are missing, or a second cluster exists."""
-        if self._home_networks.private:  # A laptop away from home expects no other members, so none counts as missing.
-            problems = [message("cluster.private" if self._home_networks.has_network else "cluster.no_network")]
-        elif waiting := self._bootstrap.waiting_for or self._replica.exclusion:
+        if self.home_networks.private:  # A laptop away from home expects no other members, so none counts as missing.
+            problems = [message("cluster.private" if self.home_networks.has_network else "cluster.no_network")]
+        elif waiting := self.bootstrap.waiting_for or self.replica.exclusion:
             problems = [waiting]
         else:
             problems = self._standalone_problems(cluster, other_clusters) or self._offline_problems(cluster)
-        problems += self._reachability.problems()
-        if self._discovered.duplicate_ids:
-            problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
-        if self._local_node.membership is None:
+        problems += self.reachability.problems()
+        if self.discovered.duplicate_ids:
+            problems.append(message("cluster.duplicate_id", addresses=list(self.discovered.duplicate_ids)))
+        if self.local_node.membership is None:
             # Don't list other clusters: for a node without a cluster, the first problem already says what it waits for.
             return problems
-        own = self._local_node.announcement()
+        own = self.local_node.announcement()
         for cluster_nodes in other_clusters:
             other = best_informed(cluster_nodes)
             if own.standalone and not moves_into(own, other):
@@ -110,20 +100,20 @@ class ClusterProblems:
         self, cluster: ClusterResource, other_clusters: Sequence[tuple[NodeInfo, ...]]
     ) -> list[str]:
         """Return the message that this node works without a majority, and how to recover. Empty if there is a majority."""
-        quorum_lost = self._replica.quorum_lost()
+        quorum_lost = self.replica.quorum_lost()
         if not (quorum_lost or cluster.standalone):
             return []
-        if cut_off := self._reachability.cut_off_reason():
+        if cut_off := self.reachability.cut_off_reason():
             # The missing nodes run, so a recovery would split the cluster. The next problem says how to reach them.
-            return [message("cluster.standalone", reason=cut_off, node=self._local_node.member.name)]
+            return [message("cluster.standalone", reason=cut_off, node=self.local_node.member.name)]
         reason = quorum_lost or "cluster.no_majority_some"
-        alone = message("cluster.standalone", reason=reason, node=self._local_node.member.name)
+        alone = message("cluster.standalone", reason=reason, node=self.local_node.member.name)
         names = [node.name for node in cluster.missing] if quorum_lost or not cluster.voters else []
         moved = {node.node_id for nodes in other_clusters for node in nodes}
         # A node that has moved to another cluster is not dead, so don't advise the user to remove it.
         if not names or all(node.id in moved for node in cluster.missing):
             return [alone]
-        command = removal_command(self._replica.state, cluster.missing[0])
+        command = removal_command(self.replica.state, cluster.missing[0])
         return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names), command=command)]
 
     def _offline_problems(self, cluster: ClusterResource) -> list[str]:
@@ -131,20 +121,20 @@ class ClusterProblems:
         # Reports come through the leader, so nodes look offline during an election and for a moment after it.
         if not cluster.leader:
             return []
-        gone = [view.member for view in self._reachability.views() if self._is_unexpectedly_offline(view)]
+        gone = [view.member for view in self.reachability.views() if self._is_unexpectedly_offline(view)]
         if not gone:
             return []
         return [self._with_removal_hint(self._describe_offline(gone), gone)]
 
     def _is_unexpectedly_offline(self, view: NodeView) -> bool:
         """Return whether another member has been silent for a while, and is not merely asleep or unreachable."""
-        if view.online or view.absence != "offline" or view.member.id == self._replica.node_id:
+        if view.online or view.absence != "offline" or view.member.id == self.replica.node_id:
             return False
         return bool(view.member.lost_since) or (view.silent_for or 0.0) >= OFFLINE_AFTER_S
 
     def _describe_offline(self, gone: list[Member]) -> str:
         """Return the message that these nodes are offline, and what happens to their downloads."""
-        state = self._replica.state
+        state = self.replica.state
         gone_ids = {member.id for member in gone}
         offline = message("cluster.offline", nodes=sorted(member.name for member in gone), n=len(gone))
         if any(state.load_of(member.id) for member in gone if not member.lost_since):
@@ -158,7 +148,7 @@ class ClusterProblems:
         lost = next((member for member in gone if member.lost_since), None)
         if lost is None:
             return problem
-        command = removal_command(self._replica.state, NamedId(lost.id, lost.name))
+        command = removal_command(self.replica.state, NamedId(lost.id, lost.name))
         return message("cluster.offline_for_good", reason=problem, node=lost.name, command=command)
 
     def _node_problems(self, online: list[NodeResource]) -> list[str]:
@@ -173,12 +163,12 @@ class ClusterProblems:
             if node.problem
         ]
         for node in online:
-            report = self._node_status.view(node.id).report
+            report = self.node_status.view(node.id).report
             if report and report.undeleted:
                 problems.append(message("copy.undeleted", node=node.name, error=report.undeleted))
             if report and report.cache_problem:
                 problems.append(message("hf_cache.problem", node=node.name, error=report.cache_problem))
-        min_free = self._replica.state.settings.min_free
+        min_free = self.replica.state.settings.min_free
         problems += [
             message(
                 "cluster.min_free_own_disk" if node.disks else "cluster.min_free",
@@ -189,7 +179,7 @@ class ClusterProblems:
             for node in online
             if node.disk_total and node.disk_free < min_free and not node.problem and not node.drained_at_start
         ]
-        wrong_clocks = self._clock.wrong_clocks(self._local_node.member.id)
+        wrong_clocks = self.clock.wrong_clocks(self.local_node.member.id)
         problems += [describe_error(node.name, ahead) for node in online if (ahead := wrong_clocks.get(node.id))]
         versions = sorted({node.version for node in online})
         if len(versions) > 1:
@@ -198,8 +188,8 @@ class ClusterProblems:
 
     def _throttled_servers(self) -> list[str]:
         """Return a message for each origin server that has asked for fewer requests, and that downloads still wait for."""
-        now = self._clock.now()
-        held = sorted((hold.until, name, hold) for name, hold in self._replica.state.holds.items() if hold.until > now)
+        now = self.clock.now()
+        held = sorted((hold.until, name, hold) for name, hold in self.replica.state.holds.items() if hold.until > now)
         messages = [hold_reason(name, hold, now) for _, name, hold in held[:MAX_LISTED_ORIGINS]]
         if unlisted := len(held) - len(messages):
             messages.append(message("cluster.more_throttled", n=unlisted))

@@ -2,6 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
@@ -211,39 +212,29 @@ def _bytes_of(task: Task, copy: Copy) -> int:
     return size_of(task) if copy.folder in occupied_folders(task) else 0
 
 
+@dataclass(eq=False)
 class ClusterStatus:
     """Builds the API's descriptions of the cluster and its nodes, from the state and the nodes' latest status reports."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        node_actions: NodeActions,
-        local_node: LocalNode,
-        cluster_merge: ClusterMerge,
-        home_networks: HomeNetworks,
-        reachability: Reachability,
-        problems: ClusterProblems,
-        clock: ClusterClock,
-        count_troubles: Callable[[], dict[Trouble, int]],
-    ) -> None:
-        self.reachability = reachability
-        self._problems = problems
-        self._count_troubles = count_troubles
-        self._replica = replica
-        self._drain_progress = DrainProgress(replica)
-        self._only_copies = OnlyCopies(replica)
-        self._stored_bytes = StoredBytes(replica)
-        self._node_status = node_status
-        self._node_actions = node_actions
-        self._local_node = local_node
-        self._cluster_merge = cluster_merge
-        self._home_networks = home_networks
-        self._clock = clock
+    replica: Replica
+    node_status: NodeStatuses
+    node_actions: NodeActions
+    local_node: LocalNode
+    cluster_merge: ClusterMerge
+    home_networks: HomeNetworks
+    reachability: Reachability
+    problems: ClusterProblems
+    clock: ClusterClock
+    count_troubles: Callable[[], dict[Trouble, int]]
+
+    def __post_init__(self) -> None:
+        self._drain_progress = DrainProgress(self.replica)
+        self._only_copies = OnlyCopies(self.replica)
+        self._stored_bytes = StoredBytes(self.replica)
 
     def nodes(self) -> list[NodeResource]:
         """Return all members, sorted by name. A removed node lists only itself, because it no longer hears of the others."""
-        replica = self._replica
+        replica = self.replica
         views = sorted(self.reachability.views(), key=lambda view: (view.member.name, view.member.id))
         routes = self.reachability.routes(views)
         return [
@@ -255,26 +246,26 @@ class ClusterStatus:
 
         With `before_stop`, the result also says what stopping the node would cost: the majority, or the only copy of files.
         """
-        node, views = self._node_actions.find(name_or_id).id, self.reachability.views()
+        node, views = self.node_actions.find(name_or_id).id, self.reachability.views()
         view = next(view for view in views if view.member.id == node)
         return self._node(view, self.reachability.routes(views), before_stop=before_stop)
 
     def status(self) -> StatusResource:
         """Return a summary of the cluster and its problems."""
-        state = self._replica.state
+        state = self.replica.state
         nodes = self.nodes()
         online = [node for node in nodes if node.status != "offline"]
-        troubles = self._count_troubles()
+        troubles = self.count_troubles()
         other_clusters = self._other_clusters()
         cluster = self._describe_cluster(other_clusters)
-        problems = self._problems.find(cluster, other_clusters, online, troubles)
+        problems = self.problems.find(cluster, other_clusters, online, troubles)
         slots = sum(node.total_slots for node in online)
-        slots = min(slots, self._replica.state.settings.max_downloads or slots)
+        slots = min(slots, self.replica.state.settings.max_downloads or slots)
         used = min(slots, sum(min(node.used_slots, node.total_slots) for node in online))
-        now = self._clock.now()
+        now = self.clock.now()
         minute = week_minute(now, state.settings.time_zone)
         return StatusResource(
-            node=NamedId(self._local_node.member.id, self._local_node.member.name),
+            node=NamedId(self.local_node.member.id, self.local_node.member.name),
             cluster=cluster,
             active_workers=len(online),
             total_tasks=len(state.tasks),
@@ -282,11 +273,11 @@ class ClusterStatus:
             system_load=round(100 * used / slots, 1) if slots else 0.0,
             download_speed=sum(node.download_speed for node in nodes),
             upload_speed=sum(node.upload_speed for node in nodes),
-            version=self._local_node.member.version,
+            version=self.local_node.member.version,
             problems=[to_text(problem) for problem in problems],
             problem_codes=[code for code, _ in map(split, problems)],
             problem_values=[values for _, values in map(split, problems)],
-            revision=self._replica.local_revision + (status.applied if (status := self._replica.status) else 0),
+            revision=self.replica.local_revision + (status.applied if (status := self.replica.status) else 0),
             speed_limit=current_limit(state.settings, now, minute),
             slow_mode=is_slow(state.settings, now, minute),
             needs_attention=sum(troubles.values()),
@@ -298,22 +289,22 @@ class ClusterStatus:
         return self._describe_cluster(self._other_clusters())
 
     def _describe_cluster(self, other_clusters: list[tuple[NodeInfo, ...]]) -> ClusterResource:
-        consensus, leader, membership = self._replica.status, self._local_node.leader(), self._local_node.membership
+        consensus, leader, membership = self.replica.status, self.local_node.leader(), self.local_node.membership
         return ClusterResource(
             id=membership.cluster_id if membership else "",
-            name=self._local_node.cluster_name,
-            mode="locked" if self._local_node.lock else "open",
-            access_version=self._local_node.access.version,
+            name=self.local_node.cluster_name,
+            mode="locked" if self.local_node.lock else "open",
+            access_version=self.local_node.access.version,
             leader=NamedId(leader.id, leader.name) if leader else None,
             term=consensus.term if consensus else 0,
             voters=len(consensus.voters) if consensus else 0,
-            members=1 if self._replica.was_removed else len(self._replica.state.members),
+            members=1 if self.replica.was_removed else len(self.replica.state.members),
             has_quorum=consensus.has_quorum if consensus else False,
-            missing=[] if self._replica.was_removed else self._missing(),
-            removed=[NamedId(node.id, node.name) for node in self._replica.state.removed_members.values()],
-            standalone=self._replica.standalone,
-            unsynced_tasks=len(self._replica.unsynced),
-            private=self._home_networks.private,
+            missing=[] if self.replica.was_removed else self._missing(),
+            removed=[NamedId(node.id, node.name) for node in self.replica.state.removed_members.values()],
+            standalone=self.replica.standalone,
+            unsynced_tasks=len(self.replica.unsynced),
+            private=self.home_networks.private,
             others=[
                 OtherClusterResource(
                     id=nodes[0].cluster_id,
@@ -326,20 +317,20 @@ class ClusterStatus:
 
     def recovery(self) -> RecoveryResource:
         """Describe what `cluster recover` on this node would do. Raises `NotReady` while this node isn't in a cluster."""
-        membership = self._local_node.membership
+        membership = self.local_node.membership
         if membership is None:
             raise NotReady("cluster.not_joined")
-        missing, me = self._missing(), self._local_node.member.name
-        consequences = ["home.no_recovery_needed"] if self._home_networks.private else []
-        if self.reachability.cut_off_reason() and not self._home_networks.private:
+        missing, me = self._missing(), self.local_node.member.name
+        consequences = ["home.no_recovery_needed"] if self.home_networks.private else []
+        if self.reachability.cut_off_reason() and not self.home_networks.private:
             consequences.append(message("recover.only_cut_off", node=me))
-        consequences.append(message("recover.keeps", node=me, n=len(self._replica.state.tasks)))
+        consequences.append(message("recover.keeps", node=me, n=len(self.replica.state.tasks)))
         if missing:
             consequences.append(message("recover.loses", node=me, nodes=[node.name for node in missing]))
         consequences.append("recover.others")
-        if self._local_node.access.lock:
+        if self.local_node.access.lock:
             consequences.append(message("recover.lock", node=me))
-        elif self._local_node.own_lock is None:  # A password in this node's settings would lock the new cluster.
+        elif self.local_node.own_lock is None:  # A password in this node's settings would lock the new cluster.
             consequences.append(message("recover.open", node=me))
         return RecoveryResource(
             confirm=membership.cluster_id,
@@ -354,47 +345,47 @@ class ClusterStatus:
 
         `gone` is the dead node that the user has tried to remove, if any.
         """
-        command = removal_command(self._replica.state, gone)
-        return message("recover.owner_needed", node=self._local_node.member.name, command=command)
+        command = removal_command(self.replica.state, gone)
+        return message("recover.owner_needed", node=self.local_node.member.name, command=command)
 
     def _missing(self) -> list[NamedId]:
         """Return the voters that this node can't reach."""
-        status, membership = self._replica.status, self._local_node.membership
+        status, membership = self.replica.status, self.local_node.membership
         missing = status.missing if status else ()
-        if status and membership and self._replica.standalone and not status.voters:
+        if status and membership and self.replica.standalone and not status.voters:
             # This node has never received the log, so it knows no voters. All other members count as missing.
             missing = tuple(node for node in membership.peers if node != status.me)
-        return [NamedId(node, self._replica.state.name_of(node)) for node in missing]
+        return [NamedId(node, self.replica.state.name_of(node)) for node in missing]
 
     def _other_clusters(self) -> list[tuple[NodeInfo, ...]]:
         """Return the nodes of each other cluster of the same name that is worth telling the user about."""
-        return [nodes for nodes in self._cluster_merge.other_clusters() if not all(map(self._is_irrelevant, nodes))]
+        return [nodes for nodes in self.cluster_merge.other_clusters() if not all(map(self._is_irrelevant, nodes))]
 
     def _is_irrelevant(self, announced: NodeInfo) -> bool:
         """Return whether a node's announcement of another cluster can be ignored, because it is outdated or soon will be."""
-        state = self._replica.state
+        state = self.replica.state
         if announced.temporary:
             return True  # A temporary node stops soon, and its cluster ends with it.
         if announced.node_id in state.members:
             # A member that is online has joined us since it sent the announcement.
-            return self._node_status.view(announced.node_id).online
+            return self.node_status.view(announced.node_id).online
         # An announcement outlives its node. Ignore it if the announced cluster has merged into ours, and the node was removed.
         return announced.node_id in state.removed_members and announced.cluster_id in state.merged_clusters
 
     def _node(
         self, view: NodeView, routes: dict[str, list[RouteResource]], *, before_stop: bool = False
     ) -> NodeResource:
-        state, node = self._replica.state, view.member.id
+        state, node = self.replica.state, view.member.id
         waits_for = []
         if draining := view.member.drain_until is not None:
             waits_for = [*self._drain_progress.left_on(node), *(task.id for task in state.assigned_to(node))]
         resource = node_resource(
             view,
             settings=state.settings,
-            role=self._local_node.role(view.member),
+            role=self.local_node.role(view.member),
             used=state.load_of(node),
             waits_for=waits_for,
-            now=to_datetime(self._clock.now()),
+            now=to_datetime(self.clock.now()),
         )
         stored_bytes = self._stored_bytes.in_folder(view.member.folder)
         resource = msgspec.structs.replace(resource, reached_by=routes.get(node, []), stored_bytes=stored_bytes)
@@ -408,13 +399,13 @@ class ClusterStatus:
         if not before_stop and (not draining or resource.stays_drained):
             return resource
         is_needed = view.online and self._is_needed_for_majority(node)
-        online = {other.member.id for other in self._node_status.views() if other.online}
+        online = {other.member.id for other in self.node_status.views() if other.online}
         only_copies = self._only_copies.on(node, online)
         return msgspec.structs.replace(resource, needed_for_majority=is_needed, only_copies=only_copies)
 
     def _is_needed_for_majority(self, node: str) -> bool:
         """Return whether the other members would be left without a leader after a normal stop of `node`."""
-        voters, members = self._replica.status.voters if self._replica.status else (), self._replica.state.members
+        voters, members = self.replica.status.voters if self.replica.status else (), self.replica.state.members
         if node not in voters or len(members) < 2:
             return False
         peers = [
@@ -429,7 +420,7 @@ class ClusterStatus:
                 machine=view.member.machine,
                 away=view.member.away,
             )
-            for view in self._node_status.views()
+            for view in self.node_status.views()
         ]
-        peers = with_paths(peers, self._node_status.missing_paths)
+        peers = with_paths(peers, self.node_status.missing_paths)
         return keeps_vote_over_restart(node, members.values(), voters) or is_needed_for_majority(node, peers)

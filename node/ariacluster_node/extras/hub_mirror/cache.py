@@ -9,6 +9,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
 
@@ -72,28 +73,22 @@ class _File(NamedTuple):
         return self.row.claim / 1e9
 
 
+@dataclass(eq=False)
 class MirrorCache:
     """The service that reports the evictable bytes of this node's download folder to its `DiskAccount`, and frees them.
 
     `default_hub` is the node's `HF_ENDPOINT`.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        files: StoredFiles,
-        listings: Listings,
-        reconciler: FolderReconciler,
-        clock: Clock,
-        default_hub: str,
-    ) -> None:
-        self._replica = replica
-        self._files = files
-        self._reads = files.reads
-        self._listings = listings
-        self._reconciler = reconciler
-        self._clock = clock
-        self._default_hub = default_hub
+    replica: Replica
+    files: StoredFiles
+    listings: Listings
+    reconciler: FolderReconciler
+    clock: Clock
+    default_hub: str
+
+    def __post_init__(self) -> None:
+        self._reads = self.files.reads
         self._may_have_duplicates = False
         """Whether a user's download may have the content of one of the files."""
         self._groups: dict[str, list[_File]] = {}
@@ -105,8 +100,8 @@ class MirrorCache:
         self._changing = asyncio.Lock()
         self._wake = WakeEvent()
         self._reads.watched = self._groups
-        files.account.evict = self.evict
-        replica.watch(self._on_applied)
+        self.files.account.evict = self.evict
+        self.replica.watch(self._on_applied)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -114,13 +109,13 @@ class MirrorCache:
         try:
             await run_all(self._scan_outdated(), self._follow_reads(), self._keep_min_free())
         finally:
-            self._files.account.evictable = {}
+            self.files.account.evictable = {}
             if not self._reads.is_saved:
                 await asyncio.to_thread(self._reads.save)
 
     async def evict(self, place: str, size: int) -> bool:
         """Free `size` bytes on a disk, the least recently read files first. This implements `DiskAccount.evict`."""
-        if self._files.account.evictable.get(place, 0) < size:
+        if self.files.account.evictable.get(place, 0) < size:
             return False
         with suppress(AriaClusterError):
             async with self._changing:
@@ -149,24 +144,24 @@ class MirrorCache:
 
         Otherwise they would be evicted for the group, which would then download them again.
         """
-        group = self._replica.state.tasks.get(group_id)
-        if not (group and group.listing and self._groups and self._replica.is_assigned_here(group)):
+        group = self.replica.state.tasks.get(group_id)
+        if not (group and group.listing and self._groups and self.replica.is_assigned_here(group)):
             return
-        place, head = disk_for(group.spec.path, self._files.disks), head_of(group, self._files.folder)
+        place, head = disk_for(group.spec.path, self.files.disks), head_of(group, self.files.folder)
         if group.is_for_hub_mirror or not head.is_kept:
             return
-        if await asyncio.to_thread(self._files.account.available_on, place) >= group.size:
+        if await asyncio.to_thread(self.files.account.available_on, place) >= group.size:
             return
         async with self._changing:
             await self._scan_all()
             files = [file for file in self._unused_files() if self._place_of(file) == place]
             for index in range(len(group.listing.pages)):
-                await self._hand_over(files, group, head, await self._listings.page(group.listing, index))
+                await self._hand_over(files, group, head, await self.listings.page(group.listing, index))
 
     async def _hand_over(self, files: list[_File], group: Task, head: Manifest, entries: dict[int, Entry]) -> None:
         """Move those of the `files` into a user's group that it lacks for these `entries`."""
         by_checksum = {file.row.checksum: file for file in files if file.row.checksum}
-        rows = await self._files.from_manifests(lambda manifests: manifests.files_of(group.id, entries))
+        rows = await self.files.from_manifests(lambda manifests: manifests.files_of(group.id, entries))
         wanted = {}
         for number, entry in entries.items():
             is_lacking = not (entry.is_dropped or rows.get(number, NO_FILE).is_for(entry))
@@ -178,15 +173,15 @@ class MirrorCache:
             if file.id[0] in dropped:
                 name, changed_at = f"{group.spec.out}/{entries[number].path}", entries[number].changed_at
                 row = replace(file.row, name=name, changed_at=changed_at, attempt=group.attempt, is_from_home=True)
-                moved[number] = self._files.as_new_file(row)
+                moved[number] = self.files.as_new_file(row)
         if moved:
-            await self._files.publish_part(head, moved)
+            await self.files.publish_part(head, moved)
         for dropped_id, dropped_rows in dropped.items():
             await self._delete(dropped_id, dropped_rows)
 
     async def _keep_min_free(self) -> None:
         """Make room on a disk that another program has filled. Such a disk gets no task, so no write would do that."""
-        account = self._files.account
+        account = self.files.account
         while True:
             await asyncio.sleep(until_next(MIN_FREE_INTERVAL_S))
             for place in account.evictable:
@@ -197,7 +192,7 @@ class MirrorCache:
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if applied is None:
-            task_ids = {*self._groups, *self._replica.state.groups}
+            task_ids = {*self._groups, *self.replica.state.groups}
         else:
             changed = (task for change in applied.changes for task in change)
             task_ids = {task.id for task in changed if task and task.is_for_hub_mirror}
@@ -214,17 +209,17 @@ class MirrorCache:
 
     def _has_checksums_here(self, task: Task) -> bool:
         """Return whether the task is a user's download that this folder keeps, and whose files may have checksums."""
-        copy = task.copy_in(self._files.folder)
+        copy = task.copy_in(self.files.folder)
         is_kept = copy is not None and copy.is_keeper and copy.state is CopyState.STORED
         return is_kept and not task.is_cache and bool(task.is_group or task.spec.checksum)
 
     def _cached_group(self, task_id: str) -> Task | None:
         """Return the task if it is a group of the cache in this folder."""
-        task = self._replica.state.tasks.get(task_id)
-        return task if task and task.is_cache and task.copy_in(self._files.folder) else None
+        task = self.replica.state.tasks.get(task_id)
+        return task if task and task.is_cache and task.copy_in(self.files.folder) else None
 
     async def _scan_outdated(self) -> None:
-        schedule = self._reconciler.schedule
+        schedule = self.reconciler.schedule
         scanned_at = schedule.now()
         while True:
             await self._wake.wait(until_next(RUNNING_SCAN_INTERVAL_S), at_least=INTERVAL_S / 4)
@@ -233,18 +228,18 @@ class MirrorCache:
             if schedule.is_due(scanned_at, SCAN_INTERVAL_S):
                 scanned_at = schedule.now()
                 self._outdated.update(self._groups)
-            while self._outdated and not self._replica.stale:
+            while self._outdated and not self.replica.stale:
                 group_id = self._outdated.pop()
                 # After an error, the next routine look tries again.
                 with suppress(AriaClusterError):
                     # This renews the fingerprints of files that have only lost a hard link, or got other permissions.
-                    await self._files.survey(group_id)
+                    await self.files.survey(group_id)
                     await asyncio.to_thread(self._reads.load)
                     async with self._changing:
                         await self._scan(group_id)
                 self._count()
                 self._may_have_duplicates = True
-            if self._may_have_duplicates and not self._replica.stale:
+            if self._may_have_duplicates and not self.replica.stale:
                 with suppress(AriaClusterError):
                     await self._evict_duplicates()
 
@@ -260,14 +255,14 @@ class MirrorCache:
             group = self._cached_group(group_id)
             if group and group.listing:
                 for index in range(len(group.listing.pages)):
-                    found += await self._scan_page(group_id, index, await self._listings.page(group.listing, index))
+                    found += await self._scan_page(group_id, index, await self.listings.page(group.listing, index))
         finally:
             if group_id in self._groups:
                 self._groups[group_id] = found
                 self._count_soon()
 
     async def _scan_page(self, group_id: str, index: int, entries: dict[int, Entry]) -> list[_File]:
-        rows = await self._files.from_manifests(
+        rows = await self.files.from_manifests(
             lambda manifests: manifests.files_of(group_id, numbers_of_page(index), with_removed=True)
         )
         listed, evicted = {}, {}
@@ -278,17 +273,17 @@ class MirrorCache:
             elif entry.is_dropped and row.path and row.changed_at < entry.changed_at:
                 evicted[number] = row
         await self._delete(group_id, evicted)
-        spaces = await self._files.space_of_lone_files(group_id, listed)
+        spaces = await self.files.space_of_lone_files(group_id, listed)
         return [_File((group_id, number), listed[number], space) for number, space in spaces.items()]
 
     # -- which of them may go ---------------------------------------------------------------------------------------
 
     async def _follow_reads(self) -> None:
         """Keep the evictable bytes up to date, and save the read times."""
-        schedule, saved_at = self._reconciler.schedule, -inf
+        schedule, saved_at = self.reconciler.schedule, -inf
         while True:
             await asyncio.sleep(until_next(INTERVAL_S))
-            if self._replica.stale or not self._reads.is_saved or self._reads.has_open_files:
+            if self.replica.stale or not self._reads.is_saved or self._reads.has_open_files:
                 self._count_soon()
             if schedule.now() >= self._count_until:
                 continue
@@ -302,21 +297,21 @@ class MirrorCache:
             self._count()
 
     def _is_folder_shared(self) -> bool:
-        folder = folders_of(self._replica.state.members).get(self._files.folder)
+        folder = folders_of(self.replica.state.members).get(self.files.folder)
         return folder is not None and len(folder.members) > 1
 
     def _count_soon(self) -> None:
-        self._count_until = self._reconciler.schedule.now() + READ_GAP_S + 2 * INTERVAL_S
+        self._count_until = self.reconciler.schedule.now() + READ_GAP_S + 2 * INTERVAL_S
 
     def _count(self) -> None:
         evictable: Counter[str] = Counter()
         for file in self._unused_files():
             evictable[self._place_of(file)] += file.space
-        self._files.account.evictable = dict(evictable)
+        self.files.account.evictable = dict(evictable)
 
     def _unused_files(self) -> list[_File]:
         """Return the files that may be evicted now."""
-        if self._replica.stale:
+        if self.replica.stale:
             return []
         files = (file for group in self._groups.values() for file in group)
         return [file for file in files if not self._reads.is_in_use(file.id, file.published_at)]
@@ -334,7 +329,7 @@ class MirrorCache:
         return self._reads.used_at(file.id, file.published_at)
 
     def _place_of(self, file: _File) -> str:
-        return disk_for(file.row.path, self._files.disks)
+        return disk_for(file.row.path, self.files.disks)
 
     # -- evict ------------------------------------------------------------------------------------------------------
 
@@ -351,7 +346,7 @@ class MirrorCache:
             await self._drop_and_delete(unused, keeps_commits=True)
             for group in list(filter(None, map(self._cached_group, self._groups))):
                 if self._is_redundant(group):
-                    await self._replica.propose_to_cluster([await self._drop_command(group, (), keeps_commits=False)])
+                    await self.replica.propose_to_cluster([await self._drop_command(group, (), keeps_commits=False)])
 
     async def _kept_by_users(self, checksums: Collection[str]) -> set[str]:
         """Return those of the checksums for which a user's download has an intact file in this folder."""
@@ -364,10 +359,10 @@ class MirrorCache:
         kept: set[str] = set()
         if not checksums:
             return kept
-        for task_id, manifest_id, numbers in await self._files.from_manifests(find):
-            task = self._replica.state.tasks.get(task_id)
+        for task_id, manifest_id, numbers in await self.files.from_manifests(find):
+            task = self.replica.state.tasks.get(task_id)
             if task and self._has_checksums_here(task):
-                rows, faults, unsure = await self._files.look(manifest_id, numbers)
+                rows, faults, unsure = await self.files.look(manifest_id, numbers)
                 kept.update(rows[number].checksum for number in rows.keys() - {*faults, *unsure})
         return kept
 
@@ -375,7 +370,7 @@ class MirrorCache:
         """Return whether a group has no files, and users' models can serve all its commits and refs without the internet."""
         if not group.result or group.result.file_count or not group.spec.group:
             return False
-        state, commits = self._replica.state, group.spec.group.commits
+        state, commits = self.replica.state, group.spec.group.commits
         # A user's model doesn't record that the hub has called it public.
         if any(commit.is_public for commit in commits):
             return False
@@ -383,7 +378,7 @@ class MirrorCache:
         for model in (state.tasks[task_id] for task_id in state.groups):
             spec = model.spec.group
             is_related = spec and spec.tree and any(commit.id == spec.revision for commit in commits)
-            if is_related and model.result and (link := genuine_repository(model, state, self._default_hub)):
+            if is_related and model.result and (link := genuine_repository(model, state, self.default_hub)):
                 models.append((model, link))
         return all(records_of(name, models) for commit in commits for name in (commit.id, *commit.refs))
 
@@ -404,7 +399,7 @@ class MirrorCache:
         commands = [
             await self._drop_command(group, by_group[group.id], keeps_commits=keeps_commits) for group in groups
         ]
-        refusals = await self._replica.propose_to_cluster(commands) if commands else []
+        refusals = await self.replica.propose_to_cluster(commands) if commands else []
         dropped = {group.id: by_group[group.id] for group, refusal in zip(groups, refusals, strict=True) if not refusal}
         for group_id in dropped.keys() & self._groups.keys():
             self._groups[group_id] = [file for file in self._groups[group_id] if file.id[1] not in dropped[group_id]]
@@ -415,15 +410,15 @@ class MirrorCache:
         """Store a listing without these files, and return the command that gives it to the group."""
         assert group.spec.group is not None
         old = group.spec.group.listing
-        with closing(Draft(old, self._clock.now())) as draft:
-            async for page in self._listings.pages(old):
+        with closing(Draft(old, self.clock.now())) as draft:
+            async for page in self.listings.pages(old):
                 async for number, entry in in_turns(page.items()):
                     if number in numbers:
                         # The new version keeps the file on the disk from counting if a program asks for it again at once.
                         draft.append(replace(entry, is_dropped=True, changed_at=draft.listed_at), is_changed=True)
                     else:
                         draft.append(entry, is_changed=False)
-            listing = await draft.store(self._listings)
+            listing = await draft.store(self.listings)
         commits = group.spec.group.commits if listing.file_count or keeps_commits else ()
         spec = replace(group.spec, group=replace(group.spec.group, listing=listing, commits=commits))
         return Sync.of_kind(SyncKind.EVICT_FILES, group, spec)
@@ -437,11 +432,11 @@ class MirrorCache:
         # Checks skip a row without a name. A full disk may refuse the change, and then needs the deletion all the more.
         with suppress(Unavailable):
             await self._change_rows(group_id, numbers, dropped, lambda row: replace(row, name=""))
-        await self._files.delete(group_id, page=numbers)
+        await self.files.delete(group_id, page=numbers)
         for number in numbers:
             self._reads.forget((group_id, number))
         await self._change_rows(group_id, numbers, dropped, lambda _: NO_FILE)
-        self._reconciler.enqueue([group_id])
+        self.reconciler.enqueue([group_id])
 
     async def _change_rows(
         self,
@@ -455,6 +450,6 @@ class MirrorCache:
         def changed(number: int, row: ManifestFile | None) -> ManifestFile:
             return row if row and row.changed_at > dropped[number].changed_at else change(row or NO_FILE)
 
-        head = await self._files.from_manifests(lambda manifests: manifests.get(group_id))
-        if head and group_id in self._replica.state.tasks:
-            await self._files.change_rows(head, numbers, changed)
+        head = await self.files.from_manifests(lambda manifests: manifests.get(group_id))
+        if head and group_id in self.replica.state.tasks:
+            await self.files.change_rows(head, numbers, changed)
