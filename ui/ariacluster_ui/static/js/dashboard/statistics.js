@@ -113,7 +113,7 @@ export default {
         <span class="ac-bar"><i :style="{width: 100 * row.total / (totals.all || 1) + '%', background: row.fill}"></i></span></div></section>
   </div>
   <section v-if="statistics && showsUplinks" class="ac-card ac-uplinks"><div class="ac-card-head"><h2>{{ t('statistics.month') }}</h2><small>{{ t('statistics.resets', {day: date(statistics.resets_on)}) }}</small><a class="ac-more-link" :href="url('/settings?focus=data_cap')">{{ t('statistics.set_cap') }}<Icon name="chevron-right"/></a></div>
-    <div v-for="uplink in statistics.uplinks" :key="uplink.name" class="ac-usage"><span class="ac-truncate"><b>{{ uplink.name === 'default' ? t('statistics.default_uplink') : uplink.name }}</b> <bdi class="ac-muted">{{ uplink.nodes.join(', ') }}</bdi></span>
+    <div v-for="uplink in statistics.uplinks" :key="uplink.name" class="ac-usage"><span class="ac-truncate"><b>{{ uplink.name === 'default' ? t('statistics.default_uplink') : uplink.name }}</b>{{ ' ' }}<bdi class="ac-muted">{{ uplink.nodes.join(', ') }}</bdi></span>
       <span class="ac-num">{{ size(uplink.used) }} {{ uplink.cap ? t('of', {size: size(uplink.cap)}) : '' }}</span>
       <span v-if="uplink.cap" :class="['ac-bar', uplink.used >= uplink.cap && 'ac-tone-error']"><i :style="{width: 100 * uplink.used / uplink.cap + '%'}"></i></span></div></section>
 </div>`,

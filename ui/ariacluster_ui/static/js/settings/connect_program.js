@@ -167,7 +167,7 @@ export default {
   <div v-if="!setup" class="ac-skeleton"></div>
   <template v-else>
     <section v-if="program === 'extension'" class="ac-card ac-section"><div class="ac-section-head"><Icon name="puzzle"/><h2>{{ t('browser.title') }}</h2><p>{{ t('browser.text') }}</p></div>
-      <div class="ac-section-fields"><p class="ac-field"><a class="ac-button" :href="bookmarklet" @click.prevent><Icon name="download"/>{{ t('browser.bookmarklet') }}</a> <small>{{ t('browser.bookmarklet_help') }}</small></p>
+      <div class="ac-section-fields"><p class="ac-field"><a class="ac-button" :href="bookmarklet" @click.prevent><Icon name="download"/>{{ t('browser.bookmarklet') }}</a>{{ ' ' }}<small>{{ t('browser.bookmarklet_help') }}</small></p>
         <p class="ac-field"><button type="button" class="ac-button" :disabled="!canNotify" @click="addMagnets"><Icon name="magnet"/>{{ t('browser.magnets') }}</button><small>{{ t('browser.magnets_help') }}</small></p></div></section>
     <section class="ac-card ac-section" :aria-label="t('connect.connection')"><div class="ac-section-head"><Icon name="link"/><h2>{{ t('connect.connection') }}</h2><p>{{ t('connect.where.' + program) }}</p></div>
       <div class="ac-connect-body">
