@@ -1,14 +1,16 @@
-"""Join our JavaScript modules into one, when the web app first needs it.
+"""Join our JavaScript modules and Vue templates into one script, when the web app first needs it.
 
 A browser finds the imports of a module only after it has loaded that module, and each request costs a round trip and a check
 of the login. Each module becomes a function here that returns its exports. Only these forms are understood, each at the start
 of a line, and there must be no circle of imports:
 
     import { a, b } from "…";    import * as a from "…";    export { a, b } from "…";    export { a, b };
-    export const a = …           export function a(…        export default …
+    import a from "…";           export const a = …         export function a(…          export default …
+
+A `.vue` file has only a `<template>`. It becomes a module whose default export is that template, as a string.
 
 Lines that have only a comment are left out, so that comments don't slow down the first visit. Strings are not
-parsed, so no line of a template may begin with `//`.
+parsed, so no line of a string may begin with `//`.
 """
 
 import json
@@ -22,13 +24,15 @@ PACKAGE = "ariacluster"
 
 _COMMENT_LINE = re.compile(r"^ *//.*\n", re.MULTILINE)
 _IMPORT = re.compile(r'^(import|export) (?:\{([^{}]*)\}|\* as (\w+)) from "([^"]+)";', re.MULTILINE)
+_IMPORT_DEFAULT = re.compile(r'^import (\w+) from "([^"]+)";', re.MULTILINE)
 _EXPORT_LIST = re.compile(r"^export \{([^{}]*)\};", re.MULTILINE)
 _EXPORT = re.compile(r"^export (?=(?:const|class|function|async function) (\w+))", re.MULTILINE)
 _EXPORT_DEFAULT = re.compile(r"^export default ", re.MULTILINE)
+_INDENTATION = re.compile(r"\n +")
 
 
 class Module(NamedTuple):
-    """One JavaScript module, rewritten without `import` and `export`."""
+    """One script or template, rewritten without `import` and `export`."""
 
     code: str
     """The module's code as the body of a function that returns the exports."""
@@ -38,10 +42,13 @@ class Module(NamedTuple):
 
 
 def read_modules(folder: Path) -> dict[str, Module]:
-    """Convert all JavaScript files below the folder. Return them by the names under which they are imported."""
-    paths = {f"{PACKAGE}/{path.relative_to(folder).as_posix()}": path for path in sorted(folder.rglob("*.js"))}
-    paths[PACKAGE] = paths.pop(f"{PACKAGE}/index.js")
-    return {name: _convert(path.read_text("utf-8")) for name, path in paths.items()}
+    """Convert all scripts and templates below the folder. Return them by the names under which they are imported."""
+    modules = {}
+    for pattern, convert in (("*.js", _convert_script), ("*.vue", _convert_template)):
+        for path in sorted(folder.rglob(pattern)):
+            modules[f"{PACKAGE}/{path.relative_to(folder).as_posix()}"] = convert(path.read_text("utf-8"))
+    modules[PACKAGE] = modules.pop(f"{PACKAGE}/index.js")
+    return modules
 
 
 def join(modules: dict[str, Module], components: dict[str, str]) -> str:
@@ -59,7 +66,14 @@ def join(modules: dict[str, Module], components: dict[str, str]) -> str:
     return "\n".join([*parts, f"window.AC_COMPONENTS = {{ {', '.join(entries)} }};"])
 
 
-def _convert(source: str) -> Module:
+def _convert_template(source: str) -> Module:
+    """Turn a `.vue` file into a module. Vue ignores the indentation outside of `<pre>`, so browsers needn't load it."""
+    template = source.strip().removeprefix("<template>").removesuffix("</template>").strip()
+    template = _INDENTATION.sub("\n", template)
+    return Module(f"return {{ default: {json.dumps(template, ensure_ascii=False)} }};", {}, {"default"})
+
+
+def _convert_script(source: str) -> Module:
     """Rewrite a module's imports as reads from the bundle's `modules` object, and its exports as a `return` statement."""
     imports: dict[str, set[str]] = {}
     exports: dict[str, str] = {}
@@ -74,7 +88,13 @@ def _convert(source: str) -> Module:
             return ""
         return f"const {namespace or '{' + listed + '}'} = {module};"
 
+    def replace_default_import(found: re.Match[str]) -> str:
+        local_name, name = found.groups()
+        imports.setdefault(name, set()).add("default")
+        return f"const {local_name} = modules[{json.dumps(name)}].default;"
+
     code = _COMMENT_LINE.sub("", source)
+    code = _IMPORT_DEFAULT.sub(replace_default_import, code)
     code = _IMPORT.sub(replace_import, code)
     for listed in [*_EXPORT_LIST.findall(code), *_EXPORT.findall(code)]:
         exports.update({name: name for name in re.findall(r"\w+", listed)})

@@ -38,7 +38,7 @@ def test_quoted_errors_count_only_in_causes_in() -> None:
 
 def test_no_other_module_compares_a_code() -> None:
     folders = [ROOT / "ariacluster", ROOT / "node/ariacluster_node", ROOT / "ui/ariacluster_ui"]
-    files = [file for folder in folders for file in folder.rglob("*") if file.suffix in (".py", ".js")]
+    files = [file for folder in folders for file in folder.rglob("*") if file.suffix in (".py", ".js", ".vue")]
     compared = {(file.name, text) for file in files for text in COMPARED_TEXT.findall(file.read_text("utf-8"))}
 
     assert {(name, text) for name, text in compared if any(code.startswith(text) for code in texts())} == set()

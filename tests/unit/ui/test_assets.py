@@ -11,7 +11,8 @@ from ariacluster_ui.presenters.activity import EVENT_ICONS
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
 from ariacluster_ui.presenters.tasks import STATUS_ICONS
 
-SCRIPTS = sorted(assets.SCRIPTS.rglob("*.js"))
+TEMPLATES = sorted(assets.SCRIPTS.rglob("*.vue"))
+SCRIPTS = [*sorted(assets.SCRIPTS.rglob("*.js")), *TEMPLATES]
 SHEETS = sorted(assets.STATIC.rglob("*.css"))
 ICONS = set(re.findall(r'<symbol id="i-([\w-]+)"', (assets.STATIC / "icons.svg").read_text()))
 
@@ -23,7 +24,7 @@ def name_of(path: Path) -> str:
 @pytest.mark.parametrize("script", SCRIPTS, ids=name_of)
 def test_icons_of_components_exist(script: Path) -> None:
     text = script.read_text()
-    used = set(re.findall(r"""<Icon[^>]* name="([\w-]+)\"""", text))
+    used = set(re.findall(r"""<Icon[^>]*\sname="([\w-]+)\"""", text))
     used |= set(re.findall(r"""\bicon: ['"]([\w-]+)['"]""", text))
     assert used - ICONS == set()
 
@@ -80,19 +81,33 @@ def test_bundle_leaves_out_lines_of_comments(tmp_path: Path) -> None:
     assert bundle.read_modules(tmp_path)[bundle.PACKAGE].code == 'const a = "ftp://b";\nreturn { a: a };'
 
 
-@pytest.mark.parametrize("script", SCRIPTS, ids=name_of)
-def test_no_line_of_a_template_looks_like_a_comment(script: Path) -> None:
-    """The bundle doesn't parse JavaScript, so it would drop such a line from the template."""
-    for template in re.findall(r"template: `(.*?)`,?\n", script.read_text(), re.DOTALL):
-        assert re.findall(r"^ *//.*", template, re.MULTILINE) == []
+def test_bundle_has_a_template_without_its_indentation(tmp_path: Path) -> None:
+    (tmp_path / "index.js").write_text('import template from "ariacluster/note.vue";\n')
+    (tmp_path / "note.vue").write_text('<template>\n  <p class="a">\n    // `b`\n  </p>\n</template>\n')
+    modules = bundle.read_modules(tmp_path)
+    assert modules[bundle.PACKAGE].code.startswith('const template = modules["ariacluster/note.vue"].default;')
+    assert modules["ariacluster/note.vue"].code == r'return { default: "<p class=\"a\">\n// `b`\n</p>" };'
 
 
-@pytest.mark.parametrize("script", SCRIPTS, ids=name_of)
-def test_expressions_in_templates_are_plain(script: Path) -> None:
-    """The linter sees a template only as a string, so its rules against nested conditions and `one` don't reach there."""
-    for template in re.findall(r"template: `(.*?)`,?\n", script.read_text(), re.DOTALL):
-        expressions = re.findall(r'\{\{.*?\}\}|="[^"]*"', template)
-        assert [text for text in expressions if text.count(" ? ") > 1 or re.search(r"\bone\b", text)] == []
+def test_every_template_is_imported() -> None:
+    imported = {name for module in bundle.read_modules(assets.SCRIPTS).values() for name in module.imports}
+    templates = {f"{bundle.PACKAGE}/{path.relative_to(assets.SCRIPTS).as_posix()}" for path in TEMPLATES}
+    assert templates == {name for name in imported if name.endswith(".vue")}
+
+
+@pytest.mark.parametrize("template", TEMPLATES, ids=name_of)
+def test_vue_file_has_only_a_template_that_needs_no_indentation(template: Path) -> None:
+    text = template.read_text()
+    assert text.startswith("<template>\n")
+    assert text.endswith("\n</template>\n")
+    assert not re.search(r"<(pre|script|style)\b", text)
+
+
+@pytest.mark.parametrize("template", TEMPLATES, ids=name_of)
+def test_expressions_in_templates_are_plain(template: Path) -> None:
+    """The linter doesn't read templates, so its rules against nested conditions and `one` don't reach there."""
+    expressions = re.findall(r'\{\{.*?\}\}|="[^"]*"', template.read_text(), re.DOTALL)
+    assert [text for text in expressions if text.count(" ? ") > 1 or re.search(r"\bone\b", text)] == []
 
 
 def test_browser_has_the_same_sets_of_statuses_as_the_node() -> None:

@@ -25,7 +25,8 @@ PACKAGE = Path(i18n.__file__).parent
 PYTHON = sorted(PACKAGE.rglob("*.py"))
 NODE = [path for package in (ariacluster, ariacluster_node) for path in Path(package.__path__[0]).rglob("*.py")]
 """Modules that make messages for users."""
-SCRIPTS = sorted([*PACKAGE.glob("static/js/**/*.js"), *PACKAGE.glob("static/html/*.html")])
+TEMPLATES = sorted(PACKAGE.glob("static/js/**/*.vue"))
+SCRIPTS = sorted([*PACKAGE.glob("static/js/**/*.js"), *TEMPLATES, *PACKAGE.glob("static/html/*.html")])
 ENGLISH = TEXTS["en"]
 ERRORS = {"NotReached"} | {name for name, cls in vars(errors).items() if isinstance(cls, type)}
 ERRORS_WITH_CODES = (ERRORS | {"Refusal", "LineError", "_invalid"}) - {"StartFailed", "ConfigError", "FatalError"}
@@ -186,10 +187,9 @@ class VisibleText(HTMLParser):
         self.found |= {value or "" for name, value in attrs if name in ("title", "placeholder", "aria-label", "alt")}
 
 
-@pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.name)
-def test_no_text_is_hard_coded_in_a_component(script: Path) -> None:
-    for template in re.findall(r"template: `(.*?)`,?\n", script.read_text(), re.DOTALL):
-        assert VisibleText(template).found - NOT_TRANSLATED - EXAMPLES == set()
+@pytest.mark.parametrize("template", TEMPLATES, ids=lambda path: path.name)
+def test_no_text_is_hard_coded_in_a_component(template: Path) -> None:
+    assert VisibleText(template.read_text()).found - NOT_TRANSLATED - EXAMPLES == set()
 
 
 def is_internal(node: ast.AST) -> bool:
