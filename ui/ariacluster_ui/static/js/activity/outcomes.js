@@ -1,6 +1,7 @@
 // Shorten the history to one line for each outcome. Repeated entries become one line with a count, and the earlier steps
 // of a download, such as "added" or "retried", are hidden once it has a result.
 import { format, t, translate } from "ariacluster";
+import template from "ariacluster/activity/outcomes.vue";
 
 const ATTEMPTS = new Set(["task_attempt_failed", "task_error"]);
 const RESULTS = new Set(["task_completed", "task_failed", "task_canceled"]);
@@ -36,5 +37,5 @@ export const EventText = {
   props: { line: Object },
   computed: { parts: ({ line }) => format.splitAround(translate(line.text), line.name) },
   methods: { t },
-  template: `<p><template v-for="(part, i) in parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template>{{ ' ' }}<span v-if="line.times > 1" class="ac-tag">{{ t('activity.times', {n: line.times}) }}</span></p>`,
+  template,
 };

@@ -2,6 +2,7 @@
 // Its items are like those of controls/menu.js, and `key` is a keyboard shortcut to show beside an item.
 import { Icon } from "ariacluster/controls/icon.js";
 import { moveFocus } from "ariacluster/controls/menu.js";
+import template from "ariacluster/controls/context_menu.vue";
 
 const MARGIN = 8;
 
@@ -50,9 +51,5 @@ export const ContextMenu = {
       this.$emit("pick", item.id);
     },
   },
-  template: `
-<div role="menu" class="ac-menu-list ac-context" :aria-label="label" :style="position" @keydown="onKey" @contextmenu.prevent>
-  <template v-for="item in items" :key="item.id"><hr v-if="item.separator">
-    <button type="button" role="menuitem" tabindex="-1" :class="item.danger && 'ac-danger'" @click.stop="pick(item)"><Icon :name="item.icon"/>{{ item.text }}<kbd v-if="item.key" class="ac-desktop-only">{{ item.key }}</kbd></button></template>
-</div>`,
+  template,
 };

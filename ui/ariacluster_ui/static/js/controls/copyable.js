@@ -1,5 +1,6 @@
 // A command or an address, with a button that copies it.
 import { Icon, copyText, showToast, t } from "ariacluster";
+import template from "ariacluster/controls/copyable.vue";
 
 export async function copyAndConfirm(text) {
   const copied = await copyText(text);
@@ -11,5 +12,5 @@ export const Copyable = {
   props: { text: String },
   computed: { label: ({ text }) => t("connect.copy", { name: text }) },
   methods: { copyAndConfirm },
-  template: `<span class="ac-copyable"><code class="ac-mono">{{ text }}</code><button type="button" class="ac-icon-button" :title="label" :aria-label="label" @click="copyAndConfirm(text)"><Icon name="copy"/></button></span>`,
+  template,
 };

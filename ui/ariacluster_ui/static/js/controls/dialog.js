@@ -5,6 +5,7 @@ import { Icon, copyText, t } from "ariacluster";
 import { FileChoice } from "ariacluster/controls/file_picker.js";
 import { GroupChanges } from "ariacluster/controls/group_changes.js";
 import { SaveTo } from "ariacluster/controls/save_to.js";
+import template from "ariacluster/controls/dialog.vue";
 
 export default {
   components: { FileChoice, GroupChanges, Icon, SaveTo },
@@ -62,38 +63,5 @@ export default {
       if (event.target === this.$refs.dialog) this.cancel();
     },
   },
-  template: `
-<dialog ref="dialog" class="ac-dialog" :aria-label="heading" @cancel.prevent="cancel" @pointerdown="cancelIfOutside">
-  <form method="dialog" @submit.prevent="confirm()">
-    <header><h2>{{ heading }}</h2><button type="button" class="ac-icon-button" :aria-label="t('close')" @click="cancel"><Icon name="x"/></button></header>
-    <div class="ac-dialog-body" :class="fields.length > 4 && 'ac-two-columns'">
-      <p v-for="paragraph in paragraphs">{{ paragraph }}</p>
-      <p v-for="warning in warnings" :key="warning" class="ac-warning">{{ warning }}</p>
-      <template v-for="field in shownFields" :key="field.name">
-        <fieldset v-if="field.type === 'radio'" class="ac-choices"><legend>{{ field.label }}</legend>
-          <label v-for="option in field.options" :key="option.value" :class="['ac-choice', values[field.name] === option.value && 'ac-selected']">
-            <input type="radio" :name="field.name" :value="option.value" v-model="values[field.name]"><span><b>{{ option.label }}</b><small v-if="option.help">{{ option.help }}</small></span></label>
-        </fieldset>
-        <div v-else-if="field.type === 'link'" class="ac-link-field"><img v-if="field.image" :src="field.image" :alt="t('task.share.qr')">
-          <a class="ac-mono" :href="field.value" target="_blank" rel="noopener">{{ field.value }}</a>
-          <button type="button" class="ac-button" @click="copy(field.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ t(copied ? 'task.copied' : 'task.do.copy_link') }}</button></div>
-        <div v-else-if="field.type === 'copy'" class="ac-copy-field"><p v-if="field.help" class="ac-muted">{{ field.help }}</p><code class="ac-code">{{ field.value }}</code>
-          <button type="button" class="ac-button" @click="copy(field.value)"><Icon :name="copied === field.value ? 'check' : 'copy'"/>{{ copied === field.value ? t('task.copied') : field.label }}</button></div>
-        <label v-else-if="field.type === 'checkbox'" class="ac-check"><input type="checkbox" v-model="values[field.name]" :disabled="field.disabled"><span>{{ field.label }}<small v-if="field.help" class="ac-muted">{{ field.help }}</small></span></label>
-        <div v-else-if="field.type === 'button'" class="ac-button-field"><small class="ac-muted">{{ field.help }}</small><button type="button" class="ac-button" :disabled="busy" @click="confirm({[field.name]: true})">{{ field.label }}</button></div>
-        <GroupChanges v-else-if="field.type === 'changes'" :rows="field.rows"/>
-        <FileChoice v-else-if="field.type === 'files'" :files="field.files" v-model="values[field.name]"/>
-        <label v-else-if="field.type === 'select'" class="ac-field"><span>{{ field.label }}</span>
-          <select :name="field.name" v-model="values[field.name]"><option v-for="[value, label] in field.options" :key="value" :value="value">{{ label }}</option></select><small v-if="field.help">{{ field.help }}</small></label>
-        <label v-else-if="field.type === 'save_to'" class="ac-field"><span>{{ t('save_to.label') }}</span><SaveTo v-model="values[field.name]" :empty-label="field.empty" :nodes-only="field.nodes_only"/></label>
-        <label v-else class="ac-field"><span>{{ field.label }}</span>
-          <input :type="field.type" :name="field.name" v-model="values[field.name]" :placeholder="field.placeholder" :aria-invalid="errorField === field.name ? 'true' : null" autocomplete="off" spellcheck="false">
-          <small v-if="field.help">{{ field.help }}</small></label>
-      </template>
-      <p v-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert"/>{{ error }}</p>
-    </div>
-    <footer><button v-if="action" ref="cancel" type="button" class="ac-button ac-subtle" @click="cancel">{{ cancelLabel || t('cancel') }}</button>
-      <button ref="confirm" type="submit" :class="['ac-button', 'ac-primary', danger && 'ac-danger']" :disabled="busy">{{ action || t('close') }}</button></footer>
-  </form>
-</dialog>`,
+  template,
 };

@@ -1,6 +1,7 @@
 // The drop-down list that chooses where finished files go.
 // Its value is a `deliver_to`: a node, a tag of nodes, "all", or empty.
 import { nodeName, state, t } from "ariacluster";
+import template from "ariacluster/controls/save_to.vue";
 
 // Return the label for a value of `deliver_to`.
 export function targetName(target) {
@@ -30,9 +31,5 @@ export const SaveTo = {
     },
   },
   methods: { t, targetName },
-  template: `
-<select name="deliver_to" :value="modelValue || ''" @change="$emit('update:modelValue', $event.target.value)">
-  <option value="">{{ emptyLabel || t('save_to.downloader') }}</option>
-  <option v-for="target in targets" :key="target" :value="target">{{ targetName(target) }}</option>
-</select>`,
+  template,
 };

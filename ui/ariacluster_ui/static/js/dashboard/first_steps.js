@@ -1,6 +1,7 @@
 // Cards that tell a new user what to do first, shown while the cluster has no downloads.
 // The password comes first, because locking the cluster resets the settings that ordinary visitors have made before.
 import { Icon, state, t, url } from "ariacluster";
+import template from "ariacluster/dashboard/first_steps.vue";
 
 export default {
   components: { Icon },
@@ -22,21 +23,5 @@ export default {
     // The form is not a NiceGUI page, so it needs a full page load. NiceGUI would intercept a plain link, and not find it.
     openLockForm: () => location.assign(url("/lock")),
   },
-  template: `
-<section v-if="isShown" class="ac-first-steps" :aria-label="t('first_steps.title')">
-  <div v-if="isOpen" class="ac-card"><h2><Icon name="lock-open"/>{{ t('first_steps.password') }}</h2>
-    <p>{{ t('settings.open') }}</p>
-    <button type="button" class="ac-button" @click="openLockForm">{{ t('first_steps.password') }}</button></div>
-  <div class="ac-card"><h2><Icon name="download"/>{{ t('first_steps.download') }}</h2>
-    <p>{{ t('first_steps.download_text') }}</p>
-    <button type="button" class="ac-button ac-primary" @click="$emit('add')">{{ t('first_steps.download') }}</button></div>
-  <div class="ac-card"><h2><Icon name="folder"/>{{ t('first_steps.files') }}</h2>
-    <p>{{ whereFilesGo }}</p>
-    <a class="ac-button" :href="url('/settings?focus=deliver_to')">{{ t('first_steps.files_action') }}</a></div>
-  <div class="ac-card"><h2><Icon name="server"/>{{ t('add_machine.title') }}</h2>
-    <p>{{ t('first_steps.node_text') }}</p>
-    <button type="button" class="ac-button" @click="$emit('invite')">{{ t('add_machine.title') }}</button></div>
-  <p><a :href="url('/settings?focus=programs')">{{ t('first_steps.program') }}</a>
-    <span>{{ t('about.command_line') }} <code class="ac-mono">ariacluster --help</code></span></p>
-</section>`,
+  template,
 };

@@ -1,5 +1,6 @@
 // The downloads that can't go on without the user, or have lost their files: how many, why, and one action for all.
 import { Icon, state, t, url } from "ariacluster";
+import template from "ariacluster/dashboard/needs_attention.vue";
 
 // The kinds of trouble that a retry doesn't help. The user has to decide about each of these downloads.
 const NEED_DECISION = new Set(["held", "choice", "login"]);
@@ -14,10 +15,5 @@ export default {
     canRetry: ({ kinds }) => kinds.some(([kind]) => !NEED_DECISION.has(kind)),
   },
   methods: { t, url },
-  template: `
-<section v-if="count" class="ac-card ac-attention ac-tone-warn" :aria-label="t('header.attention', {n: count})">
-  <a :href="url('/downloads?show=attention')"><span class="ac-icon-tile"><Icon name="triangle-alert"/></span>
-    <span><b>{{ t('header.attention', {n: count}) }}</b><small>{{ reasons }}</small></span><Icon name="chevron-right"/></a>
-  <button v-if="canRetry" type="button" class="ac-button" @click="$emit('retry')"><Icon name="rotate-ccw"/>{{ t('attention.retry', {n: count}) }}</button>
-</section>`,
+  template,
 };

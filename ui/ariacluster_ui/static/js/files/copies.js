@@ -1,5 +1,7 @@
 // The copies of a download's files and its transfers (`copy_rows` in presenters/tasks.py), and whether they can be read.
 import { Icon, NodeChip, absenceOf, fileUrl, format, nodeName, state, t, translate } from "ariacluster";
+import copyPillsTemplate from "ariacluster/files/copy_pills.vue";
+import copiesCardTemplate from "ariacluster/files/copies_card.vue";
 
 const VIEWABLE = /\.(mp4|m4v|webm|mkv|mov|mp3|m4a|m4b|flac|ogg|opus|wav|jpe?g|png|gif|webp|avif|pdf|txt)$/i;
 
@@ -91,9 +93,7 @@ export const CopyPills = {
     nodeName,
     title: (copy) => [`${nodeName(copy.node)}: ${copy.label}`, copy.reason, copy.path].filter(Boolean).join("\n"),
   },
-  template: `
-<span v-for="copy in pills.shown" :key="copy.node" :class="'ac-pill ac-copy-pill ac-tone-' + copy.tone" :title="title(copy)"><Icon :name="copy.icon"/><bdi class="ac-truncate">{{ nodeName(copy.node) }}</bdi><span v-if="copy.state !== 'stored'" class="ac-num">{{ copy.state === 'running' ? '' : copy.label }} {{ copy.progress }}</span></span>
-<span v-if="pills.rest.length" class="ac-pill" :title="pills.rest.map(title).join('\\n')">+{{ pills.rest.length }}</span>`,
+  template: copyPillsTemplate,
 };
 
 export const CopiesCard = {
@@ -101,14 +101,5 @@ export const CopiesCard = {
   props: { copies: Array },
   emits: ["copy", "remove"],
   methods: { t, canRemoveCopy, describe, nodeName, size: format.size, speed: format.speed },
-  template: `
-<section class="ac-card ac-copies"><div class="ac-card-head"><h2>{{ t('add.copies') }}</h2></div>
-  <ul class="ac-list"><li v-for="copy in copies.map(describe)" :key="copy.node + !copy.path" :class="'ac-copy ac-tone-' + copy.tone">
-    <div><NodeChip :id="copy.node" link/><span class="ac-pill ac-num"><Icon :name="copy.icon"/>{{ copy.label }} {{ copy.progress }}</span>
-      <small v-if="copy.total" class="ac-muted ac-num">{{ size(copy.done) }} {{ t('of', {size: size(copy.total)}) }}<template v-if="copy.speed"> · {{ speed(copy.speed) }}</template></small>
-      <button v-if="canRemoveCopy({copies}, copy.node)" type="button" class="ac-icon-button" :aria-label="t('task.do.remove_copy', {node: nodeName(copy.node)})" :title="t('task.do.remove_copy', {node: nodeName(copy.node)})" @click="$emit('remove', copy.node)"><Icon name="trash-2"/></button></div>
-    <span v-if="copy.progress" class="ac-bar"><i :style="{width: copy.percent + '%'}"></i></span>
-    <div v-if="copy.path"><bdi class="ac-mono ac-muted">{{ copy.path }}</bdi><button type="button" class="ac-icon-button" :aria-label="t('files.copy_path')" :title="t('files.copy_path')" @click="$emit('copy', copy.path)"><Icon name="copy"/></button></div>
-    <p v-if="copy.reason" :class="copy.tone === 'error' ? 'ac-danger' : 'ac-muted'">{{ copy.reason }}</p>
-  </li></ul></section>`,
+  template: copiesCardTemplate,
 };

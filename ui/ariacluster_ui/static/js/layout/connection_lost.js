@@ -2,6 +2,7 @@
 // web apps of other nodes. After a while, it switches to one of them by itself.
 import { format, prefix, route, showToast, state, t, url } from "ariacluster";
 import { webAppUrl } from "ariacluster/nodes/status_and_menu.js";
+import template from "ariacluster/layout/connection_lost.vue";
 
 const SEARCH_AFTER_S = 3; // Look for other nodes only after this time, because most interruptions are shorter.
 const SWITCH_AFTER_S = 12; // Switch to another node only after this time, because a node that restarts is back by then.
@@ -95,10 +96,5 @@ export const ConnectionMessage = {
       if (this.nodes.length && !mustStay && lostFor() > SWITCH_AFTER_S) location.replace(pageOn(this.nodes[0]));
     },
   },
-  template: `
-<Transition name="ac-connection">
-  <div v-if="error" class="ac-connection" role="alert"><i class="ac-dot ac-dot-error"></i>
-    <span><b>{{ error.text }}</b> {{ ageText }}</span>
-    <a v-for="node in nodes" :key="node.id" class="ac-button" :href="pageOn(node)">{{ t('connection.continue', {node: node.name}) }}</a></div>
-</Transition>`,
+  template,
 };

@@ -1,6 +1,7 @@
 // The color and the name of a node, and the color of the whole cluster.
 import { url } from "ariacluster/browser/url.js";
 import { state } from "ariacluster/state.js";
+import template from "ariacluster/nodes/node_chip.vue";
 
 export const COLORS = 8;
 
@@ -29,6 +30,5 @@ export function clusterTone() {
 export const NodeChip = {
   props: { id: String, link: Boolean },
   setup: () => ({ nodeColor, nodeName, state, url }),
-  template: `<a v-if="link && state.nodes[id]" class="ac-chip-node" :href="url('/nodes/' + id)"><i :style="{background: nodeColor(id)}"></i><bdi>{{ nodeName(id) }}</bdi></a>
-    <span v-else class="ac-chip-node"><i :style="{background: nodeColor(id)}"></i><bdi>{{ nodeName(id) }}</bdi></span>`,
+  template,
 };

@@ -1,6 +1,9 @@
 // The parts that a node's card and its page share: the status, the menu, the load bars, the slots and the speed chart.
 import { Icon, chosenLanguage, format, isMissing, nodeColor, sparkline, state, t, url } from "ariacluster";
 import { carriedPreferences } from "ariacluster/browser/preferences.js";
+import loadBarsTemplate from "ariacluster/nodes/load_bars.vue";
+import slotsTemplate from "ariacluster/nodes/slots.vue";
+import speedLineTemplate from "ariacluster/nodes/speed_line.vue";
 
 const SPEED_POINTS = 150;
 const DEFAULT_PORT = /:8000$/;
@@ -86,23 +89,13 @@ export const LoadBars = {
   components: { Icon },
   props: { node: Object },
   setup: () => ({ t, largestFilesUrl, size: format.size, percent: format.wholePercent }),
-  template: `
-<dl class="ac-bars">
-  <dt>{{ t('node.cpu') }}</dt><dd class="ac-bar"><i :style="{width: node.cpu + '%'}"></i></dd><dd>{{ node.offline ? '—' : percent(node.cpu) }}</dd>
-  <dt>{{ t('node.memory') }}</dt><dd class="ac-bar"><i :style="{width: node.mem + '%'}"></i></dd><dd>{{ node.offline ? '—' : percent(node.mem) }}</dd>
-  <dt>{{ t('node.disk') }}</dt><dd :class="'ac-bar ac-tone-' + node.tone"><i :style="{width: 100 * node.diskUsed + '%'}"></i></dd><dd :title="t('node.disk_title', {free: size(node.free || 0), total: size(node.disk || 0)})">{{ node.disk ? t('node.disk_free', {size: size(node.free)}) : '—' }}</dd>
-  <template v-for="disk in node.disks" :key="disk.dir">
-    <dt class="ac-disk-name" :title="disk.dir">{{ disk.dir }}</dt><dd :class="'ac-bar ac-tone-' + disk.tone"><i :style="{width: (disk.total ? 100 - 100 * disk.free / disk.total : 0) + '%'}"></i></dd>
-    <dd v-if="disk.total" :title="t('node.disk_title', {free: size(disk.free), total: size(disk.total)})">{{ t('node.disk_free', {size: size(disk.free)}) }}</dd><dd v-else>{{ disk.available ? '—' : t('node.disk_away') }}</dd>
-  </template>
-  <dt>{{ t('nav.tasks') }}</dt><dd class="ac-bar"><i :style="{width: 100 * node.storedShare + '%'}"></i></dd><dd><a class="ac-more-link" :href="largestFilesUrl(node.name)" :title="t('node.stored_title')">{{ size(node.stored || 0) }}<Icon name="chevron-right"/></a></dd>
-</dl>`,
+  template: loadBarsTemplate,
 };
 
 export const Slots = {
   props: { node: Object, maxBars: { type: Number, default: 16 } },
   setup: () => ({ t }),
-  template: `<span class="ac-slots" role="img" :aria-label="t('kpi.slots_used', {used: node.used, n: node.slots})" :title="t('kpi.slots_used', {used: node.used, n: node.slots}) + '. ' + t('kpi.slots_help')"><template v-if="node.slots <= maxBars"><i v-for="slot in node.slots" :key="slot" :class="slot <= node.used && 'ac-used'" :style="{'--node': node.fill}"></i></template><span class="ac-num">{{ node.used }}/{{ node.slots }}</span></span>`,
+  template: slotsTemplate,
 };
 
 export const SpeedLine = {
@@ -113,5 +106,5 @@ export const SpeedLine = {
       return sparkline(speeds.slice(-SPEED_POINTS), 240, 34, { top: 3, minPoints: 30 });
     },
   },
-  template: `<svg class="ac-sparkline" viewBox="0 0 240 34" preserveAspectRatio="none" aria-hidden="true" :style="{'--tone': fill}"><path :d="path.line"/><path class="ac-area" :d="path.area"/></svg>`,
+  template: speedLineTemplate,
 };

@@ -2,6 +2,7 @@
 import { locale, t } from "ariacluster/i18n.js";
 import { Icon } from "ariacluster/controls/icon.js";
 import { weekTime } from "ariacluster/format.js";
+import template from "ariacluster/settings/weekly_hours.vue";
 
 const DAYS = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 const SPAN = /(?:([a-z]{3})(?:-([a-z]{3}))?\s+)?(\d\d:\d\d)-(\d\d:\d\d)/g;
@@ -42,12 +43,5 @@ export const WeeklyHours = {
       if (target.value) this.update(this.spans.with(index, { ...this.spans[index], [part]: target.value }));
     },
   },
-  template: `
-<div class="ac-field ac-wide-field"><span>{{ t('set.slow_hours') }}</span>
-  <div v-for="(span, i) in spans" :key="i" class="ac-hours">
-    <select v-for="part in ['first', 'last']" :key="part" :value="span[part]" :aria-label="t('hours.' + part)" @change="change(i, part, $event)"><option v-for="(day, n) in days" :key="day" :value="day">{{ dayName(n) }}</option></select>
-    <input v-for="part in ['begin', 'end']" :key="part" type="time" name="slow_hours" :value="span[part]" :aria-label="t('hours.' + part)" @change="change(i, part, $event)">
-    <button type="button" class="ac-icon-button" :aria-label="t('hours.remove')" @click="update(spans.toSpliced(i, 1))"><Icon name="x"/></button></div>
-  <button type="button" class="ac-button" @click="update([...spans, workingHours])"><Icon name="plus"/>{{ t('hours.add') }}</button><small>{{ t('set.slow_hours.help') }}</small>
-</div>`,
+  template,
 };

@@ -2,6 +2,7 @@
 import { Icon, t } from "ariacluster";
 import { isViewable } from "ariacluster/files/copies.js";
 import { saveFiles } from "ariacluster/files/save.js";
+import template from "ariacluster/task_page/file_row.vue";
 
 export const FileRow = {
   components: { Icon },
@@ -12,8 +13,5 @@ export const FileRow = {
     folder: ({ path }) => path.split("/").slice(0, -1).join("/"),
   },
   methods: { t, isViewable, saveFiles },
-  template: `
-<li class="ac-file"><Icon :name="icon"/>
-  <span class="ac-file-name" :title="path"><a v-if="link && finished" download :href="link" @click.prevent="saveFiles(link)"><bdi>{{ name }}</bdi></a><bdi v-else>{{ name }}</bdi><small class="ac-muted"><bdi>{{ folder }}</bdi></small><small v-if="error" class="ac-danger">{{ error }}</small></span>
-  <a v-if="link && isViewable(path)" class="ac-icon-button" target="_blank" :href="link + '?inline=true'" :aria-label="t('files.open') + ': ' + path" :title="t('files.open')"><Icon name="eye"/></a><slot/></li>`,
+  template,
 };

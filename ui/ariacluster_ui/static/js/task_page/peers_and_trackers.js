@@ -1,5 +1,6 @@
 // Peers, trackers and ratio of a torrent that downloads or seeds.
 import { Icon, format, state, t } from "ariacluster";
+import template from "ariacluster/task_page/peers_and_trackers.vue";
 
 export const TorrentCard = {
   components: { Icon },
@@ -18,12 +19,5 @@ export const TorrentCard = {
     },
   },
   methods: { t, speed: format.speed },
-  template: `
-<section class="ac-card ac-torrent"><div class="ac-card-head"><h2>{{ t('kind.torrent') }}</h2></div>
-  <dl class="ac-facts"><div v-for="[name, text] in facts" :key="name"><dt>{{ name }}</dt><dd>{{ text }}</dd></div></dl>
-  <ul v-if="live.peers.length" class="ac-list" tabindex="0" :aria-label="t('task.peers')"><li v-for="[address, seeder, down, up] in live.peers" :key="address" class="ac-file"><Icon name="user"/><bdi class="ac-truncate ac-mono">{{ address }}</bdi>
-    <span v-if="seeder" class="ac-pill ac-tone-seeding">{{ t('task.seeder') }}</span><span class="ac-num ac-muted">↓ {{ speed(down) }} · ↑ {{ speed(up) }}</span></li></ul>
-  <template v-if="live.trackers.length"><div class="ac-card-head"><h2>{{ t('task.trackers') }}</h2></div>
-    <ul class="ac-list" tabindex="0" :aria-label="t('task.trackers')"><li v-for="(tracker, i) in live.trackers" :key="i" class="ac-file"><Icon name="network"/><bdi class="ac-truncate ac-mono">{{ tracker }}</bdi></li></ul></template>
-</section>`,
+  template,
 };

@@ -1,0 +1,27 @@
+<template>
+  <dl class="ac-values">
+    <div v-for="(row, i) in rows" :key="i">
+      <dt>{{ row.label }}</dt>
+      <dd>
+        <span>
+          <code v-if="row.value" class="ac-mono">{{ row.value }}</code>
+          <button v-else-if="row.token" type="button" class="ac-button" @click="$emit('token')">
+            <Icon name="plus" />{{ t('token_list.create') }}
+          </button>
+          <template v-else>{{ row.text }}</template>
+          <small v-if="row.help" class="ac-muted">{{ row.help }}</small>
+        </span>
+        <button
+          v-if="row.value"
+          type="button"
+          class="ac-icon-button"
+          :title="t('connect.copy', { name: row.label })"
+          :aria-label="t('connect.copy', { name: row.label })"
+          @click="copyAndConfirm(row.value)"
+        >
+          <Icon name="copy" />
+        </button>
+      </dd>
+    </div>
+  </dl>
+</template>
