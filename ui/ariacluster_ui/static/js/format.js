@@ -83,7 +83,8 @@ export function duration(seconds) {
 // Format seconds in their largest unit only: "12 s", "4 min", "3 h", "2 d".
 export const age = (seconds) => duration(seconds).split(" ").slice(0, 2).join(" ");
 
-// Format the time since something happened. Below a minute it is "just now", because not every place updates each second.
+// Format the time since something happened.
+// Below a minute it is "just now", because not every place updates each second.
 export const ago = (seconds) => (seconds < 60 ? t("just_now") : t("ago", { time: age(seconds) }));
 
 // Format the time that a download still needs at `rate` bytes per second, or "—" if that can't be estimated.

@@ -116,7 +116,8 @@ function mergeRows(rows, message) {
   for (const id of message.removed) delete rows[id];
 }
 
-// Add new points to the speed charts. The last new point is for `time`. New points replace known ones for the same second.
+// Add new points to the speed charts. The last new point is for `time`.
+// New points replace known ones for the same second.
 function addSpeeds({ time, down, up, nodes }) {
   const known = state.speedHistory;
   const elapsedSeconds = time - known.time;
@@ -224,7 +225,8 @@ export function watchSocket() {
 
 // -- login
 
-// Reload the page if the response says that the login has ended. The server then shows the login form, which leads back here.
+// Reload the page if the response says that the login has ended.
+// The server then shows the login form, which leads back here.
 function reloadIfLoggedOut(response) {
   if (response.status === 401) location.reload();
 }

@@ -1,5 +1,5 @@
-// Shorten the history to one line for each outcome. Repeated entries become one line with a count, and the earlier steps
-// of a download, such as "added" or "retried", are hidden once it has a result.
+// Shorten the history to one line for each outcome. Repeated entries become one line with a count, and the earlier
+// steps of a download, such as "added" or "retried", are hidden once it has a result.
 import { format, t, translate } from "ariacluster";
 import template from "ariacluster/activity/outcomes.vue";
 

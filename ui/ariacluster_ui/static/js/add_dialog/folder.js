@@ -26,7 +26,8 @@ export const FolderPreview = {
   emits: ["preview", "status", "file", "hub-file", "failed", "leave", "login"],
   data: () => ({
     fields: { include: "", exclude: "", token: "", hub: "", replace: false },
-    syncEvery: "0", // The sync interval in seconds. It is not among the `fields`, because it doesn't change the preview.
+    // The sync interval in seconds. It is not among the `fields`, because it doesn't change the preview.
+    syncEvery: "0",
     preview: null,
     files: [],
     wanted: [],
@@ -107,7 +108,8 @@ export const FolderPreview = {
       if (code === "not_a_folder" && this.detect) this.$emit("file");
       else if (error ? !this.login : !files.length) this.$emit("failed");
       if (error) return;
-      // Start with the patterns of an existing group. Without them, it would get all the files that the user once left out.
+      // Start with the patterns of an existing group.
+      // Without them, it would get all the files that the user once left out.
       if (!this.preview && !this.fields.include && !this.fields.exclude) Object.assign(this.fields, patterns);
       const wanted = new Set(this.wanted);
       const unchecked = new Set(this.files.filter(([number]) => !wanted.has(number)).map(([, path]) => path));

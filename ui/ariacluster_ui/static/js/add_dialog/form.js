@@ -1,4 +1,5 @@
-// The dialog for new downloads. Links are checked while the user types; torrent and Metalink files are uploaded at once.
+// The dialog for new downloads.
+// Links are checked while the user types; torrent and Metalink files are uploaded at once.
 // It opens when the user pastes or drops links or files anywhere on a page.
 import { Icon, format, nodeName, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
 import { FolderPreview } from "ariacluster/add_dialog/folder.js";
@@ -65,8 +66,8 @@ export default {
     declared: null,
     folderStatus: "",
     previewsHubFile: false, // whether the latest preview has found a single file on Hugging Face instead of a folder
-    // Whether the user has typed, pasted or dropped the text. Only then is a folder listed without a click: any web page
-    // can open `/?add=LINK`, which must not make the node request that link.
+    // Whether the user has typed, pasted or dropped the text. Only then is a folder listed without a click: any web
+    // page can open `/?add=LINK`, which must not make the node request that link.
     entered: false,
     lacksSpace: false,
     request: 0, // counts the changes of the text, so that an outdated check is recognized
@@ -157,7 +158,8 @@ export default {
         trusted_hosts: !!this.values.headers || /:\/\/[^/\s]*@/.test(this.text),
       };
     },
-    // The label for where the files go if the user chooses nothing. It is empty if they stay on whichever node downloads them.
+    // The label for where the files go if the user chooses nothing.
+    // It is empty if they stay on whichever node downloads them.
     defaultTarget({ defaults, values }) {
       if (!defaults) return "…";
       if (defaults.has_rules && (values.tags || values.prefer_tags)) return t("add.by_rules");

@@ -1,4 +1,5 @@
-// A modal dialog with form fields. The browser keeps the focus inside, and Escape cancels. On a phone it slides in from below.
+// A modal dialog with form fields. The browser keeps the focus inside, and Escape cancels.
+// On a phone it slides in from below.
 // The `*_field` functions of ariacluster_ui/form_dialog.py describe the fields.
 // A field with `needs` is shown only while the field of that name has a value.
 import { Icon, copyText, t } from "ariacluster";

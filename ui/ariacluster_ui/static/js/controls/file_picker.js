@@ -1,5 +1,7 @@
-// A tree of checkboxes for the files of a torrent or a folder. The model value is the list of the checked files' numbers.
-// Each of the `files` is [number, path, bytes]. A folder's preview adds two counts; see `Choice` in presenters/groups.py.
+// A tree of checkboxes for the files of a torrent or a folder.
+// The model value is the list of the checked files' numbers.
+// Each of the `files` is [number, path, bytes].
+// A folder's preview adds two counts; see `Choice` in presenters/groups.py.
 import { Icon, format, t } from "ariacluster";
 import template from "ariacluster/controls/file_picker.vue";
 
@@ -21,7 +23,8 @@ function hasWords(path, search) {
   return words.every((word) => path.toLowerCase().includes(word));
 }
 
-// Return the files and folders directly in one folder, whose path has `start` characters. Paths of folders end with "/".
+// Return the files and folders directly in one folder, whose path has `start` characters.
+// Paths of folders end with "/".
 function entriesOf(files, start, depth) {
   const entries = new Map();
   for (const file of files) {
@@ -52,7 +55,8 @@ export const FileChoice = {
     matches() {
       return this.files.filter(([, path]) => hasWords(path.slice(this.start), this.search));
     },
-    // The visible rows of the tree. If there are more than `limit`, one extra row tells the template to offer "Show more".
+    // The visible rows of the tree.
+    // If there are more than `limit`, one extra row tells the template to offer "Show more".
     rows() {
       const rows = [];
       let waiting = entriesOf(this.matches, this.start, 0);

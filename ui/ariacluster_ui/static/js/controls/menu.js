@@ -41,8 +41,8 @@ export const Menu = {
       await this.$nextTick();
       this.menuItems()[0]?.focus({ preventScroll: true });
     },
-    // Place the menu below its button, or above it if there is no space. The position is relative to the window, so that a
-    // scrolling parent doesn't clip the menu.
+    // Place the menu below its button, or above it if there is no space. The position is relative to the window, so
+    // that a scrolling parent doesn't clip the menu.
     findPosition() {
       const button = this.$refs.button.getBoundingClientRect();
       const list = this.$refs.list.getBoundingClientRect();

@@ -1,4 +1,5 @@
-// Return the SVG paths of a small chart: a line through `values`, and the area below it, in a box of `width` by `height`.
+// Return the SVG paths of a small chart: a line through `values`, and the area below it,
+// in a box of `width` by `height`.
 // `top` is the free space above the highest value. With fewer than `minPoints` values, the first one is repeated.
 export function sparkline(values, width, height, { top = 2, minPoints = 2 } = {}) {
   const missing = Math.max(0, minPoints - values.length);

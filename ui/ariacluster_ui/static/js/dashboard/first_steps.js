@@ -20,7 +20,8 @@ export default {
   methods: {
     t,
     url,
-    // The form is not a NiceGUI page, so it needs a full page load. NiceGUI would intercept a plain link, and not find it.
+    // The form is not a NiceGUI page, so it needs a full page load.
+    // NiceGUI would intercept a plain link, and not find it.
     openLockForm: () => location.assign(url("/lock")),
   },
   template,

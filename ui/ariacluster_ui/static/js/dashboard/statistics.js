@@ -40,7 +40,8 @@ export default {
         });
     },
     hasTags: ({ statistics }) => statistics.days.some((usage) => Object.keys(usage.tags).length),
-    // Whether to show this month's use of each internet connection. With only one, and no cap, it would repeat the totals.
+    // Whether to show this month's use of each internet connection.
+    // With only one, and no cap, it would repeat the totals.
     showsUplinks: ({ statistics }) => statistics.uplinks.length > 1 || statistics.uplinks.some((uplink) => uplink.cap),
     highest() {
       return Math.max(...this.days.map(({ total }) => total));

@@ -1,4 +1,5 @@
-// The copies of a download's files and its transfers (`copy_rows` in presenters/tasks.py), and whether they can be read.
+// The copies of a download's files and its transfers (`copy_rows` in presenters/tasks.py),
+// and whether they can be read.
 import { Icon, NodeChip, absenceOf, fileUrl, format, nodeName, state, t, translate } from "ariacluster";
 import copyPillsTemplate from "ariacluster/files/copy_pills.vue";
 import copiesCardTemplate from "ariacluster/files/copies_card.vue";
@@ -76,7 +77,8 @@ export function canRemoveCopy({ copies }, node) {
   return staying.some((copy) => copy.node === node) && staying.some((copy) => copy.node !== node && copy.intact);
 }
 
-// The copies in a row of the list, as one pill per node. If a node's damaged copy is being repaired, it shows the repair.
+// The copies in a row of the list, as one pill per node.
+// If a node's damaged copy is being repaired, it shows the repair.
 export const CopyPills = {
   components: { Icon },
   props: { copies: Array },

@@ -3,7 +3,8 @@ import { showToast, t } from "ariacluster";
 
 const PAUSE_MS = 200; // the pause between two files, because browsers drop downloads that start in a burst
 
-// Return why the server can't send a file, or "". We ask first, because a browser doesn't show why a download has failed.
+// Return why the server can't send a file, or "".
+// We ask first, because a browser doesn't show why a download has failed.
 async function problemWith(href) {
   try {
     if ((await fetch(href, { method: "HEAD" })).ok) return "";

@@ -1,4 +1,5 @@
-// The frame around every page: navigation (at the bottom on a phone), connection state, toasts, and shortcuts for all pages.
+// The frame around every page: navigation (at the bottom on a phone), connection state, toasts,
+// and shortcuts for all pages.
 import {
   Icon,
   clusterTone,

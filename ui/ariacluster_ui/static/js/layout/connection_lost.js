@@ -91,7 +91,8 @@ export const ConnectionMessage = {
       const found = await Promise.all(others.map((node) => answers(new URL("/healthz", pageOn(node)))));
       if (!this.isLost) return;
       this.nodes = others.filter((_, i) => found[i]).slice(0, MAX_OFFERED);
-      // Switching would lose unsaved input. Behind a reverse proxy, the other nodes' own addresses may be the wrong ones.
+      // Switching would lose unsaved input.
+      // Behind a reverse proxy, the other nodes' own addresses may be the wrong ones.
       const mustStay = prefix || state.unsavedSettings || document.querySelector("dialog[open]");
       if (this.nodes.length && !mustStay && lostFor() > SWITCH_AFTER_S) location.replace(pageOn(this.nodes[0]));
     },

@@ -57,7 +57,8 @@ function uptimeText(node, stats) {
   return stats.uptime === undefined ? "" : t("node.up", { time: format.age(stats.uptime) });
 }
 
-// Return everything that the templates show about a node: its facts, its load, and the texts and colors derived from them.
+// Return everything that the templates show about a node: its facts, its load,
+// and the texts and colors derived from them.
 export function nodeView(id) {
   const node = state.nodes[id];
   const stats = state.nodeStats[id] || {};

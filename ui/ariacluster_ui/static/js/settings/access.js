@@ -34,7 +34,8 @@ export default {
     url,
     logOut,
     dateTime: format.dateTime,
-    // The forms are not NiceGUI pages, so they need a full page load. NiceGUI would intercept a plain link, and not find it.
+    // The forms are not NiceGUI pages, so they need a full page load.
+    // NiceGUI would intercept a plain link, and not find it.
     openForm: (path) => location.assign(url(path)),
   },
   template,

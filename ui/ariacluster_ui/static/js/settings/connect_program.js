@@ -108,8 +108,8 @@ export default {
         other: [jsonRpc, row("ws_url", address("ws", "/jsonrpc")), row("xml_url", address("http", "/rpc")), secret],
       }[this.program];
     },
-    // The host in the browser's address bar, if the node has reported another one. It is offered as an alternative, because
-    // a node in a container doesn't know the address at which its ports are published.
+    // The host in the browser's address bar, if the node has reported another one. It is offered as an alternative,
+    // because a node in a container doesn't know the address at which its ports are published.
     otherHost({ setup, isOtherNode }) {
       if (isOtherNode) return "";
       const host = location.hostname.replace(/[[\]]/g, "");

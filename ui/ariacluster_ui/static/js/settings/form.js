@@ -46,8 +46,8 @@ function difference(form, values) {
   return Object.fromEntries(Object.entries(form).filter(changed));
 }
 
-// Make the browser ask before a reload loses unsaved edits. They may contain passwords, so they are kept only in memory,
-// where they survive a visit to our other pages.
+// Make the browser ask before a reload loses unsaved edits. They may contain passwords, so they are kept only in
+// memory, where they survive a visit to our other pages.
 addEventListener("beforeunload", (event) => state.unsavedSettings && event.preventDefault());
 
 export default {
@@ -141,7 +141,8 @@ export default {
     load() {
       this.$emit("load", null);
     },
-    // Scroll to the field of a setting and focus it. Only the name's first word counts: origin_limits.HOST is origin_limits.
+    // Scroll to the field of a setting and focus it.
+    // Only the name's first word counts: origin_limits.HOST is origin_limits.
     reveal(name) {
       const field = name && this.$el.querySelector(`[name="${name.match(/\w*/)[0]}"]`);
       field?.closest("details")?.setAttribute("open", "");

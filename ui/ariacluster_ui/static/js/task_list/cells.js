@@ -1,4 +1,5 @@
-// One row of the list of downloads, or a card on a phone. Each row is its own component, so that a change redraws only it.
+// One row of the list of downloads, or a card on a phone.
+// Each row is its own component, so that a change redraws only it.
 import { Icon, NodeChip, format, nodeColor, nodeName, state, t, translate, url } from "ariacluster";
 import { targetName } from "ariacluster/controls/save_to.js";
 import { CopyPills, awayText, downloadUrl, isAway, isLost, isOnline } from "ariacluster/files/copies.js";
@@ -35,7 +36,8 @@ export function deliveryText({ delivery, verifying }) {
   return t(delivery.waits ? "task.delivery.waits" : "task.delivery.runs", { nodes });
 }
 
-// Return the label of an action. A label may name the node that has the files, which need not be the one that serves this page.
+// Return the label of an action.
+// A label may name the node that has the files, which need not be the one that serves this page.
 export const actionText = (action, task) => t(`task.do.${action}`, { node: nodeName(task?.copies[0]?.node) });
 
 export function statusPill(task, icon, tone) {
@@ -83,7 +85,8 @@ export const TaskRow = {
     kindIcon() {
       return KIND_ICONS[this.task.kind] || "globe";
     },
-    // Whether the download or its files are on an offline node. Dimming is enough, because the page's banner names that node.
+    // Whether the download or its files are on an offline node.
+    // Dimming is enough, because the page's banner names that node.
     isDimmed: ({ task }) => isAway(task) || isStranded(task),
     reason({ task, isDimmed }) {
       if (isDimmed && !task.attention) return "";
@@ -127,7 +130,8 @@ export const TaskRow = {
     totalSize,
     saveFiles,
     size: format.size,
-    // Handle a click on the checkbox. The browser has already toggled it, but with Shift, the list may decide otherwise.
+    // Handle a click on the checkbox.
+    // The browser has already toggled it, but with Shift, the list may decide otherwise.
     async toggle(event) {
       this.$emit("select", event);
       await this.$nextTick();

@@ -67,7 +67,8 @@ export const keyboardControl = {
       const candidates = [...this.rows.slice(index), ...this.rows.slice(0, index).reverse()];
       this.focusRow(candidates.find((task) => !ids.has(task.id))?.id ?? null);
     },
-    // Put the keyboard's cursor on a row. The row also gets the focus, so that screen readers read it, and Enter opens it.
+    // Put the keyboard's cursor on a row.
+    // The row also gets the focus, so that screen readers read it, and Enter opens it.
     async focusRow(id) {
       this.current = id;
       await this.$nextTick();

@@ -1,5 +1,6 @@
 // The list of downloads, with its selection and context menu. The URL has the filters, the sort order and the page
-// number, and the node returns one page at a time. After an action, the list shows the expected result until the node answers.
+// number, and the node returns one page at a time.
+// After an action, the list shows the expected result until the node answers.
 import {
   Icon,
   format,
@@ -41,7 +42,8 @@ const FILE_ACTIONS = {
   open: { icon: "eye", run: ([task]) => window.open(viewUrl(task), "_blank", "noopener") },
 };
 const MAX_MENU_ITEMS = 7;
-// The actions that are dropped, in this order, from a menu with more than `MAX_MENU_ITEMS`. A download's page has them all.
+// The actions that are dropped, in this order, from a menu with more than `MAX_MENU_ITEMS`.
+// A download's page has them all.
 const RARE_ACTIONS = [
   "verify",
   "edit_schedule",

@@ -1,8 +1,10 @@
-// The menu that groups the list, and chooses its columns and the height of its rows. This browser remembers the choices.
+// The menu that groups the list, and chooses its columns and the height of its rows.
+// This browser remembers the choices.
 import { Icon, preference, t } from "ariacluster";
 import template from "ariacluster/task_list/view_menu.vue";
 
-// The columns that the user can hide and resize. The column with the name is always shown, and gets the remaining width.
+// The columns that the user can hide and resize.
+// The column with the name is always shown, and gets the remaining width.
 export const COLUMNS = ["status", "progress", "speed", "eta", "node", "size"];
 const GROUPS = ["node", "tag"]; // sort orders with a heading above each group
 

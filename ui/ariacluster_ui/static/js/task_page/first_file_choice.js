@@ -1,4 +1,5 @@
-// The card for a torrent that starts only after the user has chosen its files. It waits for the list of files, and shows it.
+// The card for a torrent that starts only after the user has chosen its files.
+// It waits for the list of files, and shows it.
 import { Icon, preference, t } from "ariacluster";
 import { FileChoice } from "ariacluster/controls/file_picker.js";
 import template from "ariacluster/task_page/first_file_choice.vue";

@@ -138,7 +138,8 @@ export default {
     chart() {
       return sparkline(this.speeds.length ? this.speeds : [this.task.speed], 600, 72);
     },
-    // The actions for the buttons and the menu, without those that the error message or the choice of files already offers.
+    // The actions for the buttons and the menu,
+    // without those that the error message or the choice of files already offers.
     otherActions() {
       const offered = this.task.file_choice === "ready" ? ["resume"] : this.task.advice?.actions;
       return this.task.actions.filter((action) => !offered?.includes(action));
