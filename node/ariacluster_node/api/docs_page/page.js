@@ -59,7 +59,8 @@ const responseRow = ([status, response]) => {
 };
 
 const curlCommand = (path, method, example) =>
-  `curl -s localhost:${location.port || 80}${path} -X ${method.toUpperCase()} -H 'Content-Type: application/json' \\\n     -d '${JSON.stringify(example)}'`;
+  `curl -s localhost:${location.port || 80}${path} -X ${method.toUpperCase()} ` +
+  `-H 'Content-Type: application/json' \\\n     -d '${JSON.stringify(example)}'`;
 
 // Create the collapsible entry of one request. The search box looks for its text in `dataset.words`.
 const operationEntry = (path, method, operation) => {

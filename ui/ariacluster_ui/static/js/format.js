@@ -100,6 +100,10 @@ export const percent = (value) =>
 
 export const wholePercent = (value) => percentFormat[0].format(value / 100);
 
+// Format how far a download is, as "12% of 4 GB". If its size is unknown, return the size of what has arrived.
+export const progress = (row) =>
+  row.total ? `${percent(row.percent)} ${t("of", { size: size(row.total) })}` : size(row.done);
+
 // The following functions take a time in seconds since the epoch.
 export const time = (at) => timeFormat.format(at * 1000);
 export const shortTime = (at) => shortTimeFormat.format(at * 1000);

@@ -57,6 +57,9 @@ export default {
     async copy(text) {
       this.copied = (await copyText(text)) ? text : "";
     },
+    copyLabel(field) {
+      return this.copied === field.value ? t("task.copied") : field.label;
+    },
     cancel() {
       this.$emit("cancel");
     },

@@ -34,9 +34,7 @@
             <p v-if="field.help" class="ac-muted">{{ field.help }}</p>
             <code class="ac-code">{{ field.value }}</code>
             <button type="button" class="ac-button" @click="copy(field.value)">
-              <Icon :name="copied === field.value ? 'check' : 'copy'" />{{
-                copied === field.value ? t('task.copied') : field.label
-              }}
+              <Icon :name="copied === field.value ? 'check' : 'copy'" />{{ copyLabel(field) }}
             </button>
           </div>
           <label v-else-if="field.type === 'checkbox'" class="ac-check">

@@ -27,6 +27,6 @@ export default {
       }));
     },
   },
-  methods: { t, url, size: format.size, speed: format.speed, percent: format.percent },
+  methods: { t, url, speed: format.speed, progress: format.progress },
   template,
 };

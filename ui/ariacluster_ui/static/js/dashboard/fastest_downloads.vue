@@ -12,9 +12,7 @@
             <b class="ac-truncate"><bdi>{{ row.name }}</bdi></b>
             <span class="ac-download-progress">
               <span class="ac-bar"><i :style="{ width: row.percent + '%' }"></i></span>
-              <span>
-                {{ row.total ? percent(row.percent) + ' ' + t('of', { size: size(row.total) }) : size(row.done) }}
-              </span>
+              <span>{{ progress(row) }}</span>
             </span>
           </span>
           <svg class="ac-sparkline" viewBox="0 0 96 24" preserveAspectRatio="none" aria-hidden="true">

@@ -11,6 +11,7 @@ export default {
   emits: ["load"],
   computed: {
     summary: () => state.summary,
+    usedSlotsPercent: ({ summary }) => (summary.slots_total ? (100 * summary.slots_used) / summary.slots_total : 0),
     speeds() {
       return ["down", "up"].map((direction) => {
         const [value, unit] = format.speedParts(state.summary[direction] || 0);

@@ -40,7 +40,7 @@
         role="img"
         :aria-label="t('kpi.slots_used', { used: summary.slots_used || 0, n: summary.slots_total || 0 })"
       >
-        <i :style="{ width: (summary.slots_total ? 100 * summary.slots_used / summary.slots_total : 0) + '%' }"></i>
+        <i :style="{ width: usedSlotsPercent + '%' }"></i>
       </div>
     </div>
     <div class="ac-card ac-kpi">

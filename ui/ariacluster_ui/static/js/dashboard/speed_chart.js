@@ -96,7 +96,8 @@ export default {
         .sort((a, b) => b.speed - a.speed);
       const time = format.time(Math.round(state.speedHistory.time) - (this.length - 1 - index));
       const x = this.x(index);
-      return { x, onLeft: x > this.width / 2, rows, total: sum(rows.map((row) => row.speed)), time };
+      const position = x > this.width / 2 ? { right: `${this.width - x + 12}px` } : { left: `${x + 12}px` };
+      return { x, position, rows, total: sum(rows.map((row) => row.speed)), time };
     },
   },
   watch: {

@@ -52,10 +52,7 @@
         </svg>
         <template v-if="tooltip">
           <div class="ac-crosshair" :style="{ left: tooltip.x + 'px' }"></div>
-          <div
-            class="ac-tooltip"
-            :style="tooltip.onLeft ? { right: (width - tooltip.x + 12) + 'px' } : { left: tooltip.x + 12 + 'px' }"
-          >
+          <div class="ac-tooltip" :style="tooltip.position">
             <header>
               <span>{{ tooltip.time }}</span>
               <b>{{ speed(tooltip.total) }}</b>

@@ -85,6 +85,7 @@ export default {
     setQuery,
     size: format.size,
     date: format.date,
+    uplinkName: ({ name }) => (name === "default" ? t("statistics.default_uplink") : name),
     follow(isInView) {
       clearInterval(this.timer);
       if (!isInView) return;

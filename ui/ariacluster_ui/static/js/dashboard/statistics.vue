@@ -72,11 +72,7 @@
       </div>
       <div v-for="uplink in statistics.uplinks" :key="uplink.name" class="ac-usage">
         <span class="ac-truncate">
-          <b>{{ uplink.name === 'default' ? t('statistics.default_uplink') : uplink.name }}</b>{{ ' ' }}<bdi
-            class="ac-muted"
-          >
-            {{ uplink.nodes.join(', ') }}
-          </bdi>
+          <b>{{ uplinkName(uplink) }}</b>{{ ' ' }}<bdi class="ac-muted">{{ uplink.nodes.join(', ') }}</bdi>
         </span>
         <span class="ac-num">{{ size(uplink.used) }} {{ uplink.cap ? t('of', { size: size(uplink.cap) }) : '' }}</span>
         <span v-if="uplink.cap" :class="['ac-bar', uplink.used >= uplink.cap && 'ac-tone-error']">

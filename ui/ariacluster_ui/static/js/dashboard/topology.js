@@ -98,8 +98,10 @@ export default {
       const columnWidth = size * Math.sqrt(3);
       const left = (WIDTH - (columns + 0.5) * columnWidth) / 2 + columnWidth / 2;
       const top = (HEIGHT - 20 - (rows * 1.5 + 0.5) * size) / 2 + size;
-      const corner = (i) =>
-        `${(size * 0.94 * Math.sin((i * Math.PI) / 3)).toFixed(1)},${(size * 0.94 * Math.cos((i * Math.PI) / 3)).toFixed(1)}`;
+      const corner = (i) => {
+        const angle = (i * Math.PI) / 3;
+        return `${(size * 0.94 * Math.sin(angle)).toFixed(1)},${(size * 0.94 * Math.cos(angle)).toFixed(1)}`;
+      };
       const points = [0, 1, 2, 3, 4, 5].map(corner).join(" ");
       return this.nodes.map((node, i) => {
         const row = Math.floor(i / columns);
@@ -120,8 +122,10 @@ export default {
     },
     hint() {
       const node = state.nodes[this.hovered];
-      if (node)
-        return `${node.name} · ${t(`status.${node.shown_status}`)} · ↓ ${format.speed(state.nodeSpeeds[node.id]?.[0] || 0)}`;
+      if (node) {
+        const speed = format.speed(state.nodeSpeeds[node.id]?.[0] || 0);
+        return `${node.name} · ${t(`status.${node.shown_status}`)} · ↓ ${speed}`;
+      }
       return this.leader ? t("topology.leader", { name: state.summary.leader.name }) : "";
     },
   },
@@ -136,7 +140,9 @@ export default {
       // A node's label is below it, so a line that leaves a node downwards needs a larger gap there.
       const start = RADIUS + (uy > 0.6 ? 50 : 8);
       const end = RADIUS + (uy < -0.6 ? 44 : 7);
-      return `M${this.center.x + ux * start} ${this.center.y + uy * start}L${circle.x - ux * end} ${circle.y - uy * end}`;
+      const from = `${this.center.x + ux * start} ${this.center.y + uy * start}`;
+      const to = `${circle.x - ux * end} ${circle.y - uy * end}`;
+      return `M${from}L${to}`;
     },
     dash: (circle) => `${circle.arc} ${CIRCUMFERENCE}`,
   },

@@ -10,7 +10,11 @@
           v-for="circle in circles.filter((other) => !other.leader)"
           :key="'edge' + circle.id"
           :d="edge(circle)"
-          :class="['ac-topology-edge', circle.active && 'ac-topology-edge-live', circle.offline && 'ac-topology-edge-offline']"
+          :class="[
+            'ac-topology-edge',
+            circle.active && 'ac-topology-edge-live',
+            circle.offline && 'ac-topology-edge-offline',
+          ]"
         />
       </template>
       <a

@@ -11,6 +11,7 @@
       {{ copy.state === 'running' ? '' : copy.label }} {{ copy.progress }}
     </span>
   </span>
-  <span v-if="pills.rest.length" class="ac-pill" :title="pills.rest.map(title).join('\n')">+{{ pills.rest.length }}
+  <span v-if="pills.rest.length" class="ac-pill" :title="pills.rest.map(title).join('\n')">
+    {{ '+' + pills.rest.length }}
   </span>
 </template>

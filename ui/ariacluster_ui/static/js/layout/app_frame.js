@@ -44,6 +44,9 @@ export default {
       const { slow_mode: slow, speed_limit: limit } = state.summary;
       return slow ? t("slow.on", { speed: format.speed(limit) }) : t("slow.off");
     },
+    otherNodesText({ summary }) {
+      return summary.nodes_total > 1 ? t("nav.connected_node", { n: summary.nodes_total - 1 }) : t("nav.only_node");
+    },
   },
   mounted() {
     document.querySelector(".ac-loading")?.remove();

@@ -47,11 +47,7 @@
           <i :class="'ac-dot ac-dot-' + (connected ? clusterTone() : 'error')"></i>
           <span>
             <b><bdi>{{ summary.node.name }}</bdi></b>
-            <small>
-              {{
-                summary.nodes_total > 1 ? t('nav.connected_node', { n: summary.nodes_total - 1 }) : t('nav.only_node')
-              }}
-            </small>
+            <small>{{ otherNodesText }}</small>
           </span>
         </a>
       </div>

@@ -14,9 +14,7 @@
             <small v-if="row.reason" class="ac-muted">{{ translate(row.reason) }}</small>
             <span class="ac-download-progress">
               <span class="ac-bar"><i :style="{ width: row.percent + '%' }"></i></span>
-              <span>
-                {{ row.total ? percent(row.percent) + ' ' + t('of', { size: size(row.total) }) : size(row.done) }}
-              </span>
+              <span>{{ progress(row) }}</span>
             </span>
           </span>
           <span class="ac-download-speed">

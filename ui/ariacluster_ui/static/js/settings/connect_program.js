@@ -120,6 +120,10 @@ export default {
       if (program === "sonarr") return t("connect.files.mapping");
       return t(readsFiles ? "connect.files.folder" : "connect.files.text");
     },
+    pathsHelp({ program }) {
+      if (program === "sonarr") return t("connect.mapping_help");
+      return t("connect.alias_help", { setting: t("set.path_aliases") });
+    },
     paths() {
       const { host, folders, path_aliases: aliases } = this.setup;
       const places = [

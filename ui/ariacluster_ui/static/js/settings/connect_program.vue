@@ -85,9 +85,7 @@
           </p>
           <ValueList :rows="paths" />
           <small v-if="readsFiles" class="ac-muted">
-            {{
-              program === 'sonarr' ? t('connect.mapping_help') : t('connect.alias_help', { setting: t('set.path_aliases') })
-            }}
+            {{ pathsHelp }}
             <button
               v-if="program !== 'sonarr'"
               type="button"

@@ -334,6 +334,9 @@ export default {
       this.changeView({ sort: sort === this.defaultSort ? null : sort });
     },
     // -- selection
+    isSelected(task) {
+      return this.allMatching || this.selected.has(task.id);
+    },
     select(id, event) {
       const index = this.rows.findIndex((task) => task.id === id);
       const start = event?.shiftKey ? this.rows.findIndex((task) => task.id === this.rangeStart) : -1;
@@ -411,9 +414,7 @@ export default {
     },
     // Pause if any of the downloads can be paused, else resume.
     togglePause(ids) {
-      const rows = this.rows.filter((task) =>
-        ids ? ids.includes(task.id) : this.allMatching || this.selected.has(task.id),
-      );
+      const rows = this.rows.filter((task) => (ids ? ids.includes(task.id) : this.isSelected(task)));
       const action = ["pause", "resume"].find((name) => rows.some((task) => task.actions.includes(name)));
       if (action) this.run(action, ids);
     },
@@ -429,7 +430,7 @@ export default {
     },
     openMenu(task, x, y) {
       this.current = task.id;
-      const bulk = this.selectedCount > 1 && (this.allMatching || this.selected.has(task.id));
+      const bulk = this.selectedCount > 1 && this.isSelected(task);
       this.menu = { task, bulk, x, y, key: `${task.id}:${x}:${y}` };
     },
     onContextMenu(task, event) {

@@ -64,13 +64,13 @@
         <template
           v-for="(task, i) in rows"
           :key="task.id"
-          v-memo="[task, task.status, headings[i], allMatching || selected.has(task.id), task.id === current, minute, finished]"
+          v-memo="[task, task.status, headings[i], isSelected(task), task.id === current, minute, finished]"
         >
           <div v-if="headings[i]" class="ac-group" role="row"><bdi role="rowheader">{{ headings[i] }}</bdi></div>
           <TaskRow
             :task="task"
             :icon="iconOf(task)"
-            :selected="allMatching || selected.has(task.id)"
+            :selected="isSelected(task)"
             :current="task.id === current"
             :minute="minute"
             :shows-age="finished"

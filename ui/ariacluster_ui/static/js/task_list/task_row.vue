@@ -48,9 +48,8 @@
           >
             <bdi class="ac-truncate">{{ tag }}</bdi>
           </button>
-          <span v-if="task.tags.length > 2" class="ac-desktop-only" :title="task.tags.join(', ')">+{{
-              task.tags.length - 2
-            }}
+          <span v-if="task.tags.length > 2" class="ac-desktop-only" :title="task.tags.join(', ')">
+            {{ '+' + (task.tags.length - 2) }}
           </span>
           <span class="ac-phone-only ac-truncate ac-num">
             <i v-if="task.node" class="ac-square" :style="{ background: nodeColor(task.node) }"></i>{{ phoneText }}

@@ -166,6 +166,8 @@ export default {
       if (status === "completed" || this.task.delivery?.waits) return format.size(total);
       return total ? `${format.size(done)} ${t("of", { size: totalSize(this.task) })}` : format.size(done);
     },
+    // Whether data should be arriving, so that a download without speed is stalled.
+    expectsData: ({ task }) => task.status === "downloading" && !task.verifying && !task.file_choice && !task.group,
     timeLeft() {
       return timeLeft(this.task);
     },
@@ -217,6 +219,7 @@ export default {
     fileLink() {
       return downloadUrl(this.task);
     },
+    downloadLabel: ({ task }) => t(task.group || task.file_count > 1 ? "files.download_zip" : "files.download"),
     away() {
       return awayText(this.task);
     },
@@ -243,6 +246,10 @@ export default {
     fileCount() {
       if (this.isFiltered) return this.details.match_count;
       return this.live?.files.length ? this.live.file_count : this.task.file_count;
+    },
+    fileCountText({ files, fileCount }) {
+      if (fileCount > files.length) return t("task.files_more", { shown: files.length, n: fileCount });
+      return format.count(fileCount);
     },
     // The links of the task, and other servers that send data.
     links() {
@@ -277,6 +284,9 @@ export default {
       const size = format.size(file.length);
       const isRunning = this.live?.running && file.percent < 100;
       return isRunning ? t("task.file_part", { percent: format.percent(file.percent), size }) : size;
+    },
+    failureTitle({ attempt, node }) {
+      return attempt === null ? t("task.no_connection", { node }) : t("task.failed_attempt", { attempt, node });
     },
     isSafe: (link) => SAFE_LINK.test(link),
     run(action) {

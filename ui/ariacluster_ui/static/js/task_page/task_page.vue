@@ -29,9 +29,7 @@
               :href="fileLink"
               @click.prevent="saveFiles(fileLink)"
             >
-              <Icon name="download" />{{
-                t(task.group || task.file_count > 1 ? 'files.download_zip' : 'files.download')
-              }}
+              <Icon name="download" />{{ downloadLabel }}
             </a>
             <button v-else-if="away" type="button" class="ac-button" disabled>
               <Icon name="download" />{{ t('files.download') }}
@@ -65,9 +63,7 @@
               <b class="ac-num">{{ speed(task.speed) }}</b>
               <small v-if="timeLeft !== '—'">{{ t('task.left', { time: timeLeft }) }}</small>
             </template>
-            <small v-else-if="task.status === 'downloading' && !task.verifying && !task.file_choice && !task.group">
-              {{ t('task.stalled') }}
-            </small>
+            <small v-else-if="expectsData">{{ t('task.stalled') }}</small>
             <NodeChip v-if="task.node" :id="task.node" link />
           </span>
         </div>
@@ -143,11 +139,7 @@
         <template v-if="listsFiles">
           <div class="ac-card-head">
             <h2>{{ t('task.files') }}</h2>
-            <small v-if="fileCount > 1">
-              {{
-                fileCount > files.length ? t('task.files_more', { shown: files.length, n: fileCount }) : count(fileCount)
-              }}
-            </small>
+            <small v-if="fileCount > 1">{{ fileCountText }}</small>
             <button
               v-if="live?.selectable && task.actions.includes('edit')"
               type="button"
@@ -240,13 +232,7 @@
           <li v-for="failure in task.failures" :key="failure.attempt + ':' + failure.at" class="ac-failure">
             <span class="ac-icon-tile ac-tone-error"><Icon name="x" /></span>
             <p>
-              <b>
-                {{
-                  failure.attempt === null
-                  ? t('task.no_connection', { node: failure.node })
-                  : t('task.failed_attempt', { attempt: failure.attempt, node: failure.node })
-                }}
-              </b>
+              <b>{{ failureTitle(failure) }}</b>
               <span>{{ translate(failure.text) }}</span>
               <small v-if="failure.detail" class="ac-faint">{{ failure.detail }}</small>
             </p>
