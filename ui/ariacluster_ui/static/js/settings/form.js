@@ -15,27 +15,24 @@ import {
   state,
   t,
 } from "ariacluster";
-import { SaveTo } from "ariacluster/controls/save_to.js";
-import { DownloadFolders } from "ariacluster/settings/download_folders.js";
-import { WeeklyHours, slowModeText } from "ariacluster/settings/weekly_hours.js";
+import { SettingsSection } from "ariacluster/settings/section.js";
 import template from "ariacluster/settings/form.vue";
 
-// The sections of the form. `fields` lists only a section's text fields; the template adds its other controls.
+// The sections of the form. A field is a line of text, unless `SPECIAL_FIELDS` in section.js has its name.
 const COMMON = [
-  { name: "downloads", icon: "download", fields: ["max_downloads"] },
-  { name: "speed", icon: "gauge", fields: ["speed_limit", "upload_limit", "slow_speed_limit"] },
-  { name: "notify", icon: "bell", fields: ["notify"] },
+  { name: "downloads", icon: "download", fields: ["deliver_to", "max_downloads", "download_folders"] },
+  { name: "speed", icon: "gauge", fields: ["speed_limit", "upload_limit", "slow_speed_limit", "slow_hours"] },
+  { name: "notify", icon: "bell", fields: ["notify", "notify_on"] },
 ];
 const ADVANCED = [
-  { name: "strategy", icon: "shuffle", fields: [] },
-  { name: "data", icon: "chart", fields: ["data_cap", "data_cap_day", "time_zone"] },
-  { name: "limits", icon: "scale", fields: ["min_free", "origin_connections", "keep_finished"] },
+  { name: "strategy", icon: "shuffle", fields: ["strategy"] },
+  { name: "data", icon: "chart", fields: ["data_cap", "data_cap_day", "time_zone", "relay"] },
+  { name: "limits", icon: "scale", fields: ["min_free", "origin_connections", "keep_finished", "origin_limits"] },
   { name: "retries", icon: "rotate-ccw", fields: ["max_attempts", "retry_delay", "max_retry_delay", "stall_timeout"] },
   { name: "nodes", icon: "server", fields: ["delivery_rules", "slots", "node_timeout", "forget_after"] },
-  { name: "hub", icon: "server", fields: ["hf_endpoint", "hf_token"] },
+  { name: "hub", icon: "server", fields: ["hf_endpoint", "hf_token", "public_mirror"] },
   { name: "clients", icon: "folder", fields: ["path_aliases"] },
 ];
-const EVENTS = ["task_completed", "task_failed", "node_lost", "node_problem", "login_refused"];
 const THEMES = { light: "sun", auto: "monitor", dark: "moon" };
 const SAVE_TIMEOUT_MS = 12000;
 
@@ -51,7 +48,7 @@ function difference(form, values) {
 addEventListener("beforeunload", (event) => state.unsavedSettings && event.preventDefault());
 
 export default {
-  components: { DownloadFolders, Icon, SaveTo, WeeklyHours },
+  components: { Icon, SettingsSection },
   props: {
     values: Object,
     strategies: Array,
@@ -61,12 +58,11 @@ export default {
     saveCount: Number,
   },
   emits: ["load", "save", "test"],
-  setup: () => ({ events: EVENTS }),
+  setup: () => ({ common: COMMON, advanced: ADVANCED }),
   data: () => ({
     state,
     form: null,
     busy: false,
-    groups: { div: COMMON, details: ADVANCED }, // the sections, by the tag of the HTML element around them
     themes: THEMES,
     languages,
     chosenLanguage,
@@ -75,16 +71,11 @@ export default {
   computed: {
     notifies: () => notifies.value,
     apiUrl: () => state.nodes[state.summary.node?.id]?.api_url,
-    notifyOn: {
-      get() {
-        return this.form.notify_on.split(",").filter(Boolean);
-      },
-      set(kinds) {
-        this.form.notify_on = kinds.join();
-      },
-    },
     changes() {
       return this.form ? difference(this.form, this.values) : {};
+    },
+    fieldProps({ form, values, changes, strategies, slowModeUntil, errorField }) {
+      return { form, values, changes, strategies, slowModeUntil, errorField };
     },
     linkedField() {
       return this.form && queryParams().get("focus");
@@ -129,7 +120,6 @@ export default {
     setTheme,
     setNotifies,
     chooseLanguage,
-    slowModeText,
     save() {
       if (!this.changeCount || this.busy) return;
       this.busy = true;
@@ -152,16 +142,6 @@ export default {
     discard() {
       this.form = copy(this.values);
       this.load();
-    },
-    // Set the hours of slow mode. If no time zone is set, use the browser's: the user means that one, but nodes in
-    // containers often have UTC.
-    setHours(text) {
-      this.form.slow_hours = text;
-      this.form.time_zone ||= Intl.DateTimeFormat().resolvedOptions().timeZone;
-    },
-    addLimit() {
-      this.form.origin_limits.push(["", ""]);
-      this.$nextTick(() => [...this.$el.querySelectorAll(".ac-origin input")].at(-2)?.focus());
     },
   },
   template,
