@@ -1,4 +1,4 @@
-"""Find code that is hard to read, or that knows the operating system, in ways that ruff has no rule for.
+"""Find code that is hard to read, or that knows the operating system, in ways that the linters have no rule for.
 
 `python -m tests.support.plain_code [PATH ...]` prints the findings, and exits with 1 if there is any. `scripts/check` runs it.
 """
@@ -13,12 +13,17 @@ from typing import NamedTuple
 
 PRODUCT = ("ariacluster", "node/ariacluster_node", "ui/ariacluster_ui")
 
+MAX_LINE_LENGTH = 120
+MAX_LINES = 800
+_BROWSER_SUFFIXES = (".js", ".vue")
+
 Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
 
 MAX_CONSTRUCTOR_ARGUMENTS = 10
 
 _NO_SUBJECT = re.compile(r"(?:It|Its|They|Their|This|These|Those|That|What|Who|Whoever|Of)\b")
 _KERNEL_FILE = re.compile(r"/(?:proc|sys)(?:/|$)")
+_INLINE_TEMPLATE = re.compile(r"""\btemplate: *["'`]""")
 _SYSTEM_MODULES = ("errno", "os", "signal", "socket", "time")
 """The modules whose names differ between systems."""
 
@@ -42,15 +47,36 @@ def check_source(source: str, module: str = "") -> list[Finding]:
     return sorted(findings)
 
 
+def check_browser_source(source: str) -> list[Finding]:
+    """Return the findings of one script or Vue template. The formatters break neither comments nor strings."""
+    findings = []
+    for number, line in enumerate(source.splitlines(), 1):
+        if len(line) > MAX_LINE_LENGTH:
+            findings.append(Finding(number, f"Shorten this line to {MAX_LINE_LENGTH} characters."))
+        if _INLINE_TEMPLATE.search(line):
+            findings.append(Finding(number, "Move this template into a `.vue` file, where the formatter sees it."))
+        if number == MAX_LINES + 1:
+            findings.append(Finding(number, f"Split this file, which has more than {MAX_LINES} lines."))
+    return findings
+
+
 def check_paths(paths: list[Path]) -> list[str]:
-    """Return the findings of the Python files at or below these paths, as `FILE:LINE: ADVICE`."""
+    """Return the findings of the source files at or below these paths, as `FILE:LINE: ADVICE`."""
     lines = []
     for path in paths:
-        files = [path] if path.is_file() else sorted(path.rglob("*.py"))
+        files = [path] if path.is_file() else sorted(path.rglob("*"))
         for file in files:
-            for finding in check_source(file.read_text("utf-8"), _module_name(file)):
+            for finding in _check_file(file):
                 lines.append(f"{file}:{finding.line}: {finding.advice}")
     return lines
+
+
+def _check_file(file: Path) -> list[Finding]:
+    if file.suffix == ".py":
+        return check_source(file.read_text("utf-8"), _module_name(file))
+    if file.suffix in _BROWSER_SUFFIXES:
+        return check_browser_source(file.read_text("utf-8"))
+    return []
 
 
 def _packed_code(node: ast.AST) -> Iterator[Finding]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.plain_code import check_source
+from tests.support.plain_code import check_browser_source, check_source
 
 
 @pytest.mark.parametrize(
@@ -32,6 +32,20 @@ def test_only_the_host_package_may_know_the_system(source: str) -> None:
     [finding] = check_source(source, "ariacluster_node.main")
     assert "ariacluster.host" in finding.advice
     assert check_source(source, "ariacluster.host.linux.files") == []
+
+
+@pytest.mark.parametrize(
+    ("source", "advice"),
+    [("x" * 121, "120 characters"), ("x\n" * 801, "800 lines"), ("  template: `<p></p>`,", "`.vue` file")],
+    ids=["width", "length", "template"],
+)
+def test_unreadable_browser_code_is_found(source: str, advice: str) -> None:
+    [finding] = check_browser_source(source)
+    assert advice in finding.advice
+
+
+def test_browser_code_at_the_limits_passes() -> None:
+    assert check_browser_source(f"{'…' * 120}\n" * 800) == []
 
 
 def test_plain_code_passes() -> None:
