@@ -67,9 +67,12 @@ def join(modules: dict[str, Module], components: dict[str, str]) -> str:
 
 
 def _convert_template(source: str) -> Module:
-    """Turn a `.vue` file into a module. Vue ignores the indentation outside of `<pre>`, so browsers needn't load it."""
+    """Turn a `.vue` file into a module.
+
+    Outside of `<pre>`, Vue ignores indentation and line breaks between tags, so browsers needn't load them.
+    """
     template = source.strip().removeprefix("<template>").removesuffix("</template>").strip()
-    template = _INDENTATION.sub("\n", template)
+    template = _INDENTATION.sub("\n", template).replace(">\n<", "><")
     return Module(f"return {{ default: {json.dumps(template, ensure_ascii=False)} }};", {}, {"default"})
 
 

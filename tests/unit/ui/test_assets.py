@@ -83,10 +83,10 @@ def test_bundle_leaves_out_lines_of_comments(tmp_path: Path) -> None:
 
 def test_bundle_has_a_template_without_its_indentation(tmp_path: Path) -> None:
     (tmp_path / "index.js").write_text('import template from "ariacluster/note.vue";\n')
-    (tmp_path / "note.vue").write_text('<template>\n  <p class="a">\n    // `b`\n  </p>\n</template>\n')
+    (tmp_path / "note.vue").write_text('<template>\n  <p class="a">\n    // `b`\n  </p>\n  <hr>\n</template>\n')
     modules = bundle.read_modules(tmp_path)
     assert modules[bundle.PACKAGE].code.startswith('const template = modules["ariacluster/note.vue"].default;')
-    assert modules["ariacluster/note.vue"].code == r'return { default: "<p class=\"a\">\n// `b`\n</p>" };'
+    assert modules["ariacluster/note.vue"].code == r'return { default: "<p class=\"a\">\n// `b`\n</p><hr>" };'
 
 
 def test_every_template_is_imported() -> None:
