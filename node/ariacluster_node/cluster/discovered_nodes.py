@@ -87,10 +87,10 @@ class DiscoveredNodes:
     peer_client: PeerClient
     clock: Clock
     announcement: Callable[[], NodeInfo]
+    """Returns this node's description of itself."""
     links: LinkTable
 
     def __post_init__(self) -> None:
-        """Returns this node's description of itself."""
         self._last_announcement: tuple[NodeInfo, bool] | None = None
         self._reported: dict[tuple[str, str], _Sighting] = {}
         """The descriptions that arrived in exchanges, by node id and API address; the newest is last."""
