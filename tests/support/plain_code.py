@@ -86,10 +86,18 @@ def _packed_code(node: ast.AST) -> Iterator[Finding]:
         yield Finding(node.iter.lineno, "Put the `if` before the loop.")
     if isinstance(node, ast.Name | ast.arg) and _bound_name(node) == "one":
         yield Finding(node.lineno, "Name the variable `one` after its content.")
-    if isinstance(node, ast.FunctionDef) and node.name == "__init__":
-        _self, *arguments = *node.args.posonlyargs, *node.args.args, *node.args.kwonlyargs
-        if len(arguments) > MAX_CONSTRUCTOR_ARGUMENTS:
-            yield Finding(node.lineno, f"A class with {len(arguments)} arguments has several jobs. Split it.")
+    if isinstance(node, ast.ClassDef) and (count := _count_arguments(node)) > MAX_CONSTRUCTOR_ARGUMENTS:
+        yield Finding(node.lineno, f"A class with {count} arguments has several jobs. Split it.")
+
+
+def _count_arguments(class_: ast.ClassDef) -> int:
+    """Count the arguments of `__init__`, or the required fields of a dataclass. A record without methods has no job."""
+    methods = {item.name: item for item in class_.body if isinstance(item, ast.FunctionDef | ast.AsyncFunctionDef)}
+    if init := methods.get("__init__"):
+        return len([*init.args.posonlyargs, *init.args.args, *init.args.kwonlyargs]) - 1
+    if methods and any(ast.unparse(decorator).startswith("dataclass") for decorator in class_.decorator_list):
+        return sum(isinstance(item, ast.AnnAssign) and item.value is None for item in class_.body)
+    return 0
 
 
 def _bound_name(node: ast.Name | ast.arg) -> str | None:
