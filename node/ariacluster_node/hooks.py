@@ -1,4 +1,7 @@
-"""The places at which an extra takes part in the work of a node. The core calls these, and imports no extra."""
+"""The places at which an extra takes part in the work of a node. The core calls these, and imports no extra.
+
+Three more places take a single value: `ContentLookup.outside_files`, `DiskAccount.evict` and the API's `ERROR_FORMS`.
+"""
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass, field

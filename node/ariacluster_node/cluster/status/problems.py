@@ -46,7 +46,7 @@ class ClusterProblems:
     home_networks: HomeNetworks
     bootstrap: Bootstrap
     clock: ClusterClock
-    file_problems: Callable[[], list[str]]
+    task_problems: Callable[[], list[str]]
     """Returns the problems with settings and copies, which packages above this one find."""
 
     def find(
@@ -67,7 +67,7 @@ class ClusterProblems:
         return [
             *self._cluster_problems(cluster, other_clusters),
             *self._node_problems(online),
-            *self.file_problems(),
+            *self.task_problems(),
             *_attention_problems(troubles),
             *self._throttled_servers(),
         ]
