@@ -107,6 +107,10 @@ class Cause(Enum):
     NODE_STARTING = auto()
     NODE_UNREACHABLE = auto()
     """A request has not reached another node."""
+    NODE_NOT_LISTENING = auto()
+    """Another node's machine has refused the connection."""
+    NODE_SLOW = auto()
+    """Another node has accepted the connection, but has not answered in time."""
     NODE_OFFLINE = auto()
     NODE_GONE = auto()
     """A node has been offline for so long that it may never come back."""
@@ -206,6 +210,8 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.UPDATE_CANCELED: ("sync.canceled_update",),
     Cause.NODE_STARTING: ("health.starting",),
     Cause.NODE_UNREACHABLE: ("peer.unreachable",),
+    Cause.NODE_NOT_LISTENING: ("peer.not_listening",),
+    Cause.NODE_SLOW: ("peer.slow",),
     Cause.NODE_OFFLINE: (
         "unavailable.offline",
         "cluster.offline",

@@ -87,13 +87,15 @@ async def cluster(names: str, *, open_nodes: str) -> AsyncIterator[list[Peer]]:
             yield peers
 
 
-def forwarding_to(peer: Peer) -> contextlib.AbstractAsyncContextManager[str]:
+def forwarding_to(peer: Peer, once: asyncio.Event | None = None) -> contextlib.AbstractAsyncContextManager[str]:
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(ConnectionError):
             while data := await reader.read(65536):
                 writer.write(data)
 
     async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if once:
+            await once.wait()
         from_peer, to_peer = await asyncio.open_connection("127.0.0.1", peer.server.port)
         await asyncio.gather(pass_on(reader, to_peer), pass_on(from_peer, writer))
 
@@ -108,8 +110,8 @@ def record_dials(peer: Peer, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Return a list that gets each address once the node has finished dialing it."""
     dialed, dial = list[str](), peer.node.member_links._dial
 
-    async def recording(node: str, address: str, *, is_hint: bool) -> Link | None:
-        link = await dial(node, address, is_hint=is_hint)
+    async def recording(dialer: Any, address: str, *, is_hint: bool) -> Link | None:
+        link = await dial(dialer, address, is_hint=is_hint)
         dialed.append(address)
         return link
 
@@ -190,6 +192,20 @@ async def test_all_nodes_name_a_missing_path_until_one_side_opens() -> None:
         b.set_open(True)
         await b.node.replica.change(Register(b.member))
         await until(lambda: named() == [[]] * 3, timeout=QUICK_S)
+
+
+async def test_slow_member_is_waited_for_and_lacks_no_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member_links, "HINT_TIMEOUT_S", 0.0)
+    answers = asyncio.Event()
+    async with cluster("abc", open_nodes="c") as (a, b, c), forwarding_to(b, answers) as address:
+        await until(lambda: c.node.node_status.missing_paths)
+        dialed = record_dials(a, monkeypatch)
+        await a.node.local_node.update_membership(api_addresses={b.id: address})
+        await until(lambda: not c.node.node_status.missing_paths, timeout=QUICK_S)
+        assert b.id not in a.node.member_links.routes()
+        answers.set()
+        await a.link_to(b, dialed=True)
+        assert dialed.count(address) == 1
 
 
 # -- addresses --------------------------------------------------------------------------------------------------

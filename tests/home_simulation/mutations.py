@@ -1,10 +1,10 @@
 """Mutations that each take one safeguard out of a function of the node. The simulation must notice all of them."""
 
 from ariacluster_node.cluster import voter_selection
-from ariacluster_node.cluster.member_links import MemberLinks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.raft import voter_configuration
+from ariacluster_node.raft.node_base import RaftBase
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.standalone import ownership
 from ariacluster_node.standalone.hand_over import _local_commands, _removal_commands, _with_sync
@@ -54,8 +54,8 @@ MUTATIONS = {
         "sssl firewall:a firewall:d outlast",
     ),
     "raft-path-of-learners": Mutation(
-        MemberLinks._lacks_raft_connection,
-        " or len(status.voters) <= 1",
+        RaftBase._update_connections,
+        " or len(voters) <= 1",
         "",
         "both vote|keep changing",
         "sss close_raft:b close_raft:c outlast",

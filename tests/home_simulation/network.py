@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.timing import loop_time
-from ariacluster_node.cluster.member_links import HANDSHAKE_TIMEOUT_S
+from ariacluster_node.cluster.peer_client import CONNECT_TIMEOUT_S
 from ariacluster_node.links.messages import LinkMessage
 from ariacluster_node.links.websocket import SILENCE_S
 from ariacluster_node.raft.transport.connection import StreamHandler
@@ -183,8 +183,15 @@ class Peers(FakePeerClient):
             end.receive = partial(leader.process.context.copy().run, end.receive)
             yield stream
 
+    async def accepts_connections(self, api_address: str) -> bool:
+        try:
+            await self.reach(api_address, CONNECT_TIMEOUT_S)
+        except Unavailable:
+            return False
+        return True
+
     async def open_link(self, node: str, api_address: str) -> _LinkSocket:
-        other = await self.reach(api_address, HANDSHAKE_TIMEOUT_S)
+        other = await self.reach(api_address, CONNECT_TIMEOUT_S)
         if other.wiring.me.id != node or self._node.wiring.me.id not in other.wiring.local_node.access.certificates:
             raise Unavailable("peer.wrong_certificate", address=api_address)
         near, far = _LinkSocket(self._node, other), _LinkSocket(other, self._node)

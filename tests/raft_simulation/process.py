@@ -76,8 +76,8 @@ class _Watched:
     def congested(self, node: str) -> bool:
         return self._links.congested(node)
 
-    def want(self, nodes: Collection[str] | None) -> None:
-        self._links.want(nodes)
+    def want(self, nodes: Collection[str] | None, *, with_spares: bool = False) -> None:
+        self._links.want(nodes, with_spares=with_spares)
 
 
 class Process:

@@ -7,10 +7,19 @@ from collections.abc import Awaitable, Callable, Sequence
 import structlog
 
 from ariacluster.domain.causes import Cause, cause_of
-from ariacluster.domain.errors import AriaClusterError, ConfigError, Conflict, Forbidden, NoLeader, StartFailed
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    ConfigError,
+    Conflict,
+    Forbidden,
+    NoLeader,
+    StartFailed,
+    Unavailable,
+)
 from ariacluster.domain.member import Member
 from ariacluster.messages import message, to_text
 from ariacluster.node_settings import Settings
+from ariacluster.timing import Backoff
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.join_proofs import Channel, join_key
@@ -21,7 +30,7 @@ from ariacluster_node.peers.node_info import MAX_UNREACHABLE, JoinRequest, JoinR
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import race, until_next
+from ariacluster_node.system.concurrency import race, until_next, with_jitter
 
 log = structlog.get_logger()
 
@@ -31,8 +40,14 @@ LISTEN_S = 2.0
 Up to 50 % are added at random, so that two nodes that start together don't create two clusters.
 """
 
-RETRY_DELAY_S = 0.5
-"""Seconds between attempts to join the nodes of `--join`."""
+FIRST_RETRY_S, MAX_RETRY_S = 0.5, 3.0
+"""The first and the longest delay in seconds after a failed attempt to join. Many nodes may be asking the same member."""
+
+MEMBER_WAITS_S = 6.0
+"""Seconds that a member waits for the answer to a join request. Unlike a new node, it has other work in the same loop."""
+
+SLOW_START_S = 60.0
+"""Seconds for which a refused connection is taken for a node that is still starting, and not for a firewall."""
 
 POLL_INTERVAL_S = 0.2
 """Seconds between checks of the nodes on the LAN."""
@@ -47,8 +62,14 @@ LEADERLESS_S = 10.0
 After that, it creates a cluster of its own. The two clusters can be merged later.
 """
 
+LEADERLESS_PER_NODE_S = 2.0
+"""A new node waits longer if many nodes of that cluster are running. They are then most likely just busy."""
+
 PROBE_INTERVAL_S = 5.0
 """Seconds between checks of whether this node can connect to a cluster that it should join."""
+
+FIRST_PROBES = 4
+"""The number of one cluster's nodes that are tried first. One answer is enough, and each one lists all nodes."""
 
 MAX_PROBES = 32
 """Limit for the nodes of one cluster that are tried. A stranger can announce any number."""
@@ -83,6 +104,7 @@ class Bootstrap:
         self._warned: set[str] = set()
         self._waiting_since: float | None = None
         self._leaderless_since: float | None = None
+        self._backoff = Backoff(FIRST_RETRY_S, MAX_RETRY_S)
         self._way_back_lock = asyncio.Lock()
         self._first_cluster: Membership | None = None
         self._has_first_cluster = asyncio.Event()
@@ -138,10 +160,13 @@ class Bootstrap:
             companions: Other members that move along, and are admitted with the same invitation.
         """
         try:
-            return await self._exchange_proofs(api_address, code, pinned, disconnected, companions)
+            async with asyncio.timeout(MEMBER_WAITS_S if self._local_node.membership else None):
+                return await self._exchange_proofs(api_address, code, pinned, disconnected, companions)
+        except TimeoutError:
+            raise Unavailable("peer.slow", address=api_address) from None
         except AriaClusterError as error:
             self._log_once(api_address, error.detail)
-            self._report_wait(error.message, self._describe_refusal(api_address, error))
+            self._report_refusal(api_address, error)
             if isinstance(error, Forbidden):
                 self._discovered.note_refusal(api_address)
             if isinstance(error, NoLeader) and self._leaderless_since is None:
@@ -204,30 +229,34 @@ class Bootstrap:
         )
 
     async def find_reachable(self, nodes: Sequence[NodeInfo]) -> list[NodeInfo]:
-        """Return those of one cluster's nodes that answer. If none does, announce that cluster as unreachable.
+        """Return some of one cluster's nodes that this node can connect to. If none, announce that cluster as unreachable.
 
-        All are tried at once, so that any number of nodes behind firewalls cost only one second.
+        Many are tried at once, so that any number of nodes behind firewalls cost only two seconds.
         """
-        nodes, cluster_id = nodes[:MAX_PROBES], nodes[0].cluster_id
-        # Try twice, because a lost packet or a busy machine must not decide which cluster moves.
-        reachable = await self._probe_nodes(nodes) or await self._probe_nodes(nodes)
+        cluster_id = nodes[0].cluster_id
+        # The first ones are tried twice, because a lost packet must not decide which cluster moves.
+        reachable = await self._probe_nodes(nodes[:FIRST_PROBES]) or await self._probe_nodes(nodes[:MAX_PROBES])
         others = tuple(other for other in self._local_node.unreachable_clusters if other != cluster_id)
         unreachable = others if reachable else (cluster_id, *others)
         self._local_node.unreachable_clusters = tuple(sorted(unreachable[:MAX_UNREACHABLE]))
         return reachable
 
     async def _probe_nodes(self, nodes: Sequence[NodeInfo]) -> list[NodeInfo]:
-        answers = await asyncio.gather(*(self._probe(node.api_address) for node in nodes))
+        """Return the nodes that answer, or else those that are only slow."""
+        answers = list(
+            zip(nodes, await asyncio.gather(*(self._probe(node.api_address) for node in nodes)), strict=True)
+        )
         # Private addresses repeat behind NAT, so a different node may answer.
-        return [node for node, answer in zip(nodes, answers, strict=True) if answer == node.node_id]
+        answering = [node for node, answer in answers if answer == node.node_id]
+        return answering or [node for node, answer in answers if answer is Cause.NODE_SLOW]
 
-    async def _probe(self, api_address: str) -> str:
-        """Return the id of the node that answers at this address; empty if none does."""
+    async def _probe(self, api_address: str) -> str | Cause:
+        """Return the id of the node that answers at this address, or the cause for which none does."""
         try:
             # The other nodes in the answer are not stored. Two clusters would keep telling each other of a node that is gone.
             known = await self._peer_client.exchange_nodes(api_address, self._local_node.announcement())
-        except AriaClusterError:
-            return ""
+        except AriaClusterError as error:
+            return cause_of(error.message) or Cause.NODE_UNREACHABLE
         return known[0].node_id
 
     async def find_way_back(self, sender: NodeInfo) -> list[NodeInfo]:
@@ -255,12 +284,16 @@ class Bootstrap:
                     await self.find_reachable(nodes)
 
     async def _try_join(self, api_address: str, code: str = "") -> Membership | None:
-        """Ask one node to admit this node. Return None if it refuses, but raise `ConfigError` if it rejects the invitation."""
+        """Ask one node to admit this node. If it refuses, return None after a pause.
+
+        Raises `ConfigError` if it rejects the invitation.
+        """
         try:
             membership = (await self.request_join(api_address, code=code)).membership
         except AriaClusterError as error:
             if code and isinstance(error, Forbidden):
                 raise ConfigError(error.message, field="join") from None
+            await asyncio.sleep(with_jitter(self._backoff.next_delay()))
             return None
         log.info("joining cluster", cluster=membership.cluster_id, api_address=api_address)
         return membership
@@ -271,14 +304,14 @@ class Bootstrap:
             for api_address in await self._skip_silent(list(self.invited_by)):
                 if membership := await self._try_join(api_address, self.invited_by[api_address]):
                     return membership
-            await asyncio.sleep(RETRY_DELAY_S)
 
     async def _skip_silent(self, addresses: list[str]) -> list[str]:
         """Return the addresses at which another node answers, or all if there is none. Each silent one would cost seconds."""
         if len(addresses) == 1:
             return addresses
         answers = zip(addresses, await asyncio.gather(*map(self._probe, addresses)), strict=True)
-        return [address for address, node in answers if node not in ("", self._local_node.member.id)] or addresses
+        me = self._local_node.member.id
+        return [address for address, node in answers if not isinstance(node, Cause) and node != me] or addresses
 
     async def _join_or_create(self) -> Membership:
         """Listen for other nodes, and then join their cluster, wait for another node to create one, or create one."""
@@ -329,7 +362,8 @@ class Bootstrap:
         if self._settings.only_joins:
             return False
         if members[0].cluster_id not in self._local_node.unreachable_clusters:
-            return self._has_passed(LEADERLESS_S, self._leaderless_since)
+            wait_s = max(LEADERLESS_S, LEADERLESS_PER_NODE_S * len(members))
+            return self._has_passed(wait_s, self._leaderless_since)
         # The owner of a locked cluster doesn't expect an open one next to it, and the locked one would never move there.
         if any(node.locked for node in members) and not self._settings.password:
             return False
@@ -366,15 +400,22 @@ class Bootstrap:
                     "copied? Start this one with an empty data folder (--data)."
                 )
 
-    def _describe_refusal(self, api_address: str, error: AriaClusterError) -> str:
-        """Return a message about why this node waits, with the name of the other node if that is known."""
+    def _report_refusal(self, api_address: str, error: AriaClusterError) -> None:
+        """Report that this node waits because of this error, with the name of the other node if that is known."""
         names = {node.api_address: node.node_name for node in self._discovered.nodes()}
-        node, reason = names.get(api_address, api_address), error.message
+        node, cause, reason = names.get(api_address, api_address), error.message, error.message
         if cause_of(reason) is Cause.NEEDS_INVITATION:
             reason = message("join.needs_invitation", staying=node, moving=self._local_node.member.name)
-        elif cause_of(reason) is Cause.NODE_UNREACHABLE:
-            reason = message("join.unreachable", reason=reason, advice=cluster_choice.advise_opening(api_address))
-        return message("join.waiting", node=node, reason=reason)
+        elif self._may_be_firewall(cause_of(reason)):
+            cause = reason = message(
+                "join.unreachable", reason=reason, advice=cluster_choice.advise_opening(api_address)
+            )
+        self._report_wait(cause, message("join.waiting", node=node, reason=reason))
+
+    def _may_be_firewall(self, cause: Cause | None) -> bool:
+        if cause is Cause.NODE_NOT_LISTENING:
+            return self._has_passed(SLOW_START_S, self._waiting_since)
+        return cause is Cause.NODE_UNREACHABLE
 
     def _report_wait(self, cause: str, reason: str) -> None:
         """Record `reason` as the message of why this node has no cluster yet, and log a warning after `PATIENCE_S`.

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 import structlog
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import host_port
@@ -30,6 +31,12 @@ MAX_NODES = 1000
 
 MAX_CONCURRENT = 8
 """Limit for the exchanges with other nodes that run at the same time."""
+
+RECOUNT_PER_MEMBER_S = 0.25
+"""Seconds per member between two announcements that differ only in the number of members.
+
+Each join changes that number on all nodes, and all nodes receive each announcement.
+"""
 
 MAX_HOSTS = 512
 """Limit for the announced IP addresses that are kept for each member.
@@ -92,6 +99,8 @@ class DiscoveredNodes:
 
     def __post_init__(self) -> None:
         self._last_announcement: tuple[NodeInfo, bool] | None = None
+        self._announced_at = 0.0
+        """When this node last changed its own announcement (monotonic seconds)."""
         self._reported: dict[tuple[str, str], _Sighting] = {}
         """The descriptions that arrived in exchanges, by node id and API address; the newest is last."""
         self._own_reports: dict[str, _Sighting] = {}
@@ -228,9 +237,18 @@ class DiscoveredNodes:
     async def announce(self) -> None:
         """Update this node's mDNS announcement if its description has changed, or if it has left home or come back."""
         own, private = self.announcement(), self.only is not None
-        if self.discovery is not None and (own, private) != self._last_announcement:
-            self._last_announcement = own, private
+        if self.discovery is not None and self._is_worth_announcing(own, private):
+            self._last_announcement, self._announced_at = (own, private), self.clock.monotonic()
             await self.discovery.update(own)
+
+    def _is_worth_announcing(self, own: NodeInfo, private: bool) -> bool:
+        if self._last_announcement is None:
+            return True
+        last, was_private = self._last_announcement
+        if private != was_private or replace(last, members=own.members) != own:
+            return True
+        is_due = self.clock.monotonic() - self._announced_at >= own.members * RECOUNT_PER_MEMBER_S
+        return own.members != last.members and is_due
 
     def add(self, report: NodeInfo, *, itself: bool = False) -> None:
         """Store the description of a node. `itself` says that the described node has sent it, and not a third one."""

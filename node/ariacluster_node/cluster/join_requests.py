@@ -54,17 +54,27 @@ class JoinRequests:
                 self._check_return(request)
             if not all(map(self._is_member, (node, *request.companions))):
                 await self._admit(request, channel)
-        own = self._membership
-        membership = replace(
+        proof = channel.prove("response", self._proven_key(request, channel))
+        left_at_version = self._membership.predecessors.get(request.from_cluster)
+        return JoinResponse(self._membership_to_send(), proof, left_at_version, me.command_version)
+
+    def _membership_to_send(self) -> Membership:
+        """Return this node's membership with the current members and their addresses."""
+        own, me = self._membership, self._local_node.member
+        # The saved membership lacks the nodes that have joined a moment ago.
+        addresses = {node: member.api_addresses for node, member in self._replica.committed.members.items()}
+        peers = {**own.peers, me.id: me.raft_address}
+        # A node without a log dials the peers one by one, in this order.
+        if (leader := self._local_node.leader()) and leader.id in peers:
+            peers = {leader.id: peers[leader.id], **peers}
+        return replace(
             own,
             access=self._local_node.access,
-            peers={**own.peers, me.id: me.raft_address},
+            peers=peers,
             api_addresses={**own.api_addresses, me.id: me.api_address},
-            addresses={**own.addresses, me.id: me.api_addresses},
+            addresses={**addresses, **own.addresses, me.id: me.api_addresses},
             predecessors={},
         )
-        proof = channel.prove("response", self._proven_key(request, channel))
-        return JoinResponse(membership, proof, own.predecessors.get(request.from_cluster), me.command_version)
 
     @property
     def _membership(self) -> Membership:

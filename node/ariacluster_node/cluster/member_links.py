@@ -7,8 +7,8 @@ both ends, too.
 import asyncio
 import math
 from collections.abc import Callable, Mapping
-from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from contextlib import AsyncExitStack, nullcontext, suppress
+from dataclasses import dataclass, field
 
 import msgspec
 import structlog
@@ -18,15 +18,16 @@ from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.cluster.peer_client import HANDSHAKE_TIMEOUT_S, PeerClient
 from ariacluster_node.links import missing_paths
 from ariacluster_node.links.call_backs import CallBacks
+from ariacluster_node.links.handshake_queue import HandshakeQueue, Rank
 from ariacluster_node.links.messages import CallBack, Hello, Presence
 from ariacluster_node.links.table import Link, LinkSocket, LinkTable
 from ariacluster_node.links.websocket import SILENCE_S
 from ariacluster_node.peers.network_paths import MissingPath, Route, other_ends
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.concurrency import WakeEvent, race, run_all, until_next
+from ariacluster_node.system.concurrency import WakeEvent, race, until_next, with_jitter
 
 log = structlog.get_logger()
 
@@ -34,12 +35,19 @@ POLL_INTERVAL_S = 1.0
 """Seconds between checks for changes that no event reports, such as a new leader or a new announcement."""
 
 DEBOUNCE_S = 0.1
-"""Seconds for which changes are collected. When a node starts, all its links open at once."""
+"""Seconds for which changes are collected. When a node starts, many links open in a row."""
+
+DEBOUNCE_PER_MEMBER_S = 0.02
+"""A large cluster collects changes for longer, because each node sends its presence to each member."""
 
 STAGGER_S = 0.3
 """Seconds by which each address of a member is dialed before the next one (as in RFC 8305, section 5)."""
 
-HANDSHAKE_TIMEOUT_S = 3.0
+HINT_TIMEOUT_S = 3.0
+"""Seconds for the handshake at an announced address. That may be a stranger's, who accepts connections and never answers."""
+
+HOPELESS_AFTER_S = 60.0
+"""Seconds of failed handshakes after which an address that accepts connections no longer counts as a slow member."""
 
 FIRST_RETRY_S, MAX_RETRY_S = 0.25, 8.0
 """The first and the longest delay in seconds until the same addresses are dialed again."""
@@ -52,6 +60,22 @@ MAX_HINTED_DIALS = 128
 
 MAX_CALL_BACKS = 16
 """Limit for the call backs of one link that are being dialed. Further ones wait."""
+
+
+@dataclass(eq=False)
+class _Dialer:
+    """The attempts to open a link to one member."""
+
+    node: str
+    tasks: asyncio.TaskGroup
+    """Runs the attempts, and holds the links that they open."""
+    wake: WakeEvent = field(default_factory=WakeEvent)
+    attempts: dict[str, asyncio.Task[None]] = field(default_factory=dict)
+    """The latest attempts, by address."""
+    on_their_way: set[str] = field(default_factory=set)
+    """The addresses that accept connections, while their attempts wait for a turn or for a first answer."""
+    failing_since: float = math.inf
+    """The loop time of the first failed handshake since the last link was opened."""
 
 
 @dataclass(eq=False)
@@ -83,7 +107,8 @@ class MemberLinks:
         """The loop time at which this node last followed each leader, by id."""
         self._hinted_dials = asyncio.Semaphore(MAX_HINTED_DIALS)
         self._wake = WakeEvent()
-        self._wake_dialer: dict[str, WakeEvent] = {}
+        self._dialers: dict[str, _Dialer] = {}
+        self._handshakes = HandshakeQueue(self._rank, lambda: len(self.local_node.access.certificates))
         self.local_node.watch_access(self._wake)
         self.links.watch(self._on_link_changed)
 
@@ -99,7 +124,8 @@ class MemberLinks:
                         dialers[node] = group.create_task(self._keep_dialing(node))
                     for node in sorted(dialers.keys() - others):
                         dialers.pop(node).cancel()
-                    await self._wake.wait(until_next(POLL_INTERVAL_S), at_least=DEBOUNCE_S)
+                    debounce_s = max(DEBOUNCE_S, len(others) * DEBOUNCE_PER_MEMBER_S)
+                    await self._wake.wait(until_next(POLL_INTERVAL_S), at_least=debounce_s)
         finally:
             self._presence = None
             self.links.close_all()
@@ -127,14 +153,19 @@ class MemberLinks:
         for member in self.replica.state.members.values():
             link = self.links.best(member.id)
             route = link.route if link else None
-            if member.id != self.replica.node_id and route != Route(member.address):
+            if member.id != self.replica.node_id and route != Route(member.address) and not self._is_slow(member.id):
                 unusual[member.id] = route
         return unusual
 
     def _on_link_changed(self, node: str) -> None:
         self._wake()
-        if node in self._wake_dialer:
-            self._wake_dialer[node]()
+        if node in self._dialers:
+            self._dialers[node].wake()
+
+    def _is_slow(self, node: str) -> bool:
+        """Return whether this node's own link to a member is on its way, so that no firewall is to blame."""
+        dialer = self._dialers.get(node)
+        return bool(dialer and dialer.on_their_way) and not self.links.dialed(node)
 
     # -- pass on what the links show ------------------------------------------------------------------------------
 
@@ -152,7 +183,7 @@ class MemberLinks:
             api_addresses=local_node.member.api_addresses,
             is_private=self.is_private(),
             leader=(status.leader or "") if status else "",
-            without_link=frozenset(others - all_links.keys()),
+            without_link=frozenset(node for node in others - all_links.keys() if not self._is_slow(node)),
             without_raft=frozenset(filter(self._lacks_raft_connection, links)),
             forwarded={
                 node: link.description.api_address
@@ -196,6 +227,10 @@ class MemberLinks:
             return
         consensus = self.replica.consensus
         known = consensus.addresses()
+        # A member that has just joined may have to wait for its link, but the leader must reach it at once.
+        for node, member in self.replica.state.members.items():
+            if node not in known and node != self.replica.node_id:
+                consensus.set_address(node, member.raft_address)
         for node, best in links.items():
             if not consensus.is_connected(node):
                 address = (self.links.dialed(node) or best).description.raft_address
@@ -206,12 +241,7 @@ class MemberLinks:
         return self.replica.status is not None and self.replica.consensus.is_connected(node)
 
     def _lacks_raft_connection(self, node: str) -> bool:
-        """Return whether Raft should be connected to this member, but isn't. Raft's `_update_connections` has the same rule."""
-        status = self.replica.status
-        if status is None or self._has_raft_connection(node):
-            return False
-        wants_everybody = status.leader is None or status.me in status.voters or len(status.voters) <= 1
-        return wants_everybody or node in status.voters
+        return self.replica.status is not None and self.replica.consensus.fails_to_connect(node)
 
     def _note_away(self, links: Mapping[str, Link]) -> None:
         """Update `Member.away`. It stays set until the laptop is at home, so that a flaky VPN doesn't fill the log."""
@@ -224,9 +254,9 @@ class MemberLinks:
 
     async def _keep_dialing(self, node: str) -> None:
         """Dial a member for as long as a better link is possible: at once after a change, and else less and less often."""
-        wake = self._wake_dialer[node] = WakeEvent()
         backoff, due, last_situation = Backoff(FIRST_RETRY_S, MAX_RETRY_S), 0.0, None
-        async with asyncio.TaskGroup() as holders:
+        async with asyncio.TaskGroup() as tasks:
+            dialer = self._dialers[node] = _Dialer(node, tasks)
             while True:
                 if (link := self.links.dialed(node)) and not any(link.drawbacks):
                     await link.closed.wait()
@@ -238,9 +268,18 @@ class MemberLinks:
                     last_situation, due = situation, 0.0
                     backoff.reset()
                 if loop_time() >= due:
-                    due = loop_time() + backoff.next_delay()
-                    await self._race(node, addresses, hints, holders)
-                await wake.wait(until_next(POLL_INTERVAL_S), at_least=FIRST_RETRY_S)
+                    due = loop_time() + with_jitter(backoff.next_delay())
+                    self._start_attempts(dialer, addresses, hints)
+                await dialer.wake.wait(until_next(POLL_INTERVAL_S), at_least=FIRST_RETRY_S)
+
+    def _rank(self, node: str) -> Rank:
+        """Return the sort key for a member's handshake: the leader first, then the voters, then members without any link."""
+        status = self.replica.status
+        is_leader = status is not None and node == status.leader
+        is_voter = status is not None and node in status.voters
+        has_link = self.links.best(node) is not None
+        # Each node begins with the ids after its own, so that not all dial the same member at the same time.
+        return not is_leader, not is_voter, has_link, node < self.replica.node_id, node
 
     def _candidates(self, node: str) -> tuple[list[str], set[str]]:
         """Return the API addresses of a member that come from members, the best first, and those that anybody has announced."""
@@ -254,40 +293,53 @@ class MemberLinks:
             addresses.pop(dialed.description.api_address, None)
         return list(addresses), hints
 
-    async def _race(self, node: str, addresses: list[str], hints: set[str], holders: asyncio.TaskGroup) -> None:
-        """Dial until one address gives a better link than the present one, which a task in `holders` then holds.
+    def _start_attempts(self, dialer: _Dialer, addresses: list[str], hints: set[str]) -> None:
+        """Dial these addresses in turn, except for those that are still being dialed.
 
         Whole handshakes race, and not just TCP connections: in another house, a stranger may have the member's address.
         """
-        is_won = asyncio.Event()
+        dialer.attempts = {address: task for address, task in dialer.attempts.items() if not task.done()}
+        for place, address in enumerate([*addresses, *sorted(hints)]):
+            if address not in dialer.attempts:
+                delay_s = min(place, len(addresses)) * STAGGER_S
+                attempt = self._attempt(dialer, address, delay_s, is_hint=address in hints)
+                dialer.attempts[address] = dialer.tasks.create_task(attempt)
 
-        async def attempt(address: str) -> None:
-            if link := await self._dial(node, address, is_hint=address in hints):
-                holders.create_task(self._hold_dialed(link))
-                is_won.set()
+    async def _attempt(self, dialer: _Dialer, address: str, delay_s: float, *, is_hint: bool) -> None:
+        """Dial one address after a delay. If that gives a better link than the present one, end the other attempts."""
+        await asyncio.sleep(delay_s)
+        async with self._hinted_dials if is_hint else nullcontext():
+            link = await self._dial(dialer, address, is_hint=is_hint)
+        if link:
+            dialer.failing_since = math.inf
+            dialer.tasks.create_task(self._hold_dialed(link))
+            for other in dialer.attempts.keys() - {address}:
+                dialer.attempts[other].cancel()
 
-        async def attempt_in_turn(turn: int, address: str) -> None:
-            await asyncio.sleep(turn * STAGGER_S)
-            await attempt(address)
-
-        async def attempt_hint(address: str) -> None:
-            await asyncio.sleep(len(addresses) * STAGGER_S)
-            async with self._hinted_dials:
-                await attempt(address)
-
-        async def attempt_all() -> None:
-            in_turn = [attempt_in_turn(turn, address) for turn, address in enumerate(addresses)]
-            await run_all(*in_turn, *map(attempt_hint, sorted(hints)))
-
-        if addresses or hints:
-            await race(is_won.wait(), attempt_all())
-
-    async def _dial(self, node: str, address: str, *, is_hint: bool) -> Link | None:
+    async def _dial(self, dialer: _Dialer, address: str, *, is_hint: bool) -> Link | None:
         """Open a link at this address, and add it to the table. Return None if that fails, or if the link is no gain."""
+        # The kernel of a busy machine still accepts at once. So a dead address is noticed quickly and needs no turn, and the
+        # handshake may take its time.
+        if not await self.peer_client.accepts_connections(address):
+            return None
+        dialer.on_their_way.add(address)
+        try:
+            async with self._handshakes.turn(dialer.node):
+                if is_hint or loop_time() - dialer.failing_since > HOPELESS_AFTER_S:
+                    # A stranger may have the address, or the path may drop large packets. That must not hide a missing path.
+                    dialer.on_their_way.discard(address)
+                link = await self._shake_hands(dialer.node, address, is_hint=is_hint)
+        finally:
+            dialer.on_their_way.discard(address)
+        if not (link or is_hint or self.links.dialed(dialer.node)):
+            dialer.failing_since = min(dialer.failing_since, loop_time())
+        return link
+
+    async def _shake_hands(self, node: str, address: str, *, is_hint: bool) -> Link | None:
         began_at = loop_time()
         async with AsyncExitStack() as unless_kept:
             try:
-                async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                async with asyncio.timeout(HINT_TIMEOUT_S if is_hint else HANDSHAKE_TIMEOUT_S):
                     socket = await self.peer_client.open_link(node, address)
                     unless_kept.push_async_callback(socket.close)
                     hello = await self._receive_hello(node, socket)

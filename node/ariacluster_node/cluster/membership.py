@@ -299,9 +299,9 @@ class LocalNode:
         return self._replica.state.members.get(status.leader) if status and status.leader else None
 
     def require_lead(self) -> int:
-        """Return the term in which this node leads. Raises `NoLeader` if it doesn't."""
+        """Return the term in which this node leads, with or without a lease. Raises `NoLeader` if it doesn't lead."""
         status = self._replica.status
-        if status is None or not self._replica.is_active_leader:
+        if status is None or not (status.is_leader and status.ready):
             raise NoLeader("raft.not_leader")
         return status.term
 

@@ -18,10 +18,11 @@ waits until the import is done, because its tasks aren't in the new state yet.
 
 import asyncio
 import contextlib
+import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import islice
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 import structlog
@@ -59,6 +60,8 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
 
+T = TypeVar("T")
+
 log = structlog.get_logger()
 
 POLL_INTERVAL_S = 1.0
@@ -75,6 +78,12 @@ MERGE_DELAY_S = 1.5
 
 LEADERLESS_S = 5.0
 """Seconds without a leader until a node looks for its cluster elsewhere."""
+
+MAX_ASKED = 4
+"""The number of members that a node without a leader asks each time. After a power cut, all nodes ask at the same time."""
+
+ASK_INTERVAL_PER_MEMBER_S = 1.0
+"""A node of a large cluster asks less often. Its questions could otherwise keep busy machines from electing a leader."""
 
 UNPROVEN_RETRY_S = 15.0
 """Seconds until a cluster is asked again that claimed to be our successor, but had no proof.
@@ -186,7 +195,8 @@ class ClusterMerge:
             return await self._find_better_cluster(own, now)
         if self._leaderless_since is None:
             self._leaderless_since = now
-        if now - max(self._leaderless_since, self._asked_at) >= LEADERLESS_S:
+        interval_s = max(LEADERLESS_S, ASK_INTERVAL_PER_MEMBER_S * len(self.local_node.access.certificates))
+        if now - self._leaderless_since >= LEADERLESS_S and now - self._asked_at >= interval_s:
             self._asked_at = now
             await self._contact_invited(own, now)
             into = await self._accept_invitation(own) or await self._find_successor(own)
@@ -255,7 +265,7 @@ class ClusterMerge:
 
         nodes = [node for node in self.discovered.nodes() if node.cluster_id == own.cluster_id]
         known = [node for node in nodes if node.node_id in local_node.access.certificates]
-        answers = [answer for answer in await asyncio.gather(*map(ask, known)) if answer is not None]
+        answers = [answer for answer in await asyncio.gather(*map(ask, _some_of(known))) if answer is not None]
         if answers:
             # A stranger could remove this node just before the cluster is locked, so that it never learns of the lock.
             # The node has all secrets of the cluster, so it must stop serving strangers all the same.
@@ -263,6 +273,8 @@ class ClusterMerge:
         elif local_node.lock is None and any(node.locked for node in known):
             # A member behind a firewall can't be asked. Its announcement proves nothing, but is enough to be careful.
             await local_node.set_locked_out(True)
+        if not answers and len(known) > MAX_ASKED:
+            return  # The members that were not asked may still refuse this node.
         unknown = [message("join.unknown_node", address=node.api_address) for node in nodes if node not in known]
         refusal = max(answers or unknown, default="")
         if refusal and refusal != self.replica.exclusion:
@@ -342,9 +354,10 @@ class ClusterMerge:
 
     async def _find_successor(self, own: Membership) -> Membership | None:
         """Look for the successor of a cluster without a leader: it may have been recovered or merged."""
-        await self.discovered.exchange_nodes(
+        addresses = [
             api_address for node, api_address in own.api_addresses.items() if node != self.local_node.member.id
-        )
+        ]
+        await self.discovered.exchange_nodes(_some_of(addresses))
         self.discovered.query()
         nodes = self._find_nodes()
         # Members come first, because a stranger can announce any number of better successors.
@@ -678,6 +691,11 @@ class ClusterMerge:
             except AriaClusterError as error:
                 log.info("state import delayed", reason=error.detail)
                 await asyncio.sleep(RETRY_DELAY_S)
+
+
+def _some_of(members: list[T]) -> list[T]:
+    """Return a random choice of at most `MAX_ASKED` of these."""
+    return secrets.SystemRandom().sample(members, min(MAX_ASKED, len(members)))
 
 
 def _is_new(into: Membership, own: Membership) -> bool:

@@ -24,7 +24,6 @@ from ariacluster.domain.errors import (
     Forbidden,
     InvalidInput,
     NotFound,
-    PayloadTooLarge,
     Unavailable,
     by_code,
 )
@@ -38,15 +37,10 @@ from ariacluster.protocol.task_resources import LiveResource, TaskFilesResource
 from ariacluster_node.cluster.peer_messages import (
     MAX_INVENTORY,
     MAX_OVERVIEW,
-    MAX_REPORT,
-    STREAM_REFUSED,
-    Overview,
-    ReportFrame,
     decode_inventory,
-    decode_overview,
-    encode,
     is_quotable,
 )
+from ariacluster_node.cluster.report_stream import HttpReportStream, ReportStream
 from ariacluster_node.links.call_backs import CallBacks
 from ariacluster_node.links.connector import MemberConnector, WrongCertificate, certificate_of
 from ariacluster_node.links.messages import MAX_MESSAGE_BYTES
@@ -72,8 +66,12 @@ from ariacluster_node.system.tcp import WakeThreshold, host_of
 T = TypeVar("T")
 
 # All timeouts are in seconds.
-JOIN_TIMEOUT = aiohttp.ClientTimeout(total=3.0)
-NODES_TIMEOUT = aiohttp.ClientTimeout(total=1.0)
+CONNECT_TIMEOUT_S = 3.0
+HANDSHAKE_TIMEOUT_S = 30.0
+"""Time for a node that accepts connections to complete a join, a link or a stream. A new attempt would only add to its load."""
+
+JOIN_TIMEOUT = aiohttp.ClientTimeout(total=2 * HANDSHAKE_TIMEOUT_S, sock_read=HANDSHAKE_TIMEOUT_S)
+NODES_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0, sock_read=1.0)
 LIST_TIMEOUT = aiohttp.ClientTimeout(total=10.0, sock_connect=2.0)
 LIVE_TIMEOUT = aiohttp.ClientTimeout(total=2.0)
 TRANSFER_TIMEOUT = aiohttp.ClientTimeout(total=8.0)
@@ -101,9 +99,6 @@ That takes minutes for a huge torrent on a slow disk.
 BLOCK_S = 60.0
 BLOCK_TIMEOUT = aiohttp.ClientTimeout(total=BLOCK_S, sock_connect=3.0, sock_read=20.0)
 """Timeouts for fetching one block of a file. Reading may be slow, but connecting fails fast, to detect a dead node."""
-
-STREAM_TIMEOUT_S = 2.0
-"""Seconds allowed for opening the stream of status reports to the leader."""
 
 STREAM_CLOSE_TIMEOUT = aiohttp.ClientWSTimeout(ws_close=0.5)
 
@@ -156,22 +151,6 @@ class FilesRef(NamedTuple):
     """For a read of a running download, also along a chain: the id of the `Generation` that the bytes must have."""
 
 
-class ReportStream(Protocol):
-    """A stream of status reports to the leader. One task sends, another one receives."""
-
-    async def send(self, frame: ReportFrame) -> None:
-        """Send a report; returns once the network has room for the next one, not when it has arrived.
-
-        Raises `Unavailable` if the stream has ended, `PayloadTooLarge` above `MAX_REPORT` bytes.
-        """
-
-    async def receive(self) -> Overview:
-        """Wait for the next overview of the leader.
-
-        Raises `NoLeader` if that node no longer leads, `Unavailable` if the connection is lost (noticed within seconds).
-        """
-
-
 class PeerResponse:
     """The streamed response of another node. Header names are case-insensitive."""
 
@@ -209,6 +188,9 @@ class PeerClient(Protocol):
     Every method raises `Unavailable` if the node does not answer, and otherwise the error that it answers. Except for
     discovery and joining, it also raises `Unavailable` unless both nodes have pinned each other's certificate.
     """
+
+    async def accepts_connections(self, api_address: str) -> bool:
+        """Return whether anything accepts a TCP connection at this address within `CONNECT_TIMEOUT_S`. Never raises."""
 
     async def fetch_certificate(self, api_address: str) -> bytes:
         """Return the certificate (DER) of the node at this address, without checking it."""
@@ -395,23 +377,38 @@ class HttpPeerClient(PeerClient):
             await self._session.close()
             self._session = None
 
+    async def accepts_connections(self, api_address: str) -> bool:
+        try:
+            (await self._connect(api_address)).abort()
+        except Unavailable:
+            return False
+        return True
+
+    async def _connect(self, api_address: str) -> asyncio.Transport:
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                host, port = await self._peer_addresses.check(api_address)
+                transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
+        except _NETWORK_ERRORS as error:
+            raise _no_answer(api_address, error) from None
+        return transport
+
     async def fetch_certificate(self, api_address: str) -> bytes:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         # The certificate is not verified here, because the caller decides whether to trust it.
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         context.minimum_version = ssl.TLSVersion.TLSv1_3
+        plain = await self._connect(api_address)
         try:
-            async with asyncio.timeout(JOIN_TIMEOUT.total):
-                host, port = await self._peer_addresses.check(api_address)
-                transport, _ = await asyncio.get_running_loop().create_connection(
-                    asyncio.Protocol, host, port, ssl=context
-                )
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                secured = await asyncio.get_running_loop().start_tls(plain, asyncio.Protocol(), context)
+            return certificate_of(secured) if secured else b""
+        except TimeoutError:
+            raise Unavailable("peer.slow", address=api_address) from None
         except _NETWORK_ERRORS as error:
             raise _no_answer(api_address, error) from None
-        try:
-            return certificate_of(transport)
         finally:
-            transport.abort()
+            plain.abort()
 
     async def ask_way_back(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
         reply = await self._post_json(api_address, routes.PEER_WAY_BACK, own, LIST_TIMEOUT, "plain")
@@ -620,9 +617,9 @@ class HttpPeerClient(PeerClient):
         return reply.body
 
     @asynccontextmanager
-    async def report_stream(self, member: Member) -> AsyncIterator["HttpReportStream"]:
+    async def report_stream(self, member: Member) -> AsyncIterator[HttpReportStream]:
         try:
-            async with asyncio.timeout(STREAM_TIMEOUT_S):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 socket = await self._require_session().ws_connect(
                     await self._url(member, routes.PEER_REPORTS),
                     ssl=self._peer_tls.client_context,
@@ -719,38 +716,6 @@ class HttpPeerClient(PeerClient):
             raise _no_answer(to if isinstance(to, str) else to.name, error) from None
 
 
-class HttpReportStream(ReportStream):
-    """The stream of status reports to the leader, over a WebSocket."""
-
-    def __init__(self, socket: aiohttp.ClientWebSocketResponse, leader: str) -> None:
-        self._socket = socket
-        self._leader = leader
-
-    async def send(self, frame: ReportFrame) -> None:
-        data = encode(frame)
-        if len(data) > MAX_REPORT:
-            raise PayloadTooLarge("peer.large_report", n=len(data), most=MAX_REPORT)
-        try:
-            await self._socket.send_bytes(data)
-        except (aiohttp.ClientError, OSError) as error:
-            raise Unavailable("peer.stream_ended", address=self._leader, reason=describe_failure(error)) from None
-
-    async def receive(self) -> Overview:
-        try:
-            frame = await self._socket.receive()
-        except (aiohttp.ClientError, OSError) as error:
-            # Receiving can fail with a write error, because it also answers pings.
-            raise Unavailable("peer.stream_ended", address=self._leader, reason=describe_failure(error)) from None
-        if frame.type is aiohttp.WSMsgType.BINARY:
-            try:
-                return decode_overview(frame.data)
-            except InvalidInput as error:
-                raise Unavailable("peer.invalid_response", address=self._leader, error=error.message) from None
-        if frame.type is aiohttp.WSMsgType.CLOSE and frame.data == STREAM_REFUSED and frame.extra:
-            raise by_code(frame.extra)("peer.stream_ended", address=self._leader, reason=frame.extra)
-        raise Unavailable("peer.stream_ended", address=self._leader, reason=frame.type.name.lower())
-
-
 def _decode(body: bytes, type_: type[T], sender: str) -> T:
     try:
         return msgspec.json.decode(body, type=type_)
@@ -778,6 +743,10 @@ def _no_answer(node: str, error: Exception) -> Unavailable:
         return Unavailable("peer.wrong_certificate", address=node)
     if isinstance(error, aiohttp.ClientPayloadError | aiohttp.ServerDisconnectedError | ConnectionResetError):
         return Unavailable("peer.connection_lost", address=node)
+    if isinstance(error, aiohttp.SocketTimeoutError):
+        return Unavailable("peer.slow", address=node)
+    if isinstance(error, OSError) and isinstance(error.__cause__ or error, ConnectionRefusedError):
+        return Unavailable("peer.not_listening", address=node)
     is_address_refused = type(error) is ValueError  # `PeerAddresses.check` gives its reason in plain words.
     reason = str(error) if is_address_refused else describe_failure(error)
     return Unavailable("peer.unreachable", address=node, error=reason)

@@ -27,9 +27,9 @@ class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
     leader: ShortText = ""
     """The id of the member's leader; empty if it has none."""
     without_link: frozenset[ShortText] = frozenset()
-    """The ids of the members with which it has no link. They may just be switched off."""
+    """The ids of the members with which it has no link, and has none on its way. They may just be switched off."""
     without_raft: frozenset[ShortText] = frozenset()
-    """The ids of the members with which it has a link, but not the Raft connection that it needs."""
+    """The ids of the members with which it has a link, but to which its Raft fails to connect."""
     observed: tuple[MissingPath, ...] = ()
     """The missing paths of which it has heard from both ends."""
     forwarded: dict[ShortText, ShortText] = {}

@@ -86,7 +86,9 @@ class PeerTls:
 
     def trust(self, certificates: Mapping[str, bytes]) -> None:
         """Pin these certificates (DER, by node id) and no others. Invalid ones are left out."""
-        members = {der: node for node, der in certificates.items() if _public_key(node, der)}
+        members = {
+            der: node for node, der in certificates.items() if self.member_of(der) == node or _public_key(node, der)
+        }
         if members != self._members:
             self._members = members
             self._contexts = {}  # A context can't forget a certificate, so new ones are needed.

@@ -162,6 +162,9 @@ class PySyncObjConsensus(Consensus, Listener):
     def is_connected(self, node: str) -> bool:
         return self._thread is not None and node in self._thread.links.connected
 
+    def fails_to_connect(self, node: str) -> bool:
+        return self._thread is not None and self._thread.links.fails_to_connect(node)
+
     def status(self) -> ConsensusStatus:
         return self._status
 

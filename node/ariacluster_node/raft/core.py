@@ -130,7 +130,7 @@ class _SyncObj(Requests):
         """Handle timers, apply committed entries, send and write. Return whether another tick is due at once."""
         self.__raftLog.finish_write()
         self._count_own()
-        self.doTick()
+        self._tick_library()
         self._count_votes()
         self._resign()
         if self._isLeader():
@@ -142,6 +142,14 @@ class _SyncObj(Requests):
         self._answer_reads()
         self._report_status()
         return bool(self.__raftCommitIndex > self.__raftLastApplied)
+
+    def _tick_library(self) -> None:
+        """Run the library's tick, in which a leader steps down if its majority is silent."""
+        was_leader = self._isLeader()
+        self.__conf.leaderFallbackTimeout = self._quorum_timeout()
+        self.doTick()
+        if was_leader and not self._isLeader():
+            self._stretch.note_timeout(now())
 
     def pause(self) -> float:
         """Return the seconds until the next tick is due, unless an input arrives first."""

@@ -81,8 +81,11 @@ class Links(Protocol):
     def congested(self, node: str) -> bool:
         """Return whether no more should be sent to `node`: much data is still unsent, or there is no connection."""
 
-    def want(self, nodes: Collection[str] | None) -> None:
-        """Keep connections to these nodes, or to all known nodes if `nodes` is None."""
+    def want(self, nodes: Collection[str] | None, *, with_spares: bool = False) -> None:
+        """Keep connections to these nodes, or to all known nodes if `nodes` is None.
+
+        `with_spares` adds all other known nodes, without any hurry.
+        """
 
 
 class Host(Protocol):

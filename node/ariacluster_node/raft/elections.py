@@ -42,7 +42,7 @@ class _SyncObj(RaftBase):
 
     def __generateRaftTimeout(self) -> float:
         low, high = self._timing.election_s
-        return low + (high - low) * self._random()
+        return (low + (high - low) * self._random()) * self._stretch.factor(now())
 
     def __connectedToAnyone(self) -> bool:
         """Return whether this node may become a candidate. The library calls this after the election timeout.
@@ -51,6 +51,9 @@ class _SyncObj(RaftBase):
         leader when it returns.
         """
         voters, may_lead = self._configurations.latest.voters, self._may_lead()
+        was_waiting = self.__raftLeader is not None or self.__raftState == _RAFT_STATE.CANDIDATE
+        if was_waiting and not self.__transferInProgress:
+            self._stretch.note_timeout(now())
         if self.__raftLog.is_full:  # With a full disk, this node could not store its vote for itself.
             may_lead = False
         elif voters == (self._me,) or (may_lead and (self._won_pre_vote or self.__transferInProgress)):
@@ -158,6 +161,7 @@ class _SyncObj(RaftBase):
         self._progress.clear()
         self.__setState(_RAFT_STATE.LEADER)
         self._update_progress()
+        self._update_connections()
         super().__onBecomeLeader()
 
     def _learn_term(self, term: int) -> None:

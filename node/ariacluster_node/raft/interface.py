@@ -146,6 +146,9 @@ class Consensus(Protocol):
         Voters connect to all nodes, and so do learners without a leader or with a single voter. The call is cheap.
         """
 
+    def fails_to_connect(self, node: str) -> bool:
+        """Return whether this node wants a connection to that node, and tries in vain. A slow node doesn't count."""
+
     def status(self) -> ConsensusStatus:
         """Return this node's current Raft state. The call is cheap."""
 

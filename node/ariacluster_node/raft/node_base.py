@@ -20,7 +20,7 @@ from ariacluster_node.raft.core_interfaces import CoreContext, FollowerStatus, O
 from ariacluster_node.raft.progress import Progress
 from ariacluster_node.raft.pysyncobj_patch import now
 from ariacluster_node.raft.store.wal import Wal
-from ariacluster_node.raft.timing import Timing
+from ariacluster_node.raft.timing import TimeoutStretch, Timing
 from ariacluster_node.raft.transport.messages import Message
 from ariacluster_node.raft.voter_configuration import Configurations, Voters
 
@@ -108,6 +108,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         self._host = given.host
         self._random = given.random
         self._timing = given.timing
+        self._stretch = TimeoutStretch()
         self._configurations = Configurations()
         self._peers: list[Node] = []
         """All nodes that get the log from this node if it leads: other voters and connected learners, sorted by id."""
@@ -149,13 +150,14 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         self._update_connections()
 
     def _update_connections(self) -> None:
-        """Connect voters to all nodes. Learners connect to the voters, or to all nodes while they have no leader.
+        """Connect the leader to all nodes, and every node to the voters.
 
-        The learners of a single voter also connect to all nodes, because two of them get votes only if they reach each other.
+        The other voters connect to all nodes in time, because they may lead next. So do the learners without a leader, whose
+        voters may be outdated, and those of a single voter, because two of them get votes only if they reach each other.
         """
         voters = self._configurations.latest.voters
-        everybody = self._me in voters or len(voters) <= 1 or self.__raftLeader is None
-        self._links.want(None if everybody else voters)
+        with_spares = self._me in voters or len(voters) <= 1 or self._getLeader() is None
+        self._links.want(None if self._isLeader() else voters, with_spares=with_spares)
 
     def _update_progress(self) -> None:
         """On the leader: start tracking the progress of new followers, and stop tracking those that are gone."""
@@ -185,7 +187,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
 
         This replaces the library's check. The reason for a refusal is left in `_refusal`.
         """
-        quorum_since = now() - self._timing.quorum_s
+        quorum_since = now() - self._quorum_timeout()
         responsive = {node.id for node, progress in self._progress.items() if progress.responded > quorum_since}
         connected = {node.id for node in self.__connectedNodes} & responsive
         enough = self.__raftCommitIndex - CAUGHT_UP
@@ -209,6 +211,10 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         self._configurations.add(self.__raftLog[-1][1] + 1, voters)
         self._update_peers()
         return True
+
+    def _quorum_timeout(self) -> float:
+        """Return the seconds for which a leader waits for its majority."""
+        return self._timing.quorum_s * self._stretch.factor(now())
 
     def __parseChangeClusterRequest(self, command: bytes) -> Voters | None:
         return voter_configuration.decode(command[1:]) if command[:1] == MEMBERSHIP else None

@@ -1,5 +1,7 @@
 """Timeouts and periods of Raft."""
 
+from collections import deque
+
 import msgspec
 
 
@@ -37,3 +39,32 @@ class Timing(msgspec.Struct, frozen=True, kw_only=True):
 
     It is less than the shortest election timeout, because clocks drift.
     """
+
+
+UNREST_S = 60.0
+"""Seconds for which a timeout of a leader or an election is remembered."""
+
+NORMAL_TIMEOUTS = 2
+"""So many timeouts in `UNREST_S` can come from one dead leader and a split vote."""
+
+MAX_STRETCH = 8
+
+
+class TimeoutStretch:
+    """Makes the timeouts of elections longer while they keep expiring. Times are monotonic seconds.
+
+    On overloaded machines, the normal timeouts depose each leader at once, and each election adds to the load. Longer
+    timeouts are always safe, because the lease doesn't grow with them.
+    """
+
+    def __init__(self) -> None:
+        self._timeouts: deque[float] = deque(maxlen=NORMAL_TIMEOUTS + MAX_STRETCH)
+
+    def note_timeout(self, now: float) -> None:
+        """Record that a leader, a majority or an election has not answered in time."""
+        self._timeouts.append(now)
+
+    def factor(self, now: float) -> int:
+        """Return the factor for the timeouts, which doubles with each recent one that is not normal."""
+        recent = sum(now - at < UNREST_S for at in self._timeouts)
+        return min(MAX_STRETCH, 1 << max(0, recent - NORMAL_TIMEOUTS))

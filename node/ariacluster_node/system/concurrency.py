@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
@@ -31,6 +32,11 @@ def until_next(period: float) -> float:
     than on their work.
     """
     return period - loop_time() % period
+
+
+def with_jitter(delay_s: float) -> float:
+    """Return a random time between half of the delay and all of it, so that nodes which fail together don't retry together."""
+    return delay_s * (0.5 + secrets.randbelow(500) / 1000)
 
 
 class Throttle:

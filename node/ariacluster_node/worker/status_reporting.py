@@ -7,7 +7,6 @@ others asks the leader for them, and gets them as an `Overview`.
 import asyncio
 import contextlib
 import math
-import secrets
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -24,8 +23,9 @@ from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.member_links import MemberLinks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
+from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, ReportFrame
+from ariacluster_node.cluster.report_stream import ReportStream
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.peers.status_report import StatusReport
@@ -33,7 +33,7 @@ from ariacluster_node.scheduler.relay_choice import uses_relays
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.check_schedule import CheckSchedule
-from ariacluster_node.system.concurrency import WakeEvent, race, until_next
+from ariacluster_node.system.concurrency import WakeEvent, race, until_next, with_jitter
 from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine, SystemStats
 from ariacluster_node.worker.relays import RelayServer
@@ -300,7 +300,7 @@ class StatusReporter:
         self._wake = WakeEvent()
         """Wakes the loop that creates this node's status report."""
         self._report_due = WakeEvent()
-        """Wakes the loop that sends reports, which also checks whether the leader is still the same."""
+        """Wakes the loop that sends reports."""
         self._leader_changed = WakeEvent()
         """Wakes the loop that connects to the leader, because the leader may have changed."""
         self.worker.on_problem_change(self._wake)
@@ -387,7 +387,8 @@ class StatusReporter:
                 continue
             began = self.clock.monotonic()
             try:
-                await self._report_to(leader)
+                # Opening the stream waits long for a slow leader, but must not go on waiting for one that was replaced.
+                await race(self._report_to(leader), self._wait_until_replaced(leader))
             except AriaClusterError as error:
                 reason = error.detail
             else:
@@ -400,18 +401,22 @@ class StatusReporter:
                 await self._mark_refreshed()  # Calls of `refresh` must not wait for a leader that doesn't answer.
             if failed_attempts == WARN_AFTER:
                 log.warning("cannot report to leader", leader=leader.name, reason=reason)
-            await self._leader_changed.wait(backoff.next_delay() * (0.5 + secrets.randbelow(500) / 1000))
+            await self._leader_changed.wait(with_jitter(backoff.next_delay()))
+
+    async def _wait_until_replaced(self, leader: Member) -> None:
+        while (current := self._other_leader()) and current.id == leader.id:
+            await self._leader_changed.wait(until_next(REPORT_INTERVAL_S))
 
     async def _report_to(self, leader: Member) -> None:
-        """Report to this leader while it leads. Raises an `AriaClusterError` when the stream breaks."""
+        """Report to this leader until cancelled. Raises an `AriaClusterError` when the stream breaks."""
         async with self.peers.report_stream(leader) as stream:
             # The node asks for one overview at a time, so that overviews don't pile up on a slow node.
             answered = asyncio.Event()
             answered.set()
-            await race(self._listen(stream, answered), self._send_reports(leader, stream, answered))
+            await race(self._listen(stream, answered), self._send_reports(stream, answered))
 
-    async def _send_reports(self, leader: Member, stream: ReportStream, answered: asyncio.Event) -> None:
-        while self._is_still_leader(leader):
+    async def _send_reports(self, stream: ReportStream, answered: asyncio.Event) -> None:
+        while True:
             needs_clocks = self._age() > (CLOCK_INTERVAL_S if self.clock.is_confirmed else DOUBTED_CLOCK_INTERVAL_S)
             watching = (self.node_status.is_watched or needs_clocks or self._needs_speeds()) and answered.is_set()
             if watching:
@@ -420,11 +425,6 @@ class StatusReporter:
             await stream.send(ReportFrame(self._with_time(report), watching))
             # The timeout makes the node repeat its last report if a hanging disk delays the next one.
             await self._report_due.wait(2 * REPORT_INTERVAL_S)
-
-    def _is_still_leader(self, leader: Member) -> bool:
-        """Return whether this other node is still the leader."""
-        current = self._other_leader()
-        return current is not None and current.id == leader.id
 
     def _needs_speeds(self) -> bool:
         """Return whether it is time to copy the leader's speed history, which is needed only while some node has traffic."""
@@ -506,8 +506,9 @@ class StatusReporter:
 
     def _check_lead(self) -> None:
         """End the incoming report streams if this node no longer leads, so that the other nodes look for the new leader."""
-        leads = self.replica.is_active_leader
         status = self.replica.status
+        # The lease of a busy leader often lapses for a moment. New streams from all nodes would only make it busier.
+        leads = status is not None and status.is_leader and status.ready
         self.node_status.set_leading(leads)
         for stream in self._follower_streams:
             if not leads or status is None or stream.term != status.term:

@@ -1,4 +1,4 @@
-"""`scripts/bench scale`: many nodes, long lists, and the time until a dead node's downloads go on. See tests/bench/README.md."""
+"""`scripts/bench scale`: many nodes, long lists, and dead nodes. See tests/bench/README.md."""
 
 import asyncio
 import sys
@@ -12,11 +12,12 @@ from tests.bench.dispatch.lines import Line
 from tests.bench.dispatch.parts import parser_of, progress, run_parts
 from tests.support import nodes
 
+from . import many_nodes
+
 Part = Callable[[Path, bool], Awaitable[list[Line]]]
 """Measures one `ariacluster-node` program. The second argument says whether the run is a quick one."""
 
-PARTS: dict[str, Part] = {
-}
+PARTS: dict[str, Part] = {"many": many_nodes.measure}
 
 
 async def compare(name: str, before: Path | None, is_quick: bool) -> list[Line]:

@@ -261,6 +261,9 @@ class FakeConsensus:
     def is_connected(self, node: str) -> bool:
         return node != self._me and self._running and self._cluster._linked(self._me, node)
 
+    def fails_to_connect(self, node: str) -> bool:
+        return not self.is_connected(node)
+
     def _require_lead(self) -> None:
         if not self.status().is_leader:
             raise NoLeader("the fake does not lead")

@@ -63,6 +63,9 @@ class FakePeerClient:
     async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
         return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)
 
+    async def accepts_connections(self, api_address: str) -> bool:
+        return api_address in self.nodes and api_address not in self.unreachable
+
     async def open_link(self, node: str, api_address: str) -> LinkSocket:
         raise NotImplementedError("a link needs a client that belongs to one node")
 

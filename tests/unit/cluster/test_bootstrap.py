@@ -5,9 +5,12 @@ import asyncio
 import msgspec
 import pytest
 
-from ariacluster.domain.errors import StartFailed
+from ariacluster.domain.errors import StartFailed, Unavailable
+from ariacluster.messages import to_text
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.peers.node_info import Membership
+from ariacluster_node.system.concurrency import race
+from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode
 from tests.support.joining import admit_without_log
 from tests.support.waiting import guard, until
@@ -18,7 +21,8 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     admit_without_log(monkeypatch)
     monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
     monkeypatch.setattr(bootstrap_module, "POLL_INTERVAL_S", 0.002)
-    monkeypatch.setattr(bootstrap_module, "RETRY_DELAY_S", 0.002)
+    monkeypatch.setattr(bootstrap_module, "FIRST_RETRY_S", 0.002)
+    monkeypatch.setattr(bootstrap_module, "MAX_RETRY_S", 0.002)
 
 
 @pytest.fixture
@@ -209,3 +213,41 @@ async def test_members_learn_that_node_is_back(site: FakeSite) -> None:
     node = remembering(site, "a", member, was_at="old:8000")
     await node.bootstrap.run()
     assert [received.api_address for received in member.discovered.nodes()] == [node.api_address]
+
+
+# -- slow nodes -----------------------------------------------------------------------------------------------------
+
+
+def fail_with(lan: FakeSite, monkeypatch: pytest.MonkeyPatch, code: str) -> None:
+    async def call(name: str, api_address: str) -> SiteNode:
+        lan.peers.calls.append((name, api_address))
+        raise Unavailable(code, address=api_address)
+
+    monkeypatch.setattr(lan.peers, "_call", call)
+
+
+@pytest.mark.parametrize(("code", "blames_firewall_later"), [("peer.slow", False), ("peer.not_listening", True)])
+async def test_node_that_is_slow_or_still_starting_is_not_taken_for_a_firewall(
+    lan: FakeSite, monkeypatch: pytest.MonkeyPatch, code: str, blames_firewall_later: bool
+) -> None:
+    node = SiteNode(lan, "n", membership=None, invited_by=("a:8000",))
+    fail_with(lan, monkeypatch, code)
+    async with background_tasks(race(node.bootstrap.run())):
+        await until(lambda: node.bootstrap.waiting_for)
+        assert "firewall" not in to_text(node.bootstrap.waiting_for)
+        lan.clock.advance(bootstrap_module.SLOW_START_S)
+        lan.peers.calls.clear()
+        await until(lambda: len(lan.peers.calls) > 1)
+        assert ("firewall" in to_text(node.bootstrap.waiting_for)) == blames_firewall_later
+
+
+async def test_large_slow_cluster_gets_few_probes_and_is_not_unreachable(
+    lan: FakeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = SiteNode(lan, "n", membership=None)
+    own = node.local_node.announcement()
+    members = [msgspec.structs.replace(own, node_id=f"m{number}", cluster_id="large") for number in range(30)]
+    fail_with(lan, monkeypatch, "peer.slow")
+    assert await node.bootstrap.find_reachable(members)
+    assert len(lan.peers.calls) == bootstrap_module.FIRST_PROBES
+    assert node.local_node.unreachable_clusters == ()

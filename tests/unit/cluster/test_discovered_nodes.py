@@ -2,10 +2,11 @@ import asyncio
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster_node.cluster import discovered_nodes as discovery_module
-from ariacluster_node.cluster.discovered_nodes import EXPIRE_S, MAX_CONCURRENT, DiscoveredNodes
+from ariacluster_node.cluster.discovered_nodes import EXPIRE_S, MAX_CONCURRENT, RECOUNT_PER_MEMBER_S, DiscoveredNodes
 from ariacluster_node.links.table import LinkTable
 from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.fakes.clock import FakeClock
@@ -204,6 +205,13 @@ async def test_only_changes_are_announced(here: Here, monkeypatch: pytest.Monkey
     await here.lan.announce()
     await here.lan.announce()
     assert known == [ME, here.mine]
+    for members in range(20, 41):
+        here.mine = replace(here.mine, members=members)
+        await here.lan.announce()
+    assert len(known) == 2, "a growing cluster doesn't announce each join"
+    here.clock.advance(40 * RECOUNT_PER_MEMBER_S)
+    await here.lan.announce()
+    assert known[2:] == [here.mine]
 
 
 async def test_query_and_duplicate_ids_come_from_discovery(here: Here) -> None:

@@ -104,7 +104,7 @@ class Stage:
     def congested(self, node: str) -> bool:
         return False
 
-    def want(self, nodes: Collection[str] | None) -> None: ...
+    def want(self, nodes: Collection[str] | None, *, with_spares: bool = False) -> None: ...
 
     # Host.
 

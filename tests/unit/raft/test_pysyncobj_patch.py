@@ -175,7 +175,7 @@ class Outside:
     def send(self, node: str, message: object) -> bool:
         return False
 
-    def _nothing(self, *_: Any) -> None:
+    def _nothing(self, *_: Any, **__: Any) -> None:
         """Do nothing."""
 
     flush = want = settle = restore = freeze = changed = _nothing

@@ -171,6 +171,36 @@ async def test_reports_follow_new_leader(site: FakeSite, monkeypatch: pytest.Mon
     assert site.peers.calls == []
 
 
+async def test_stream_outlasts_a_lapse_of_the_lease(site: FakeSite) -> None:
+    leader, node = await site.up("ab")
+    async with reporting(leader, node):
+        await until(lambda: leader.node_status.view(node.me.id).online)
+        site.consensus.leaseless.add(leader.me.id)
+        site.peers.calls.clear()
+        site.peers.frames.clear()
+        await until(lambda: len(site.peers.frames) > 5 or site.peers.calls)
+        assert site.peers.calls == []
+
+
+async def test_node_stops_waiting_for_a_slow_leader_that_was_replaced(
+    site: FakeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old, node, new = await site.up("abc")
+    call, is_waiting = site.peers._call, asyncio.Event()
+
+    async def hang_at_old_leader(name: str, api_address: str) -> SiteNode:
+        if api_address == old.api_address:
+            is_waiting.set()
+            await asyncio.Event().wait()
+        return await call(name, api_address)
+
+    monkeypatch.setattr(site.peers, "_call", hang_at_old_leader)
+    async with reporting(node, new):
+        await soon(is_waiting.wait())
+        site.consensus.lead(new.me.id)
+        await until(lambda: new.node_status.view(node.me.id).online)
+
+
 async def test_new_leader_does_not_wait_for_slow_disk(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     old, node, new = await site.up("abc")
     monkeypatch.setattr(status_reporting, "REPORT_INTERVAL_S", 60.0)
@@ -199,7 +229,7 @@ async def test_only_leader_receives_reports(site: FakeSite) -> None:
     with leader.status_reporter.listen() as line:
         line.receive(ReportFrame(StatusReport(node=node.me.id), watching=True))
         assert (await soon(line.next())).nodes == ()
-        site.consensus.leaseless.add(leader.me.id)
+        site.consensus.lead(node.me.id)
         with pytest.raises(NoLeader):
             line.receive(ReportFrame(StatusReport(node=node.me.id)))
 

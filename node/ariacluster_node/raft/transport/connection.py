@@ -18,8 +18,11 @@ VERSION = 1
 
 MAX_HELLO_BYTES = 256
 
-HANDSHAKE_S = 3.0
-"""Time limit for the TLS handshake and the hellos together."""
+HANDSHAKE_S = 10.0
+"""Time limit for the TLS handshake and the hellos together.
+
+It is long, because a new attempt would only add to the load of a slow peer. The kernel notices a dead one earlier.
+"""
 
 DIAL_S = 4.0
 """Time limit for connecting, in case the socket layer does not time out first."""
@@ -31,6 +34,7 @@ SILENT_AFTER_S = 3.0
 MAX_BACKLOG_BYTES = 16 * 1024 * 1024
 """Limit for the unsent data of one connection. A peer that is this far behind has stopped reading, and is disconnected."""
 
+UNREACHABLE = "it cannot be reached"
 NOT_A_MEMBER = "it does not have the certificate of a known node"
 UNKNOWN_TO_PEER = "it does not know this node"
 CLOSED_EARLY = "it keeps closing during the handshake: is it in this cluster?"
@@ -179,6 +183,11 @@ class PeerConnection(StreamHandler):
         """Whether the stream is open."""
         return self.state in (State.HANDSHAKING, State.ESTABLISHED)
 
+    @property
+    def open_for(self) -> float:
+        """The seconds since the stream has opened, and the handshake began."""
+        return self._clock() - self._since
+
     # Events of the stream.
 
     def opened(self, stream: Stream) -> None:
@@ -191,7 +200,7 @@ class PeerConnection(StreamHandler):
         stream.write(_framed(_encode(self._hello)))
 
     def failed(self) -> None:
-        self._end("it cannot be reached")
+        self._end(UNREACHABLE)
 
     def lost(self, refusal: str | None = None) -> None:
         if refusal is not None:
@@ -277,7 +286,7 @@ class PeerConnection(StreamHandler):
             if now - self._sent_at >= PING_AFTER_S:
                 self._write(b"")
         elif self.state is State.DIALING and now - self._since >= DIAL_S:
-            return "it cannot be reached"
+            return UNREACHABLE
         elif self.state is State.HANDSHAKING and now - self._since >= HANDSHAKE_S:
             return "it did not finish the handshake"
         return None

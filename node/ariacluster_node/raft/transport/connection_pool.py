@@ -10,16 +10,22 @@ There is one connection per peer. Both ends may dial at the same time, and must 
 
 So the smaller id dials at once. The larger one dials after a delay, in case the other does not know its address or a
 firewall allows only one direction.
+
+A large cluster must not dial all pairs at once. So only the peers that Raft needs now are dialed at once, up to a limit, and
+the spare ones take turns.
 """
 
+import math
 from collections.abc import Callable, Collection
 
 import structlog
 
 from ariacluster.protocol.address_quotas import oldest_of_greediest
 from ariacluster.timing import Backoff
+from ariacluster_node.peers.pacing import turn_length
 from ariacluster_node.raft.transport.connection import (
     TRANSIENT_REFUSALS,
+    UNREACHABLE,
     VERSION,
     Hello,
     Owner,
@@ -44,6 +50,15 @@ MAX_UNAUTHENTICATED = 64
 
 At the limit, the oldest connection of the IP address that has the most is closed.
 """
+
+MAX_HANDSHAKES = 6
+"""Limit for the handshakes that this node has begun and not finished. It is enough for all voters."""
+
+STALLED_AFTER_S = 3.0
+"""Seconds after which a handshake no longer counts towards `MAX_HANDSHAKES`, so that frozen peers don't hold up the others."""
+
+SPARE_INTERVAL_S = 0.1
+"""The least seconds between two dials of spare peers. A handshake makes the pause longer; see `turn_length`."""
 
 FIRST_RETRY_S = 0.2
 LAST_RETRY_S = 2.0
@@ -86,6 +101,21 @@ class _Peer:
         self.due = due
         self.backoff = Backoff(FIRST_RETRY_S, LAST_RETRY_S)
         self.attempt: PeerConnection | None = None
+        self.dialed_at = -math.inf
+        self.was_unreachable = False
+        """Whether the last attempt has ended without a TCP connection."""
+
+    @property
+    def is_shaking_hands(self) -> bool:
+        """Whether the attempt counts towards `MAX_HANDSHAKES`."""
+        attempt = self.attempt
+        return attempt is not None and attempt.state is State.HANDSHAKING and attempt.open_for < STALLED_AFTER_S
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether something may be in the way. That is not so before the first attempt, or if the peer is only slow."""
+        attempt = self.attempt
+        return attempt.state is State.DIALING if attempt else self.was_unreachable
 
 
 class PeerConnections(Owner):
@@ -136,7 +166,10 @@ class PeerConnections(Owner):
         self._connected: frozenset[str] = frozenset()
         self._unflushed: dict[PeerConnection, None] = {}
         self._wanted: dict[str, _Peer] = {}
+        self._needed: Collection[str] | None = ()
         self._wants_everybody = False
+        self._spare_due = clock()
+        """The time from which the next spare peer may be dialed."""
         self._rejections: dict[tuple[str, str], int] = {}
         """How often each peer was rejected for each reason, so that a problem is logged only once."""
         self._swept_at = clock()
@@ -147,6 +180,11 @@ class PeerConnections(Owner):
     def connected(self) -> frozenset[str]:
         """The ids of the nodes that this node has an established connection to. Any thread may read this."""
         return self._connected
+
+    def fails_to_connect(self, node: str) -> bool:
+        """Return whether this node wants a connection to `node`, and tries in vain. Any thread may call this."""
+        peer = self._wanted.get(node)
+        return peer is not None and peer.is_failing and node not in self._connected
 
     def accepted(self, stream: Stream, host: str) -> StreamHandler:
         """Take an incoming stream from the IP address `host`, and return the handler for its events."""
@@ -175,16 +213,21 @@ class PeerConnections(Owner):
             peer.backoff.reset()
             self._sweep_due = self._clock()
 
-    def want(self, nodes: Collection[str] | None) -> None:
-        """Stay connected to these nodes, or to all known ones if None. Existing connections to others stay open."""
-        self._wants_everybody = nodes is None
-        wanted = set(self.addresses if nodes is None else nodes) - {self.me}
-        if wanted == self._wanted.keys():
+    def want(self, nodes: Collection[str] | None, *, with_spares: bool = False) -> None:
+        """Stay connected to these nodes, or to all known ones if None. Existing connections to others stay open.
+
+        `with_spares` adds all other known nodes, which are dialed one by one, in the order of `addresses`.
+        """
+        self._needed = nodes
+        self._wants_everybody = nodes is None or with_spares
+        wanted = dict.fromkeys([*(self.addresses if self._wants_everybody else ()), *sorted(nodes or ())])
+        wanted.pop(self.me, None)
+        if wanted.keys() == self._wanted.keys():
             return
         for node, peer in self._wanted.items():
             if node not in wanted and peer.attempt is not None:
                 self._forget(peer.attempt)
-        self._wanted = {node: self._wanted.get(node) or self._new_peer(node) for node in sorted(wanted)}
+        self._wanted = {node: self._wanted.get(node) or self._new_peer(node) for node in wanted}
         self._sweep_due = self._clock()
 
     def reset_backoff(self) -> None:
@@ -230,10 +273,8 @@ class PeerConnections(Owner):
             if reason is not None:
                 link.close()
                 self.closed(link, reason, suspect=False)
-        for node, peer in list(self._wanted.items()):
-            is_due = peer.attempt is None and now >= peer.due and node not in self._established
-            if is_due and node in self.addresses and self._is_member(node):
-                self._dial(node, peer)
+        for node in self._next_to_dial(now):
+            self._dial(node, self._wanted[node])
 
     def close(self) -> None:
         """Close all connections and stop dialing."""
@@ -257,6 +298,7 @@ class PeerConnections(Owner):
         node = link.peer
         assert node is not None
         self._unauthenticated.pop(link, None)
+        self._pause_after(link)
         rival = self._established.get(node)
         if rival is not None and not self._outranks(link, rival, node):
             self._forget(link)
@@ -267,7 +309,7 @@ class PeerConnections(Owner):
         peer = self._wanted.get(node)
         attempt = peer.attempt if peer else None
         if peer is not None:
-            peer.attempt = None
+            peer.attempt, peer.was_unreachable = None, False
         if attempt is not None and attempt is not link:
             self._forget(attempt)
         if rival is not None:
@@ -290,8 +332,12 @@ class PeerConnections(Owner):
         self._on_messages(link.peer, messages)
 
     def closed(self, link: PeerConnection, reason: str, *, suspect: bool) -> None:
-        self._forget(link)
         node = link.peer
+        if node in self._wanted and self._wanted[node].attempt is link:
+            self._wanted[node].was_unreachable = reason == UNREACHABLE
+        self._forget(link)
+        if reason in TRANSIENT_REFUSALS:
+            self._pause_after(link)
         if suspect and reason != REPLACED:
             self._log_once(node or link.where, reason, where=link.where)
         if node is None or self._established.get(node) is not link:
@@ -335,9 +381,34 @@ class PeerConnections(Owner):
         self._serials[link] = self._serial
         return link
 
+    def _next_to_dial(self, now: float) -> list[str]:
+        """Return the peers to dial now: the needed ones first, and within each kind those that have waited longest."""
+        due = [node for node, peer in self._wanted.items() if now >= peer.due and self._can_dial(node, peer)]
+        if not due:
+            return []
+        due.sort(key=lambda node: self._wanted[node].dialed_at)
+        needed = [node for node in due if self._needed is None or node in self._needed]
+        spare = [node for node in due if node not in needed]
+        handshakes = sum(peer.is_shaking_hands for peer in self._wanted.values())
+        if spare and not handshakes and now >= self._spare_due:
+            self._spare_due = now + SPARE_INTERVAL_S
+            needed.append(spare[0])
+        return needed[: max(0, MAX_HANDSHAKES - handshakes)]
+
+    def _pause_after(self, link: PeerConnection) -> None:
+        """Delay the next spare peer, because this handshake has ended."""
+        if link.dialed:
+            pause_s = turn_length(link.open_for, len(self._wanted))
+            self._spare_due = max(self._spare_due, self._clock() + pause_s)
+
+    def _can_dial(self, node: str, peer: _Peer) -> bool:
+        is_missing = peer.attempt is None and node not in self._established
+        return is_missing and node in self.addresses and self._is_member(node)
+
     def _dial(self, node: str, peer: _Peer) -> None:
         # Count from the start of the attempt, so that a slow failure is retried at once.
-        peer.due = self._clock() + self._next_retry(peer)
+        peer.dialed_at = self._clock()
+        peer.due = peer.dialed_at + self._next_retry(peer)
         peer.attempt = link = self._begin(self.addresses[node], node=node)
         self._wire.dial(link.where, link)
 

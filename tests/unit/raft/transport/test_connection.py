@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
 from ariacluster_node.raft.transport import connection as connection_module
-from ariacluster_node.raft.transport.connection import MAX_BACKLOG_BYTES, NOT_A_MEMBER, Hello
+from ariacluster_node.raft.transport.connection import HANDSHAKE_S, MAX_BACKLOG_BYTES, NOT_A_MEMBER, Hello
 from ariacluster_node.raft.transport.connection_pool import CONGESTED_BYTES, MAX_UNAUTHENTICATED
 from ariacluster_node.raft.transport.messages import MAX_FRAME_BYTES, Message, TimeoutNow
 from tests.support.malicious_peer import Bomb, Mallory
@@ -228,7 +228,7 @@ def test_at_most_64_unauthenticated_connections(lan: Lan) -> None:
     lan.settle()
     check_one_link(lan, a, b)
     assert sum(outsider.is_out for outsider in outsiders) == 11
-    lan.pass_time(3.1)
+    lan.pass_time(HANDSHAKE_S + 0.1)
     assert all(outsider.is_out for outsider in outsiders)
     with capture_logs():
         for _ in range(MAX_UNAUTHENTICATED + 10):
@@ -238,11 +238,11 @@ def test_at_most_64_unauthenticated_connections(lan: Lan) -> None:
     assert (b.events.count(("+", "a")), b.events.count(("-", "a"))) == (1, 0)  # members don't count toward the limit
 
 
-def test_handshake_times_out_after_three_seconds_despite_traffic(lan: Lan) -> None:
+def test_handshake_times_out_despite_traffic(lan: Lan) -> None:
     b = lan.node("b", B)
     mallory = Mallory(lan, b)
     greeting = framed(msgspec.msgpack.encode(Hello(1, CLUSTER_ID, 0)))
-    for number, _ in enumerate(lan.moments(2.9, step=0.1)):
+    for number, _ in enumerate(lan.moments(HANDSHAKE_S - 0.1, step=0.33)):
         mallory.send_raw(greeting[number : number + 1])
     assert not mallory.is_out
     lan.pass_time(0.2)
@@ -335,7 +335,7 @@ def test_garbage_after_a_valid_start(garbage: bytes, genuine: int, from_a: bool)
     lan, node, end = fresh(dialing=not from_a)
     with capture_logs():
         feed(lan, end, [*pieces[:genuine], garbage])
-        lan.pass_time(3.1)
+        lan.pass_time(HANDSHAKE_S + 0.2, step=0.2)
     allowed = EVENTS_OF_B if from_a else [("+", "b"), ("b", [TimeoutNow(9)])]
     seen = [event for event in node.events if event[0] != "-"]
     assert seen == allowed[: len(seen)]

@@ -5,9 +5,10 @@ from itertools import pairwise
 
 import pytest
 
-from ariacluster_node.raft.transport.connection_pool import LARGER_WAITS_S
+from ariacluster_node.raft.transport.connection import HANDSHAKE_S
+from ariacluster_node.raft.transport.connection_pool import LARGER_WAITS_S, MAX_HANDSHAKES, STALLED_AFTER_S
 from ariacluster_node.raft.transport.messages import MAX_FRAME_BYTES, TimeoutNow, encode
-from tests.support.raft.wire import PORT, A, B, C, Lan, Node, check_one_link, live, piece, two
+from tests.support.raft.wire import PORT, A, B, C, Deaf, Lan, Node, check_one_link, live, piece, two
 
 
 @pytest.fixture
@@ -345,7 +346,8 @@ def test_connection_is_established_after_any_faults(seed: int) -> None:
     for node in lan.nodes:
         node.check()
         assert node.links.connected == {"a", "b", "c"} - {node.name}
-        assert len(node.ends()) == 2
+    lan.pass_time(HANDSHAKE_S)  # A handshake with a dead node lasts that long.
+    assert [len(node.ends()) for node in lan.nodes] == [2, 2, 2]
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
@@ -505,3 +507,41 @@ def test_close_closes_all_even_if_a_callback_raises(lan: Lan) -> None:
     with pytest.raises(LookupError):
         a.links.close()
     assert a.ends() == []
+
+
+# -- large clusters ------------------------------------------------------------------------------------------------
+
+
+def with_silent_peers(lan: Lan, count: int) -> tuple[Node, list[str]]:
+    """Return a node that knows this many peers, which accept connections but don't answer, and the ids of these."""
+    a, peers = lan.node("a", A), [f"peer{number}" for number in range(count)]
+    for peer in peers:
+        lan.network.listeners[f"{peer}:{PORT}"] = lambda *_: Deaf()
+        a.links.set_address(peer, f"{peer}:{PORT}")
+    return a, peers
+
+
+def test_slow_handshakes_are_limited_and_not_thrown_away(lan: Lan) -> None:
+    a, _ = with_silent_peers(lan, 30)
+    a.links.want(None)
+    lan.pass_time(STALLED_AFTER_S - 0.1)
+    assert lan.network.dialed == MAX_HANDSHAKES
+    lan.pass_time(STALLED_AFTER_S)
+    assert lan.network.dialed == 2 * MAX_HANDSHAKES, "frozen peers don't hold up the others for long"
+    assert all(end.is_live for end in lan.network.ends)
+
+
+def test_spare_peers_wait_for_the_needed_ones_and_go_one_by_one(lan: Lan) -> None:
+    a, peers = with_silent_peers(lan, 30)
+    a.links.want(peers[-3:], with_spares=True)
+    lan.pass_time(STALLED_AFTER_S + 1)
+    dialed = [end.other.host for end in lan.network.ends[::2]]
+    assert dialed == [*peers[-3:], *peers[:2]]
+
+
+def test_dead_peer_fails_to_connect_but_slow_or_waiting_ones_do_not(lan: Lan) -> None:
+    a, peers = with_silent_peers(lan, 3)
+    lan.network.cut(A, peers[0])
+    a.links.want([], with_spares=True)
+    for _ in lan.moments(2 * HANDSHAKE_S):
+        assert [peer for peer in peers if a.links.fails_to_connect(peer)] == peers[:1]
