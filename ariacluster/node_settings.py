@@ -170,7 +170,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         describe("Remove an offline node from the cluster after this many seconds, if enough others are online."),
     ] = DEFAULT_FORGET_AFTER_S
     node_timeout: Annotated[
-        float, msgspec.Meta(ge=2, le=86400), describe("Move downloads off an offline node after this many seconds.")
+        float,
+        msgspec.Meta(ge=2, le=86400),
+        describe("Move downloads off an offline node after at most this many seconds."),
     ] = DEFAULT_NODE_TIMEOUT_S
     dht: Annotated[bool, describe("Find BitTorrent peers through the public DHT and on the LAN.")] = True
     aria2c: Annotated[

@@ -39,6 +39,7 @@ from ariacluster.cli.views.task_view import (
     title,
 )
 from ariacluster.client.client import NodeClient
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.host.terminal import quote
 from ariacluster.node_settings import TEMPORARY_NODE
 from ariacluster.protocol.requests import TaskFilter
@@ -265,7 +266,9 @@ def progress_rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], 
         name = _fitting_title(task, name_width)
         line = Text(f"{icon.symbol} ", style=icon.style, no_wrap=True, end="")
         line.append(name + " " * (name_width - cell_len(name)) + gap, style="default")
-        if task.status == "downloading" or task.verifying:
+        if cause_of(task.reason_code) is Cause.AWAITS_NODE:
+            line.append(truncate(plain(task.reason), width - 4 - name_width - len(gap)), style="yellow")
+        elif task.status == "downloading" or task.verifying:
             line.append_text(_bar(task, bar_width, redraws))
             cells = _numbers(task, task_speeds.get(task.id, 0.0))
             for column, column_width in widths.items():

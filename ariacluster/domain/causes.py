@@ -90,6 +90,8 @@ class Cause(Enum):
     """A task waits for a server that can't be reached."""
     BACKING_OFF = auto()
     """Tasks wait for a pause to end, such as one that their server has asked for."""
+    AWAITS_NODE = auto()
+    """A task waits for the offline node that runs it or has its partial data."""
     NEEDS_REVIEW = auto()
     """A task is paused, because it may be a stranger's."""
     COPYING = auto()
@@ -201,6 +203,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NODE_CHOSEN: ("placement.chosen", "placement.moved", "placement.by_user", "released.completed"),
     Cause.SERVER_UNREACHABLE: ("waiting.unknown_host", "waiting.no_connection", _SUSPECT_WAIT),
     Cause.TAKEN_FROM_HOME: ("home.taken",),
+    Cause.AWAITS_NODE: ("waiting.data", "waiting.takeover", "waiting.successor"),
     Cause.BACKING_OFF: ("waiting.retry", "waiting.throttled", "waiting.cause", "cluster.more_throttled"),
     Cause.NEEDS_REVIEW: ("auth.paused_for_review",),
     Cause.COPYING: ("copy.to", "copy.delivering", "copy.verifying"),

@@ -162,7 +162,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     ] = 180.0
     node_timeout: Annotated[
         float | None,
-        Setting("downloads of an offline node move to other nodes after this time", "duration", least=2, most=DAY_S),
+        Setting(
+            "downloads of an offline node move to other nodes after at most this time", "duration", least=2, most=DAY_S
+        ),
     ] = None
     forget_after: Annotated[
         float | None,

@@ -16,6 +16,9 @@ LONG_MS = 30_000
 
 SHORT_MS = 5_000
 
+GAP_MS = 7_000
+"""Long enough for a node to be offline."""
+
 MOVE_TIMEOUT_TICKS = 40
 """The time allowed for a requested move to start, which may include a retry delay."""
 
@@ -51,6 +54,19 @@ def cut_off(stage: Stage) -> None:
     stage.fleet.note(f"{node.id} is cut off")
     node.isolated = True
     stage.fleet.later(LONG_MS, lambda: setattr(node, "isolated", False))
+
+
+def flap(machine: Machine, gaps: int, gap_ms: int, every_ms: int) -> None:
+    """Cut the machine off several times, as bad Wi-Fi does."""
+    fleet = machine.fleet
+
+    def set_isolated(is_isolated: bool) -> None:
+        fleet.note(f"{machine.id} is {'cut off' if is_isolated else 'back'}")
+        machine.isolated = is_isolated
+
+    for begin_ms in range(0, gaps * every_ms, every_ms):
+        fleet.later(begin_ms, lambda: set_isolated(True))
+        fleet.later(begin_ms + gap_ms, lambda: set_isolated(False))
 
 
 def source_lost(stage: Stage) -> None:
@@ -133,6 +149,7 @@ FAULTS = (
     Fault("its aria2c dies", aria2c_dies),
     Fault("its node's disk full", disk_full),
     Fault("its node cut off", cut_off),
+    Fault("its node flapping", lambda stage: flap(stage.node, gaps=3, gap_ms=GAP_MS, every_ms=2 * GAP_MS)),
     Fault("moved, and the source lost", source_lost),
     Fault("moved, and the target lost", target_lost),
     Fault("response lost", answer_lost),

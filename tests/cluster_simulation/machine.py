@@ -358,6 +358,9 @@ class Machine(NodeModel):
 
     # -- reports --------------------------------------------------------------------------------------------------
 
+    def _is_repeatable(self, running: Running) -> bool:
+        return running.status == "active" and self.fleet.origin_of(running.spec).is_repeatable
+
     def report(self) -> StatusReport | None:
         """Once a second."""
         if self.fleet.now - self._reported < REPORT_MS:
@@ -377,6 +380,7 @@ class Machine(NodeModel):
                     total=running.total,
                     speed=self.uplink if running.status == "active" else 0,
                     active=running.status == "active",
+                    repeat_s=self.data[gid].got / self.uplink if self._is_repeatable(running) else None,
                 )
                 for gid, running in self.aria2.items()
             },

@@ -1,12 +1,14 @@
 """Mutations that each remove one safeguard of the domain logic. The simulation must detect all of them."""
 
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import pytest
 
 from ariacluster.domain.task import Task
-from ariacluster_node.scheduler import decisions, placement
+from ariacluster_node.peers.status_report import NodeView
+from ariacluster_node.scheduler import decisions, placement, takeover
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Refusal
 from ariacluster_node.storage.interface import StagingFolder
@@ -93,6 +95,17 @@ def _never_releases(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(decisions._Decision, "_release", lambda _self: iter(()))
 
 
+def _forgets_gaps(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(takeover, "_is_expected_back", lambda _node, _report: False)
+
+
+def _never_waits(patch: pytest.MonkeyPatch) -> None:
+    def patience_s(_state: ClusterState, _task: Task, node: NodeView, *_: Any) -> float:
+        return math.inf if node.recent_gap_s else 0
+
+    patch.setattr(decisions, "patience_s", patience_s)
+
+
 def _assigns_to_any_node(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(placement.Candidate, "matches", lambda _self, _demand: True)
 
@@ -140,6 +153,8 @@ MUTATIONS = (
     Mutation("complete files of earlier attempts are ignored", _ignores_late_results),
     Mutation("receipts are ignored", _ignores_receipts),
     Mutation("lost nodes keep their tasks", _never_releases),
+    Mutation("a node that flaps loses its tasks in each gap", _forgets_gaps),
+    Mutation("every download is taken over early", _never_waits),
     Mutation("tags are ignored", _assigns_to_any_node),
     Mutation("origin limits and holds are ignored", _ignores_origin_limits),
     Mutation("drained and lost nodes get tasks", _assigns_to_drained_nodes),

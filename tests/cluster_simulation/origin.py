@@ -12,6 +12,8 @@ class Origin:
 
     name: str
     ranges: bool = True
+    is_repeatable: bool = False
+    """Its downloads show that their links work again, with ranges."""
     at_most: int = 0
     retry_after: int = 0
     """`Retry-After` in ms, 0 for none."""

@@ -22,7 +22,7 @@ from ariacluster_node.state.commands import (
 from tests.support.seeds import repeated_by
 
 from .checks import Asked, judge
-from .faults import fill
+from .faults import fill, flap
 from .machine import Machine
 from .world import MIN_FREE, STORMY, TICK_MS, FaultRates, Fleet
 
@@ -115,6 +115,7 @@ class Round:
         size = int(10 ** rng.uniform(4.5, 8.7))
         self.fleet.submit(task_id, spec, size, via=rng.choice(able))
         self.fleet.origins[f"{host}:80"].ranges = host != "plain.example"
+        self.fleet.origins[f"{host}:80"].is_repeatable = host in ("two.example", "small.example")
         small = self.fleet.origins.get(LIMITED)
         if small is not None:
             small.at_most, small.retry_after = 3, 4_000
@@ -130,6 +131,7 @@ class Round:
             self._dies_between_steps,
             self._dies_between_steps,
             self._is_cut_off,
+            self._flaps,
             self._crash_aria2,
             self._disk_full,
             self._drain,
@@ -176,6 +178,11 @@ class Round:
         self.fleet.note(f"{machine.id} is cut off")
         machine.isolated = True
         self.fleet.later(self._jitter.randrange(500, 60_000), lambda: setattr(machine, "isolated", False))
+
+    def _flaps(self) -> None:
+        if not self._enough_are_offline():
+            gap_ms = self._jitter.randrange(2_000, 12_000)
+            flap(self._pick(), self._jitter.randrange(1, 5), gap_ms, gap_ms + self._jitter.randrange(1_500, 10_000))
 
     def _crash_aria2(self) -> None:
         machine = self._pick()

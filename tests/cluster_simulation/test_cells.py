@@ -21,6 +21,7 @@ KEEPS_ITS_BYTES = {
     ("downloading", "its node's disk full"),
     ("downloading", "its aria2c dies"),
     ("downloading", "its node lost, back before"),
+    ("downloading", "its node flapping"),
     ("downloading", "leader lost"),
     ("downloading", "paused and resumed"),
     ("downloading", "relinked"),

@@ -7,6 +7,7 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FINAL, Task, TaskState
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster_node.cluster.peer_messages import Gap
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.cluster_state import ClusterState
@@ -39,6 +40,7 @@ from .timeline import describe_command
 TICK_MS = 250
 NODE_TIMEOUT = 20.0
 OFFLINE_AFTER_S = 5.0
+GAP_MEMORY_MS = 600_000
 MIN_FREE = 1_000_000_000
 
 
@@ -75,6 +77,8 @@ class Fleet:
         self.refused: set[str] = set()
         """The tasks that have got an error from their origin."""
         self.completed: dict[str, int] = {}
+        self.gaps: dict[str, Gap] = {}
+        """The last gap that a leader has seen of each node. Every leader knows them."""
         self.timeline: list[tuple[int, str]] = []
         self.machines = {
             member.id: Machine(self, member, uplink=uplink, disk=disk, skew=self.rng.randrange(-300, 300))
@@ -231,7 +235,14 @@ class Fleet:
         for machine in self.machines.values():
             report = machine.report() if machine.up and self.linked(machine, leader) else None
             if report is not None and self.rng.random() >= self.fault_rates.loses_report:
+                _, last_at = leader.last_contact.get(machine.id, (None, self.now))
+                if (seconds := (self.now - last_at) / 1000) >= OFFLINE_AFTER_S:
+                    self.gaps[machine.id] = Gap(seconds, self.now)
                 leader.last_contact[machine.id] = (report, self.now)
+
+    def _recent_gap_s(self, node: str) -> float:
+        gap = self.gaps.get(node)
+        return gap.seconds if gap and self.now - gap.ended_at < GAP_MEMORY_MS else 0.0
 
     def _lead(self, leader: Machine) -> None:
         if leader.deaf_until > self.now:
@@ -245,6 +256,7 @@ class Fleet:
             if not commands:
                 return
             self._check_decision(leader, commands, now)
+            self._check_early_releases(leader.state, commands)
             if not self.propose(leader.id, *commands):
                 return
 
@@ -258,7 +270,11 @@ class Fleet:
         silent = None if at is None else (self.now - at) / 1000
         online = silent is not None and silent < OFFLINE_AFTER_S
         return NodeView(
-            member=member, report=report, silent_for=led if silent is None else min(silent, led), online=online
+            member=member,
+            report=report,
+            silent_for=led if silent is None else min(silent, led),
+            online=online,
+            recent_gap_s=self._recent_gap_s(member.id),
         )
 
     # -- user actions ---------------------------------------------------------------------------------------------
@@ -330,6 +346,16 @@ class Fleet:
                 limit = state.settings.limit_of(origin)
                 if limit and opened[origin] > limit:
                     raise self.broken(f"{origin} is used with {opened[origin]} connections", command.task)
+
+    def _check_early_releases(self, state: ClusterState, commands: list[Command]) -> None:
+        for command in commands:
+            if not (isinstance(command, Release) and 0 < command.silent_ms < 1000 * NODE_TIMEOUT):
+                continue
+            row = state.tasks[command.task]
+            if self._recent_gap_s(row.node or ""):
+                raise self.broken(f"{row.node} has just had a gap, and loses a task early", row.id)
+            if row.state is TaskState.DOWNLOADING and not self.origin_of(row.spec).is_repeatable:
+                raise self.broken("a download that may not be repeatable is given up early", row.id)
 
     def check_discard(self, machine: Machine, action: DeleteStaging) -> None:
         """Check that a node, even with a stale state, never discards data that the cluster relies on."""

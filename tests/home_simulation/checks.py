@@ -10,11 +10,12 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster_node.raft.core_interfaces import Status
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import Proposal, Release
 from ariacluster_node.state.state_machine import apply
 from tests.support.models.state_changes import illegal_changes
 
 from .group_checks import GroupChecks
-from .machine import SLOTS, HomeNode, Machine
+from .machine import NODE_TIMEOUT_S, SLOTS, HomeNode, Machine, is_repeatable
 from .path_checks import PathChecks
 
 if TYPE_CHECKING:
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 
 STUCK_S, FETCHING_S = 15, 65
 """The longest wait for a free slot's next download, and the additional wait for partial data from another node."""
+
+GAP_MEMORY_S = 600
 
 
 class Checks:
@@ -45,6 +48,8 @@ class Checks:
         self._owners: dict[str, set[str | None]] = defaultdict(set)
         self._completed: dict[HomeNode, set[str]] = defaultdict(set)
         self._waited_s: dict[tuple[HomeNode, str], int] = {}
+        self._moved_early_at: dict[tuple[str, str, float | None], float] = {}
+        """The start of the last gap in which a task has moved early: by its node, the leader, and the start of that lead."""
 
     def on_entry(self, index: int, payload: bytes) -> None:
         if index in self._log:
@@ -52,7 +57,11 @@ class Checks:
                 self._home.fail(f"the logs differ at entry {index}")
             return
         self._log[index] = payload
-        applied = apply(self.truth, proposal := log_codec.decode_proposal(payload))
+        proposal = log_codec.decode_proposal(payload)
+        for command in proposal.commands:
+            if isinstance(command, Release) and 0 < command.silent_ms < 1000 * NODE_TIMEOUT_S:
+                self._on_early_release(proposal, command)
+        applied = apply(self.truth, proposal)
         for command, outcome in zip(proposal.commands, applied.outcomes, strict=True):
             self._home.on_commit(type(command).__name__)
             self._home.note(f"commits {msgspec.json.encode(command).decode()} {type(command).__name__} {outcome or ''}")
@@ -65,6 +74,21 @@ class Checks:
                 self._on_group_changed(before, after)
             elif before and after and before.state is TaskState.COMPLETED is not after.state:
                 self._home.fail(f"a completed task is {after.state} again: {after.id}")
+
+    def _on_early_release(self, proposal: Proposal, release: Release) -> None:
+        task = self.truth.current(release.task, release.attempt)
+        leader = next(machine for machine in self._home.machines.values() if machine.id == proposal.node)
+        if not isinstance(task, Task) or task.node not in self.truth.members or leader.node is None:
+            return
+        if task.state is TaskState.DOWNLOADING and not (task.is_group or is_repeatable(task.id)):
+            self._home.fail(f"a download that may not be repeatable has moved early: {task.id}")
+        if self.truth.members[task.node].absence == "stopped":
+            self._home.fail(f"an announced restart has moved {task.id} early")
+        key = task.node, leader.id, leader.node.wiring.node_status._leading_since
+        began_s = (proposal.at - release.silent_ms) / 1000
+        if 1 < began_s - self._moved_early_at.get(key, began_s) < GAP_MEMORY_S:
+            self._home.fail(f"a further gap has moved {task.id} early")
+        self._moved_early_at[key] = began_s
 
     def _on_group_changed(self, before: Task | None, after: Task) -> None:
         self._home.group_ids.add(after.id)

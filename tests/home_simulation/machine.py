@@ -327,6 +327,11 @@ class _Clock:
     boot_time = now
 
 
+def is_repeatable(task_id: str) -> bool:
+    """Return whether the download shows that its link works again. Three of four do."""
+    return task_id[0] not in "0123"
+
+
 class Downloader(FakeDownloader):
     """Writes a piece a second, and continues after those that it finds. The last piece of a long download has to wait."""
 
@@ -363,7 +368,8 @@ class Downloader(FakeDownloader):
                 pieces += 1
                 file.write_bytes(job.gid.encode() * (pieces * PIECE_BYTES // len(job.gid)))
                 control.write_bytes(control_file(total, piece=PIECE_BYTES, have=tuple(range(pieces))))
-                self.progress(job.gid, pieces * PIECE_BYTES, total)
+                self.progress(job.gid, pieces * PIECE_BYTES, total, speed=PIECE_BYTES)
+                self._set(job.gid, is_repeatable=is_repeatable(job.gid))
                 task = self._node.wiring.replica.state.tasks.get(job.gid)
                 # Bytes count once the table says where they are, and until they are published.
                 home.checks.pieces[machine.id, job.gid] = pieces % PIECES if task and task.data_node else 0

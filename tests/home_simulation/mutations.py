@@ -5,7 +5,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.raft import voter_configuration
 from ariacluster_node.raft.node_base import RaftBase
-from ariacluster_node.scheduler import decisions
+from ariacluster_node.scheduler import decisions, takeover
 from ariacluster_node.standalone import ownership
 from ariacluster_node.standalone.hand_over import _local_commands, _removal_commands, _with_sync
 from ariacluster_node.standalone.mode_switch import Standalone
@@ -88,6 +88,16 @@ MUTATIONS = {
     ),
     "local-scheduler": Mutation(
         decisions.decide_alone, "MAX_COMMANDS", "0", "is stuck on", "sl crash:a wait add:b wait wait wait"
+    ),
+    "gap-memory": Mutation(
+        takeover._is_expected_back, " or node.recent_gap_s > 0", "", "a further gap has moved", "sss flap:c"
+    ),
+    "announced-restart": Mutation(
+        takeover._is_expected_back,
+        "return has_stopped or ",
+        "return ",
+        "an announced restart",
+        "sss add:a add:a add:a add:a moment stop:c wait",
     ),
     "journal": Mutation(
         Standalone.apply, "await self._save()", "pass", "download is lost", "sl cut:b wait add:b add:b crash:b"

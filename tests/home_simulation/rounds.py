@@ -41,7 +41,7 @@ STEPS = {
     "add": 8, "pause": 3, "resume": 2, "remove": 2, "start": 6, "stop": 2, "suspend": 2, "sleep": 2, "crash": 2,
     "freeze": 1, "split": 2, "heal": 2, "wait": 4, "stop_and_crash": 1, "heal_and_crash": 1, "leave_in_turn": 0.3,
     "add_group": 2, "update": 2, "firewall": 2, "close_api": 0.3, "close_raft": 0.3, "lose_route": 1, "travel": 1,
-    "outlast": 0.5,
+    "outlast": 0.5, "gap": 1, "flap": 0.5,
 }  # fmt: skip
 """The methods of `Round` that a seed chooses from, with their weights."""
 
@@ -149,6 +149,22 @@ class Round(Timeline):
     async def cut(self, machine: Machine) -> None:
         machine.network = ord(machine.name)
 
+    async def gap(self, machine: Machine) -> None:
+        """Cut the machine off for a few seconds."""
+        network, machine.network = machine.network, ord(machine.name)
+        await asyncio.sleep(self._rng.choice((2, 7, 7, 9)))
+        machine.network = network
+
+    async def flap(self, machine: Machine) -> None:
+        """Give the machine three gaps, each just after downloads have started. Those could move early."""
+        for _ in range(3):
+            for _ in self.machines:
+                if machine.is_up:
+                    await self._request(machine, "add", self._rng.randbytes(8).hex())
+            await asyncio.sleep(2.5)
+            await self.gap(machine)
+            await asyncio.sleep(6)
+
     async def split(self, _: Machine) -> None:
         networks = self._rng.choice((2, 2, 3))
         for machine in self.machines.values():
@@ -193,6 +209,10 @@ class Round(Timeline):
 
     async def wait(self, _: Machine) -> None:
         await asyncio.sleep(self._rng.choice((5, 8, 20)))
+
+    async def moment(self, _: Machine) -> None:
+        """Let new downloads get their first bytes, and report them."""
+        await asyncio.sleep(2.5)
 
     async def stop_and_crash(self, machine: Machine) -> None:
         """Let any machine crash while this one hands over its vote."""

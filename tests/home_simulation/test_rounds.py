@@ -15,8 +15,9 @@ STORIES = {
     "follower returns during a request": (1, "sss crash:b crash:c add_group:a start:b wait"),
     "stalled downloads wait at the end": (1, "s add add add add add add add add outlast outlast"),
     "the only vote has yet to move": (20, "dl stop_and_crash:a start start crash:a leave_in_turn:b"),
+    "a follower and the leader flap": (1, "sss flap:c flap:a"),
 }
-"""The seeds and scripts of rounds that have found a fault."""
+"""The seeds and scripts of rounds that have found a fault, or that few seeds play."""
 
 
 @pytest.mark.parametrize("name", STORIES)

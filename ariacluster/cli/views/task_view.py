@@ -410,7 +410,8 @@ def _under_one_label(label: str, values: Iterable[Text]) -> list[tuple[str, Text
 def _reason_label(task: TaskResource) -> str:
     """Return the label under which the details show `task.reason`, which depends on what that explains."""
     cause = cause_of(task.reason_code)
-    if cause in (Cause.SERVER_UNREACHABLE, Cause.LOGIN_WITHHELD) or task.attention == Trouble.OUTDATED:
+    is_obstacle = cause in (Cause.SERVER_UNREACHABLE, Cause.LOGIN_WITHHELD, Cause.AWAITS_NODE)
+    if is_obstacle or task.attention == Trouble.OUTDATED:
         return "reason"
     if task.result and cause is not Cause.NODE_CHOSEN:
         return "files"

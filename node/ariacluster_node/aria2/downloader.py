@@ -582,6 +582,7 @@ class Aria2Downloader(Downloader):
         document = job.document if job.depth and job.is_metalink else None
         download = replace(
             download,
+            is_repeatable=gateway_jobs.is_repeatable(download, gateway),
             extra_bytes=priority.extra_bytes,
             relayed_bytes=gateway.uplinks.relayed_bytes,
             document=document,

@@ -217,6 +217,13 @@ def addresses_to_split(job: Aria2Job, status: Download, download: GatewayDownloa
     return {mirror.gateway_address for mirror in mirrors if mirror.allows_more_requests}
 
 
+def is_repeatable(status: Download, download: GatewayDownload) -> bool:
+    """Return `Download.is_repeatable`."""
+    # aria2 also counts connections that the server is about to refuse. So their number decides only without HTTP links.
+    files = [file for file in download.files if file.mirrors]
+    return all(file.is_repeatable for file in files) if files else status.connections > 1
+
+
 def split_call(job: Aria2Job, addresses: set[str]) -> Call:
     """Return the call that makes aria2 open further connections to these addresses."""
     return Call("aria2.changeUri", (job.gid, 1, [], sorted(addresses) * (SPLIT - 1)))

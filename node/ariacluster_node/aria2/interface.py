@@ -45,6 +45,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     speed: int = 0
     upload_speed: int = 0
     connections: int = 0
+    is_repeatable: bool = False
+    """Whether another node could continue the download, because its link has worked more than once, and with ranges."""
     error_code: int = 0
     error_message: str = ""
     error_kind: FailureKind | None = None

@@ -17,10 +17,10 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.clock import ClusterClock
-from ariacluster_node.cluster.peer_messages import Overview
+from ariacluster_node.cluster.peer_messages import Gap, Overview
 from ariacluster_node.cluster.speed_history import SpeedHistory
 from ariacluster_node.peers.network_paths import MissingPath, other_ends
-from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView, Progress, StatusReport
+from ariacluster_node.peers.status_report import MIN_GAP_S, OFFLINE_AFTER_S, NodeView, Progress, StatusReport
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Command, MarkLost, RecordLeader, Unregister
 from ariacluster_node.state.replica import Replica
@@ -37,6 +37,9 @@ MEMBER_CHECK_INTERVAL_S = 1.0
 
 FROZEN_AFTER_S = 2.5
 """A gap of this many seconds between two calls of `set_leading` means that this process was frozen or suspended."""
+
+GAP_MEMORY_MS = 10 * 60_000
+"""For how long a gap counts as recent. Until then, the node keeps its tasks in further gaps, such as those of bad Wi-Fi."""
 
 MIN_OFFLINE_S = 3600.0
 """Seconds for which a leader must itself have seen a node offline before it removes the node automatically.
@@ -74,6 +77,8 @@ class NodeStatuses:
         """When each node last sent a report directly to this node (monotonic seconds). Forwarded reports don't count."""
         self._disconnected: set[str] = set()
         """The nodes that have closed their stream of reports to this node while it leads."""
+        self._gaps: dict[str, Gap] = {}
+        """The last gap of each node, which this node or another leader has seen."""
         self._leading_since: float | None = None
         self._member_since: dict[str, float] = {}
         """When this node first saw each member in the state (monotonic seconds)."""
@@ -101,6 +106,7 @@ class NodeStatuses:
         """Store a report that a node sent to this one."""
         now = self._clock.monotonic()
         self._compare_clock(report, 0.0)
+        self._note_gap(report.node)
         self._reports[report.node] = LatestReport(report, now)
         self._reported_at[report.node] = now
         self._disconnected.discard(report.node)
@@ -108,6 +114,23 @@ class NodeStatuses:
         if report.node == self._replica.node_id:
             unlinked = (node for node, route in report.routes.items() if route is None)
             self._unlinked_since = {node: self._unlinked_since.get(node, now) for node in unlinked}
+
+    def _note_gap(self, node: str) -> None:
+        """Remember if the report that is arriving from this node ends a gap."""
+        if node == self._replica.node_id or node not in self._replica.state.members:
+            return
+        view = self.view(node)
+        if view.online or view.report is None or view.report.stopping:
+            return
+        if (seconds := view.silent_for or 0.0) >= MIN_GAP_S:
+            self._gaps[node] = Gap(seconds, self._clock.now())
+
+    def recent_gaps(self) -> dict[str, Gap]:
+        """Return the last gap of each node that has come back within `GAP_MEMORY_MS`."""
+        return {node: gap for node, gap in self._gaps.items() if self._is_recent(gap)}
+
+    def _is_recent(self, gap: Gap) -> bool:
+        return abs(self._clock.now() - gap.ended_at) < GAP_MEMORY_MS
 
     def unlinked_for(self, node: str) -> float | None:
         """Return the seconds for which this node has had no link to a member; None if it has one."""
@@ -125,6 +148,7 @@ class NodeStatuses:
         """Store the reports that the leader forwarded."""
         now = self._clock.monotonic()
         self.speeds.merge(overview.speeds)
+        self._gaps = self.recent_gaps() | overview.gaps
         for received in overview.nodes:
             report, at = received.report, now - received.age
             if report.node not in self._reports or self._reports[report.node].at < at:
@@ -238,6 +262,7 @@ class NodeStatuses:
             awaited = now - max(self._leading_since, self._member_since.get(node, now))
             silent = awaited if silent is None else min(silent, awaited)
         is_unreachable = not online and any(node in path.nodes for path in self.missing_paths)
+        gap = self._gaps.get(node)
         return NodeView(
             member=member,
             report=report,
@@ -247,6 +272,8 @@ class NodeStatuses:
             is_unreachable=is_unreachable,
             no_path_to=self._no_path_to[node],
             had_no_path_to=self.had_no_path_to[node],
+            recent_gap_s=gap.seconds if gap and self._is_recent(gap) else 0.0,
+            is_report_outdated=at is not None and now - at - (silent or 0.0) > OFFLINE_AFTER_S,
         )
 
 

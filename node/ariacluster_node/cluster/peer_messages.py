@@ -46,6 +46,13 @@ class ReceivedReport(msgspec.Struct, frozen=True, array_like=True):
     age: float
 
 
+class Gap(msgspec.Struct, frozen=True, array_like=True):
+    """A time in which a node was offline: its length, and its end in ms since the epoch."""
+
+    seconds: float
+    ended_at: int
+
+
 class Overview(msgspec.Struct, frozen=True, array_like=True):
     """The leader's answer to a node's status report: the latest reports of all other nodes, and the node's speed limits."""
 
@@ -56,6 +63,8 @@ class Overview(msgspec.Struct, frozen=True, array_like=True):
     """The node's part of the cluster's upload speed limit, in bytes/s; 0 if there is no limit."""
     speeds: SpeedSamples = {}
     """The speeds of all nodes in the seconds since the last overview, for charts."""
+    gaps: dict[str, Gap] = {}
+    """The last gap of each node that has recently come back, by id. The next leader must know these, too."""
 
 
 _encoder = msgspec.msgpack.Encoder()

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 import structlog
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, NotReady, Overloaded
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.protocol.cluster_resources import NamedId, NodeResource
@@ -411,6 +412,10 @@ class EventHub:
         if sent is None or task is not sent.task:
             return True
         if self.node_status.progress(task.node, task_id) != sent.progress:
+            return True
+        # While its node is offline, a task counts down to its take-over. That ends when the node is back.
+        is_stranded = task.assigned_to is not None and not self.node_status.is_online(task.assigned_to)
+        if is_stranded or cause_of(sent.resource.reason_code) is Cause.AWAITS_NODE:
             return True
         # The reason shown for a task that waits, reuses a file or has copies also depends on other tasks and on the nodes.
         may_change = task.state in (TaskState.PENDING, TaskState.QUEUED) or bool(task.source or task.copies)

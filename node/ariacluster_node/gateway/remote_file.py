@@ -247,6 +247,12 @@ class RemoteFile:
         return next((mirror for mirror in usable if self._versions[mirror.key].validator), None)
 
     @property
+    def is_repeatable(self) -> bool:
+        """Whether a link has answered a further request with a range, and would also do so later, and for another node."""
+        proved = (mirror for mirror in self.mirrors if mirror.sends_ranges and mirror.allows_more_requests)
+        return any(self.is_public(mirror) and not mirror.error for mirror in proved)
+
+    @property
     def is_verified_by_node(self) -> bool:
         """Whether the node verifies the file's checksum. That of a Metalink's file is aria2's job."""
         return self._spec.has_checksum and not self._spec.in_metalink

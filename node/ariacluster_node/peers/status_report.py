@@ -10,6 +10,9 @@ from ariacluster_node.peers.network_paths import Route
 OFFLINE_AFTER_S = 5.0
 """Seconds without a report until a node is offline and gets no new tasks: five report intervals."""
 
+MIN_GAP_S = 3.0
+"""Seconds of silence until an offline node can lose tasks. A running node needs less to reconnect, or to find a new leader."""
+
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """The progress of one attempt, in bytes and bytes per second. It is sent in status reports, never written to the log."""
@@ -35,6 +38,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """While the work only waits for a check of its files: the bytes that have been checked. Else None."""
     waits_for: str = ""
     """The id of another task that is downloading the same content, if this one only waits for that."""
+    repeat_s: float | None = None
+    """The seconds that fetching the `completed` bytes again would take; None unless the download `is_repeatable`."""
 
 
 class Disk(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
@@ -143,6 +148,10 @@ class NodeView(msgspec.Struct, frozen=True, kw_only=True):
     """The ids of the running members with which this one can't exchange files."""
     had_no_path_to: frozenset[str] = frozenset()
     """The ids of the members, running or not, to which it has had no link since a path was missing. Only for placement."""
+    recent_gap_s: float = 0.0
+    """For how long the member was offline, if it has recently come back; else 0. An announced restart doesn't count."""
+    is_report_outdated: bool = False
+    """Whether the member has gone on long after `report`. A new leader may have such reports."""
 
     @property
     def absence(self) -> str:

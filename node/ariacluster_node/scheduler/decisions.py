@@ -19,7 +19,7 @@ from ariacluster.domain.seeding import MAX_INTERRUPTION_S
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster.units import format_size
-from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView, StatusReport, disk_for
+from ariacluster_node.peers.status_report import MIN_GAP_S, OFFLINE_AFTER_S, NodeView, StatusReport, disk_for
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import (
     MAX_PREFETCH_TASKS,
@@ -36,6 +36,7 @@ from ariacluster_node.scheduler.placement import (
     stays_on,
     unavailable_reason,
 )
+from ariacluster_node.scheduler.takeover import patience_s
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Expire, Move, Release, StopSeeding, UseSpare
 from ariacluster_node.state.file_locations import folders_of
@@ -51,6 +52,9 @@ NEARLY_DONE_S = 5.0
 
 SWITCH_S = 2.0
 """Seconds that a download loses when it stops, and continues from the partial data of another node."""
+
+WARM_UP_S = 10.0
+"""Seconds after which a new attempt reports its real speed, because aria2 averages over this time."""
 
 SOON_S = 1.0
 """A task that waits on a node is not moved if it will start within this many seconds, or if a move would gain no more."""
@@ -151,6 +155,7 @@ class _Decision:
         self._guard = guard
         self._state = state
         self._now = now
+        self._node_timeout = node_timeout
         self._strategy = state.settings.strategy
         self._views = {view.member.id: view for view in nodes}
         self._lost = {
@@ -180,6 +185,7 @@ class _Decision:
             self._enforce_max_downloads(),
             self._evacuate(),
             self.assign(self._state.queue),
+            self._release_early(),
             self._overtake(),
             self._balance(),
             self._expire(),
@@ -197,16 +203,40 @@ class _Decision:
             view = self._views.get(node)
             if view is not None and node not in self._lost:
                 continue
-            silent = view.silent_for if view and view.silent_for else 0.0
-            reason = "released.left"
-            if view and view.absence != "offline":
-                reason = message("released.absent", node=view.member.name, status=f"absence.{view.absence}")
-            elif view:
-                reason = message("released.silent", node=view.member.name, seconds=round(silent))
             for task in self._state.assigned_to(node):
                 with self._guard(task.id):
-                    crashed = view is not None and view.vanished and not self._had_network_problem(task)
-                    yield Release(task.id, task.attempt, reason, silent_ms=round(silent * 1000), crashed=crashed)
+                    yield self._release_from(view, task) if view else Release(task.id, task.attempt, "released.left")
+
+    def _release_early(self) -> Iterator[Command]:
+        """Take back the tasks of offline nodes that have waited long enough, if another node can start them at once.
+
+        This step comes after the assignments, so that it counts only the slots that the pending tasks have left free.
+        """
+        for node in self._state.busy_nodes():
+            view = self._views[node]
+            if view.online or (view.silent_for or 0.0) < MIN_GAP_S:
+                continue
+            for task in self._state.assigned_to(node):
+                with self._guard(task.id):
+                    if not self._may_return(task, node) and (choice := self._choose_successor(task)):
+                        self._record(choice.node, task)
+                        yield self._release_from(view, task)
+
+    def _choose_successor(self, task: Task) -> Choice | None:
+        """Return a node that would start the task at once if it were pending."""
+        origins = origins_of(task.spec)
+        if self._awaits_node(task) or any(hold_for(self._state, task, origin, self._now) for origin in origins):
+            return None
+        return self._choose(task, origins, [candidate for candidate in self._nodes.values() if candidate.has_free_slot])
+
+    def _release_from(self, view: NodeView, task: Task) -> Release:
+        """Return the command that takes the task back from its offline node."""
+        silent = view.silent_for or 0.0
+        reason = message("released.silent", node=view.member.name, seconds=round(silent))
+        if view.absence != "offline":
+            reason = message("released.absent", node=view.member.name, status=f"absence.{view.absence}")
+        crashed = view.vanished and not self._had_network_problem(task)
+        return Release(task.id, task.attempt, reason, silent_ms=round(silent * 1000), crashed=crashed)
 
     def _expire(self) -> Iterator[Command]:
         """Remove the oldest finished tasks beyond `keep_finished`."""
@@ -252,11 +282,20 @@ class _Decision:
                 if task is None or task.assigned_to in view.no_path_to:
                     continue
                 with self._guard(task_id):
-                    if task.assigned_to and node in task.spare_nodes and size > self._expected_bytes(task):
+                    if task.assigned_to and node in task.spare_nodes and size > self._bytes_to_beat(task, view):
                         yield UseSpare(task.id, task.attempt, node)
 
-    def _expected_bytes(self, task: Task) -> float:
-        """Return the bytes that the running attempt will have by the time that another could start; infinite if unknown."""
+    def _bytes_to_beat(self, task: Task, spare: NodeView) -> float:
+        """Return the bytes that the node `spare` must have, to be worth the end of the running attempt."""
+        if not 0 < spare.recent_gap_s <= self._node_timeout:
+            return self._expected_bytes(task, SWITCH_S)
+        # After a short gap, the node is nearly always a few seconds ahead, and a second move would cost more than that. It
+        # can be far ahead of a slow follower, but that shows only once the new attempt has reached its speed.
+        has_reached_speed = task.data_node and abs(self._now - task.updated_at) >= 1000 * WARM_UP_S
+        return self._expected_bytes(task, self._node_timeout) if has_reached_speed else math.inf
+
+    def _expected_bytes(self, task: Task, seconds: float) -> float:
+        """Return the bytes that the running attempt will have after this time; infinite if unknown."""
         if task.data_node is None:
             return 0
         view = self._views.get(task.node or "")
@@ -265,7 +304,7 @@ class _Decision:
             return math.inf
         if progress.checked is not None:  # aria2 knows what it has only after the check.
             return math.inf
-        return progress.completed + progress.speed * SWITCH_S
+        return progress.completed + progress.speed * seconds
 
     def _release_blocked(self) -> Iterator[Command]:
         """Take back unstarted tasks whose server is busy or unreachable for a while, so that other tasks can use the slots."""
@@ -351,7 +390,7 @@ class _Decision:
             candidate for candidate in others if self._access(candidate.id, origins_of(task.spec)) is OriginAccess.FREE
         )
         with self._guard(task.id):
-            if not self._may_return(task.data_node) and (choice := choose(task, others, self._strategy)):
+            if not self._may_return(task, task.data_node) and (choice := choose(task, others, self._strategy)):
                 self._record(choice.node, task)
                 yield Move(
                     task.id,
@@ -399,7 +438,7 @@ class _Decision:
 
     def _awaits_node(self, task: Task) -> bool:
         """Return whether a pending task waits for the node that has its partial data or its files."""
-        return self._may_return(task.data_node) or bool(keeper_wait_reason(task, self._views.values()))
+        return self._may_return(task, task.data_node) or bool(keeper_wait_reason(task, self._views.values()))
 
     def _may_overtake(self, task: Task, candidate: Candidate) -> bool:
         """Return whether the task would start before a waiting task of the node, and the node has room for one more like it."""
@@ -598,10 +637,12 @@ class _Decision:
         ending = sum(0 < progress.total <= progress.completed + 2 * SOON_S * progress.speed for progress in downloads)
         return waiting - max(ending, candidate.completions_within(SOON_S))
 
-    def _may_return(self, node: str | None) -> bool:
-        """Return whether the node is offline but not lost yet, so that its partial data may soon be available again."""
+    def _may_return(self, task: Task, node: str | None) -> bool:
+        """Return whether the node is offline, but not for so long yet that the task should go on without it."""
         view = self._views.get(node) if node else None
-        return view is not None and not view.online and node not in self._lost
+        if view is None or view.online or node in self._lost:
+            return False
+        return (view.silent_for or 0.0) <= patience_s(self._state, task, view, self._views, self._node_timeout)
 
     def _can_hand_off(self, node: str | None, receiver: str) -> bool:
         """Return whether `node` can send its partial download to `receiver`: it is online, not lost, and has a path."""

@@ -33,7 +33,7 @@ from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.location_resources import LocationResources
 from ariacluster_node.peers.status_report import Progress
-from ariacluster_node.scheduler import decisions, placement
+from ariacluster_node.scheduler import decisions, placement, takeover
 from ariacluster_node.scheduler.attention import Judge, concern_of, why_outdated
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
 from ariacluster_node.state.api_resources import task_resource
@@ -52,6 +52,9 @@ from ariacluster_node.tasks.attention_index import AttentionIndex
 ALMOST_DONE = 99.99
 """The highest progress in percent that a group shows while any of its files is missing."""
 
+JUST_ELECTED_S = 1.0
+"""A new leader has all nodes as offline until they report to it, which takes them less than this many seconds."""
+
 
 @dataclass(eq=False)
 class TaskResources:
@@ -68,6 +71,7 @@ class TaskResources:
         nodes: list[Member | RemovedMember] = [*state.removed_members.values(), *state.members.values()]
         self._names = {reference: node.name for node in nodes for reference in node.references}
         self._candidates = decisions.candidates(state, self.node_status.views())
+        self._views = {candidate.id: candidate.view for candidate in self._candidates}
         self._copies = LocationResources(state, self._candidates, self.now)
         self._folders = folders_of(state.members)
         self._judge = Judge(state, self._candidates, self.now)
@@ -158,7 +162,11 @@ class TaskResources:
         if task.state is TaskState.PENDING:
             if self.replica.standalone and not self.replica.runs_alone(task.id):
                 return "waiting.cluster"
-            return placement.explain(self._state, task, self._candidates, self.now)
+            reason = placement.explain(self._state, task, self._candidates, self.now)
+            awaited = task.data_node if cause_of(reason) is Cause.AWAITS_NODE else None
+            return self._takeover_reason(task, awaited) or reason
+        if reason := self._takeover_reason(task, task.assigned_to):
+            return reason
         if task.seeding:
             code = "seeding.active" if progress else "seeding.waiting"
             uploaded = format_size(max(task.uploaded, progress.uploaded if progress else 0))
@@ -172,6 +180,19 @@ class TaskResources:
         if (node := task.assigned_to) and (problem := next((c.problem for c in self._candidates if c.id == node), "")):
             return message("waiting.node", problem=problem)
         return placement.server_wait_reason(self._state, task, self.now) or task.reason
+
+    def _takeover_reason(self, task: Task, node: str | None) -> str:
+        """Return the message that says when the task goes on without this node; empty unless the node is offline."""
+        view = self._views.get(node or "")
+        if view is None or view.online or (view.silent_for or 0.0) < JUST_ELECTED_S:
+            return ""
+        status = self.replica.status
+        leader = self._views.get(status.leader or "") if status else None
+        # If even the leader seems offline, this node merely lacks recent reports.
+        if leader is None or not leader.online:
+            return ""
+        timeout = self._state.settings.node_timeout or leader.member.node_timeout
+        return takeover.wait_reason(self._state, task, view, self._candidates, timeout)
 
 
 def keeping_nodes(group: Task, folders: Folders) -> list[Member]:

@@ -37,6 +37,17 @@ log = structlog.get_logger()
 NO_ATTEMPT = 0
 """An attempt number that no task has. A download marked with it is removed and added again by the next plan."""
 
+SPEED_SAMPLE_S = 0.9
+"""The shortest time over which a download's current speed is measured. It is a little less than that between two polls."""
+
+
+class _SpeedSample(NamedTuple):
+    """The bytes of a download at a monotonic time, and its bytes per second since the previous sample."""
+
+    at: float
+    completed: int
+    speed: float
+
 
 class PreparedTask(NamedTuple):
     """A task that is ready to be added to aria2, with its staging folder."""
@@ -72,6 +83,8 @@ class Aria2State:
         """Whether aria2 failed to answer the last poll."""
         self._seen: dict[str, Download] = {}
         """aria2's downloads at the last successful poll. After a crash, they show what was running."""
+        self._samples: dict[str, _SpeedSample] = {}
+        """The latest sample of each repeatable download, by GID."""
         self._crash_tracker = CrashTracker()
         self._crash_count = self.downloader.crash_count
         self._limits: Aria2Limits | None = None
@@ -108,10 +121,24 @@ class Aria2State:
             self._crash_tracker.crashed(self._running(), self.clock())
             self.attempts = {}
         self.downloads, self.down = downloads, bool(fault)
+        self._samples = {gid: self._sample(download) for gid, download in downloads.items() if download.is_repeatable}
         if not fault:
             self._seen = downloads
             self.attempts = {gid: attempt for gid, attempt in self.attempts.items() if gid in downloads}
         return fault
+
+    def _sample(self, download: Download) -> _SpeedSample:
+        now = self.clock()
+        last = self._samples.get(download.gid) or _SpeedSample(now, download.completed, download.speed)
+        if now - last.at < SPEED_SAMPLE_S:
+            return last
+        return _SpeedSample(now, download.completed, (download.completed - last.completed) / (now - last.at))
+
+    def repeat_s(self, gid: str) -> float | None:
+        """Return `Progress.repeat_s` for a download. This avoids aria2's own speed, which stays high long after a burst."""
+        if (sample := self._samples.get(gid)) is None:
+            return None
+        return sample.completed / max(1, sample.speed)
 
     def _running(self) -> list[AttemptRef]:
         """Return the attempts that aria2 may have been running when it crashed.

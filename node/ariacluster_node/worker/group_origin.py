@@ -173,6 +173,7 @@ class GroupOrigin:
         self._max_large_files = MAX_HUB_MIRROR_FILES if self.is_for_hub_mirror else MAX_LARGE_FILES
         self._large_slots = asyncio.Semaphore(self._max_large_files)
         self._large_files_done = 0
+        self._has_repeatable_file = False
         self._queued: dict[int, asyncio.Timeout] = {}
         """The files that wait for their turn, by number, each with the timeout that ends its wait."""
         self._asked_for: set[int] = set()
@@ -194,6 +195,15 @@ class GroupOrigin:
     def connections(self) -> int:
         """The number of connections in use for small and large files together."""
         return self.requests + sum(file.status.connections for file in self.large_files.values() if file.status)
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether another node could continue the group; see `Download.is_repeatable`.
+
+        The links of a named list may work only once. Those that a server has listed work again, and one large file shows
+        whether that server sends ranges.
+        """
+        return bool(self._group.spec.urls) and (self._has_repeatable_file or not self.large_files)
 
     async def detail(self) -> Detail:
         """Return aria2's details of all large files in progress, combined as if they were one download."""
@@ -527,6 +537,7 @@ class GroupOrigin:
                 continue
             before = file.status or Download(gid=gid, status="waiting")
             status = file.status = downloads.get(gid, _LOST)
+            self._has_repeatable_file |= status.is_repeatable
             self.unpublished_bytes += status.completed - before.completed
             if file.is_resumed and not before.completed:  # The first bytes that aria2 reports are from an earlier try.
                 self.uncounted_bytes += status.completed

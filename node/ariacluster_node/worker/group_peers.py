@@ -17,9 +17,10 @@ from ariacluster.domain.checksums import identifies_content, start_hash
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.hub_links import HubFolder
 from ariacluster.domain.listing import Entry, numbers_of_page
-from ariacluster.domain.member import Member
-from ariacluster.domain.task import Task
+from ariacluster.domain.member import DEFAULT_NODE_TIMEOUT_S, Member
+from ariacluster.domain.task import FailureKind, Task
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.timing import loop_time
 from ariacluster_node.files.content_copies import copy_content
 from ariacluster_node.files.content_lookup import ContentLookup, Found, Holder, Turn
 from ariacluster_node.files.group_transfer import (
@@ -73,6 +74,7 @@ class GroupPeers:
         self._files = context.files
         self._silent_nodes: set[str] = set()
         """The ids of the nodes that have failed to answer. They are not asked again in this attempt."""
+        self._began = loop_time()
 
     async def take_newer(self, index: int) -> None:
         """Fetch the files of one listing page that another node has downloaded later than this one, with other content.
@@ -129,9 +131,20 @@ class GroupPeers:
         state = self._replica.state
         group = state.tasks.get(self._group.id, self._group)
         senders = senders_of(group, folders_of(state.members), self._replica.no_path_to)
-        by_folder = {member.folder: member for member in senders}
+        by_folder = {member.folder: member for member in senders if not self._has_just_dropped_out(member)}
         by_folder.pop(self._files.folder, None)
         return list(by_folder.values())
+
+    def _has_just_dropped_out(self, member: Member) -> bool:
+        """Return whether the group was taken from this node a moment ago, and the node is not back.
+
+        The state doesn't have such a node as lost yet, and a request to it might hang.
+        """
+        last = self._group.failures[-1] if self._group.failures else None
+        if last is None or last.kind is not FailureKind.LOST or last.node != member.id:
+            return False
+        seconds_ago = (self._group.updated_at - last.at) / 1000 + loop_time() - self._began
+        return seconds_ago < DEFAULT_NODE_TIMEOUT_S and not self._replica.consensus.is_connected(member.id)
 
     async def _fetch(self, member: Member, index: int, choose: _Choose) -> set[int]:
         """Fetch the chosen files of one page from one node, and return the numbers of those that have arrived."""

@@ -163,6 +163,7 @@ class GroupRun:
             relayed_bytes=known_bytes + self.origin.uncounted_bytes,
             speed=speed,
             connections=self.origin.connections,
+            is_repeatable=self.origin.is_repeatable,
             completed_files=min(files, self._listing.file_count),
             failed_files=self._failed_files,
             waits_for="" if self._download_count else self.content.waits_for,

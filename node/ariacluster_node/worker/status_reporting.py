@@ -261,6 +261,7 @@ class LeaderStream:
                     self.speed_shares.share_of(self.node),
                     self.upload_shares.share_of(self.node),
                     speeds,
+                    self.node_status.recent_gaps(),
                 )
             self._wake.clear()
             await self._wake.wait()
@@ -413,18 +414,28 @@ class StatusReporter:
             # The node asks for one overview at a time, so that overviews don't pile up on a slow node.
             answered = asyncio.Event()
             answered.set()
-            await race(self._listen(stream, answered), self._send_reports(stream, answered))
+            await race(self._listen(stream, answered), self._send_reports(leader, stream, answered))
 
-    async def _send_reports(self, stream: ReportStream, answered: asyncio.Event) -> None:
+    async def _send_reports(self, leader: Member, stream: ReportStream, answered: asyncio.Event) -> None:
         while True:
             needs_clocks = self._age() > (CLOCK_INTERVAL_S if self.clock.is_confirmed else DOUBTED_CLOCK_INTERVAL_S)
-            watching = (self.node_status.is_watched or needs_clocks or self._needs_speeds()) and answered.is_set()
+            needs_reports = self.node_status.is_watched or self._may_inherit_downloads(leader)
+            watching = (needs_reports or needs_clocks or self._needs_speeds()) and answered.is_set()
             if watching:
                 answered.clear()
             report = self._report or await self.own_report.create(None)
             await stream.send(ReportFrame(self._with_time(report), watching))
             # The timeout makes the node repeat its last report if a hanging disk delays the next one.
             await self._report_due.wait(2 * REPORT_INTERVAL_S)
+
+    def _may_inherit_downloads(self, leader: Member) -> bool:
+        """Return whether the leader downloads, and this node could succeed it.
+
+        A new leader needs the last report of the old one, to know which of its tasks can go on early.
+        """
+        state, status = self.replica.state, self.replica.status
+        is_voter = status is not None and status.me in status.voters
+        return is_voter and state.load_of(leader.id) > state.idle_count(leader.id)
 
     def _needs_speeds(self) -> bool:
         """Return whether it is time to copy the leader's speed history, which is needed only while some node has traffic."""

@@ -146,6 +146,7 @@ class Worker:
                 completed_files=download.completed_files,
                 failed_files=download.failed_files,
                 waits_for=download.waits_for,
+                repeat_s=self._aria2.repeat_s(gid),
                 stalled_for=int(self._stalls.stalled_for(AttemptRef(gid, self._aria2.attempts[gid]), now) // 60),
             )
             for gid, download in self._aria2.downloads.items()

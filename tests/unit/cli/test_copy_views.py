@@ -101,3 +101,15 @@ def test_verification_of_intact_copies_does_not_wait_for_a_transfer(client: Node
     verification = Verification(client, [stored(copy("a"))])
 
     assert verification.changes([stored(copy("a"), transfers=[transfer("b", "running")])])
+
+
+def test_download_of_an_offline_node_says_when_it_goes_on() -> None:
+    shown = task(1, status="downloading", node_id="b", reason="It goes on in 9 s.", reason_code="waiting.takeover")
+    views = [
+        task_table([shown], 160, START, whole_ids=False),
+        task_details(shown, 120, START),
+        progress_rows([shown], {}, 120, 0),
+    ]
+    for lines in views:
+        text = " ".join(line.plain for line in lines)
+        assert shown.reason in text and "chosen for" not in text

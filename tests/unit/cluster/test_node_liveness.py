@@ -196,3 +196,30 @@ async def test_download_on_silent_node_has_no_speed(site: FakeSite, node: SiteNo
     assert node.node_status.progress(b.me.id, "t") == fast
     site.clock.advance(OFFLINE_AFTER_S + 0.1)
     assert node.node_status.progress(b.me.id, "t") == Progress(attempt=1, completed=5, total=9)
+
+
+@pytest.mark.parametrize(("seconds", "stopping", "expected"), [(6, False, 6), (2, False, 0), (6, True, 0)])
+async def test_leader_remembers_a_gap_for_ten_minutes(
+    site: FakeSite, node: SiteNode, seconds: int, stopping: bool, expected: int
+) -> None:
+    b = site.nodes["b"]
+    node.node_status.set_leading(True)
+    node.node_status.update(StatusReport(node=b.me.id, stopping=stopping))
+    node.node_status.disconnected(b.me.id)
+    site.clock.advance(seconds)
+    node.node_status.update(report_of(b))
+    site.clock.advance(599)
+    assert node.node_status.view(b.me.id).recent_gap_s == pytest.approx(expected)
+    site.clock.advance(2)
+    assert not node.node_status.view(b.me.id).recent_gap_s
+
+
+@pytest.mark.parametrize(("age", "is_outdated"), [(2, False), (30, True)])
+async def test_new_leader_knows_whether_a_report_is_a_nodes_last(
+    site: FakeSite, node: SiteNode, age: int, is_outdated: bool
+) -> None:
+    b = site.nodes["b"]
+    node.node_status.update_all(Overview((ReceivedReport(report_of(b), age),)))
+    node.node_status.set_leading(True)
+    site.clock.advance(10)
+    assert node.node_status.view(b.me.id).is_report_outdated is is_outdated

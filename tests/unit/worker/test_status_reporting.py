@@ -7,9 +7,11 @@ import msgspec
 import pytest
 
 from ariacluster.domain.errors import InvalidInput, NoLeader
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.aria2.interface import Aria2Totals
 from ariacluster_node.cluster.peer_messages import Overview, ReportFrame
 from ariacluster_node.peers.status_report import StatusReport
+from ariacluster_node.state.commands import Assign, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker import status_reporting
 from ariacluster_node.worker.status_reporting import HALF_LIFE_S, PeakSpeed
@@ -447,3 +449,17 @@ async def test_heartbeats_stop_when_cancelled_as_the_stream_breaks(site: FakeSit
     await turns(delay)
     running.cancel()
     await until(running.done)
+
+
+async def test_voter_gets_the_reports_and_gaps_while_the_leader_downloads(site: FakeSite) -> None:
+    leader, node, third = await site.up("abc")
+    leader.node_status.update(StatusReport(node=third.me.id))
+    site.clock.advance(6)
+    site.report_from("a")
+    leader.node_status.update(StatusReport(node=third.me.id))
+    await site.commit(Submit("t", TaskSpec(urls=("http://server/file",))), Assign("t", 1, leader.me.id, ""))
+    async with reporting(node):
+        await until(lambda: len(site.peers.frames) > 3)
+        assert not any(frame.watching for frame in site.peers.frames)
+        await site.commit(Start("t", 1))
+        await until(lambda: node.node_status.view(third.me.id).recent_gap_s)

@@ -540,6 +540,21 @@ async def test_progress_has_attempt_and_bytes(site: FakeSite) -> None:
         await until(lambda: node.worker.progress() == {})
 
 
+async def test_time_to_repeat_a_download_ignores_the_speed_of_an_earlier_burst(site: FakeSite) -> None:
+    [node] = await site.up("a")
+    node.worker._aria2.clock = site.clock.monotonic
+    async with working(node):
+        await downloading(site, node)
+        node.downloader.progress(A, 690, 1000, speed=69)
+        await until(lambda: node.worker.progress()[A].completed == 690)
+        assert node.worker.progress()[A].repeat_s is None
+        node.downloader._set(A, is_repeatable=True)
+        await until(lambda: node.worker.progress()[A].repeat_s == 10)
+        node.downloader.progress(A, 700, 1000, speed=69)
+        site.clock.advance(1)
+        await until(lambda: node.worker.progress()[A].repeat_s == pytest.approx(70))
+
+
 async def test_failed_report_is_repeated(site: FakeSite) -> None:
     node, *_ = await site.up("ab")
     async with working(node):
