@@ -22,12 +22,12 @@ from ariacluster.cli.views.task_view import reason_text
 from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.causes import Cause, cause_of
-from ariacluster.domain.member import DEFAULT_NODE_TIMEOUT_S
 from ariacluster.protocol.cluster_resources import ClusterResource
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster.timing import loop_time
 from ariacluster_node.demo.local_cluster import NodeProcess
+from ariacluster_node.peers.status_report import MIN_GAP_S
 
 ELECTION_TIMEOUT_S = 60.0
 """Seconds to wait for a leader. That includes the start of the nodes, which is slow on a busy machine."""
@@ -116,8 +116,9 @@ class Failover:
         if self._stranded:
             downloads = units.plural(len(self._stranded), "download")
             timeout = f"{(await self._client.node(leader.name)).node_timeout:g} s"
-            default = f"{DEFAULT_NODE_TIMEOUT_S:g} s"
-            self.say(f"{leader.name} had {downloads}. The others take over after {timeout} (the default is {default}).")
+            self.say(
+                f"{leader.name} had {downloads}. The others take over after {MIN_GAP_S:g} s, or at most {timeout}."
+            )
         else:
             self.say(f"{leader.name} had no running download, so none has to move.")
         return len(self._stranded)

@@ -25,8 +25,6 @@ from ariacluster_node.demo.failover import Failover
 from ariacluster_node.demo.local_cluster import LOOPBACK, NO_MULTICAST, has_multicast, running_nodes
 
 NODE_OPTIONS = (
-    *("--slots", "2"),  # With two slots each, the six sample files keep all nodes busy.
-    *("--node-timeout", "5"),  # The default would be a long wait for a demo.
     *("--rpc-port", "0"),  # The user's aria2 clients must not reach these nodes.
     *("--machine", "server"),  # On a laptop, the killed node would otherwise count as asleep.
 )

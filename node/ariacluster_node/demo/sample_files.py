@@ -17,7 +17,9 @@ SIZE_BYTES = 16_000_000
 
 ADD_OPTIONS = (
     *("--option", "max-download-limit=1500K"),  # A download then takes about ten seconds, so that you can watch it.
-    *("--option", "split=1"),  # Only finished pieces are copied, and eight slow connections would finish them late.
+    # Only finished pieces are copied, and eight slow connections would finish them late. With a single one, a download
+    # couldn't show that its link works twice, and would wait for the killed node.
+    *("--option", "split=2"),
 )
 """The options of `ariacluster add` for these files."""
 
