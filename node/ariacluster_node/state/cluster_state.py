@@ -17,7 +17,7 @@ from sortedcontainers import SortedDict
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import TRANSITIONS, CopyState, Task, TaskState, after_transition, name_of
+from ariacluster.domain.task import FINAL, TRANSITIONS, CopyState, Task, TaskState, after_transition, name_of
 from ariacluster.domain.task_spec import TaskSpec, spec_size
 from ariacluster.messages import message
 from ariacluster.protocol.cluster_resources import DayUsage
@@ -541,6 +541,8 @@ def is_watched(task: Task) -> bool:
 def check_indexable(task: Task) -> None:
     """Raise any exception that indexing the task would raise, so that it occurs before the state is changed."""
     identities(task.spec)
+    if task.state in FINAL:
+        return  # Only the indexes of waiting and running tasks need the rest, and most tasks of a long list are finished.
     origins_of(task.spec)
     wanted_connections(task.spec)
     requirements_of(task)

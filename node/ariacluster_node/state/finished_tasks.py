@@ -82,9 +82,9 @@ def _is_in_use(task: Task) -> bool:
         return True
     if task.state is TaskState.CANCELED or task.is_dry_run:
         return False
-    if task.delivery_due or any(copy.has_work for copy in task.copies):
+    if task.delivery_due or not task.copies:
         return True
-    return not task.copies or any(copy.state is not CopyState.STORED for copy in task.copies)
+    return any(copy.has_work or copy.state is not CopyState.STORED for copy in task.copies)
 
 
 def _kept_until(task: Task) -> int:

@@ -140,6 +140,8 @@ def hash_links(spec: TaskSpec) -> int:
 
 def wanted_connections(spec: TaskSpec) -> int:
     """Return how many connections the task would open to one origin without a limit."""
+    if not spec.options:
+        return DEFAULT_CONNECTIONS
     split = number_option(spec, "split", DEFAULT_CONNECTIONS)
     per_server = number_option(spec, "max-connection-per-server", 16)
     return max(1, min(split, per_server, 16))

@@ -271,6 +271,14 @@ def test_unindexable_task_is_restored_as_failed(monkeypatch: pytest.MonkeyPatch)
     }
 
 
+def test_restoring_a_finished_task_skips_the_work_for_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    whole = chunks(sample())
+    checked: list[str] = []
+    monkeypatch.setattr(cluster_state, "requirements_of", lambda task: checked.append(task.id))
+    decode_snapshot(whole)
+    assert checked == ["u"]
+
+
 def test_unreadable_snapshot_is_not_saved(monkeypatch: pytest.MonkeyPatch) -> None:
     """The log is compacted after a snapshot, so the data would be lost."""
     state = sample()
