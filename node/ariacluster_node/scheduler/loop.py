@@ -45,12 +45,16 @@ class TaskScheduler:
         replica.watch(self._on_applied)
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
+        status = self._replica.status
+        may_decide = self._replica.standalone or (status is not None and status.is_leader)
         # A proposal that changed nothing must not wake the scheduler, which would repeat a refused assignment at once.
-        if applied is None or applied.changes or applied.members_changed or applied.settings_changed:
+        if applied is None or applied.members_changed or applied.settings_changed or (applied.changes and may_decide):
             self._wake()
 
     async def run(self) -> None:
         """Make and propose scheduling decisions whenever the state changes or the pause has passed, until cancelled."""
+        # A follower sleeps through the changes of tasks, so it must wake up when it becomes the leader.
+        self._replica.consensus.on_change(self._wake)
         while True:
             await self._wake.wait(self._pause(), at_least=MIN_PAUSE_S)
             self._node_status.set_leading(self._replica.is_active_leader)

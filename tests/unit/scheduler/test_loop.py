@@ -10,7 +10,7 @@ from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler import loop as leader_module
 from ariacluster_node.state.commands import Assign, Command, Drain, Outcome, Pause, Release, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode
+from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode, turns
 from tests.support.waiting import until
 
 A, B = "a" * 16, "b" * 16
@@ -88,6 +88,23 @@ async def unpolled(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeSite]:
 async def test_submission_wakes_scheduler(unpolled: FakeSite) -> None:
     await unpolled.commit(Submit(A, SPEC))
     await until(lambda: unpolled.nodes["a"].status_of(A)() == "queued")
+
+
+async def test_follower_sleeps_through_tasks_until_it_leads(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader_module, "SCHEDULE_INTERVAL", 60.0)
+    monkeypatch.setattr(leader_module, "IDLE_INTERVAL_S", 60.0)
+    monkeypatch.setattr(leader_module, "MIN_PAUSE_S", 0.0)
+    site = FakeSite()
+    _, follower, _ = await site.up("abc")
+    rounds: list[bool] = []
+    monkeypatch.setattr(follower.node_status, "set_leading", rounds.append)
+    async with background_tasks(follower.task_scheduler.run()):
+        await until(lambda: rounds)
+        await site.commit(Submit(A, SPEC))
+        await turns()
+        assert rounds == [False]
+        site.consensus.lead(follower.me.id)
+        await until(lambda: True in rounds)
 
 
 async def test_delayed_task_is_assigned_on_time(unpolled: FakeSite) -> None:
