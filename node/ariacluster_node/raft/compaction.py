@@ -5,6 +5,7 @@ The private attributes of the library are accessed as `self.__name`: see `node_b
 
 from ariacluster_node.raft.core_interfaces import CoreContext
 from ariacluster_node.raft.follower import FollowerRole
+from ariacluster_node.raft.pysyncobj_patch import now
 from ariacluster_node.raft.store.snapshots import SnapshotMeta
 
 COMPACT_ENTRIES = 20_000
@@ -14,6 +15,13 @@ COMPACT_BYTES = 512 * 1024
 """Take a snapshot after this many bytes of commands, or an eighth of the size of the last snapshot if that is more.
 
 Until then, commands are replayed after a restart, and a byte of them takes many times as long as a byte of a snapshot.
+"""
+
+QUIET_S = 2.0
+"""After this long without a new entry, a thirty-second of the size of the last snapshot is enough for the next one.
+
+A snapshot delays no other work then. Without it, each start would repeat the last bulk action: pausing 100,000 tasks takes
+little room in the log, but longer to apply than their whole snapshot takes to load.
 """
 
 KEEP_BYTES = 8 * 1024 * 1024
@@ -28,11 +36,14 @@ class _SyncObj(FollowerRole):
         self._keep_entries = given.keep_entries
         self._freezing: SnapshotMeta | None = None
         """The snapshot that the host is writing right now, if any."""
+        self._applied_at = now()
+        """When the latest entry was applied."""
         super().__init__(given)
 
     def __tryLogCompaction(self) -> None:
         entries, size = self._since_snapshot
-        bound = max(COMPACT_BYTES, self._snapshots.size // 8)
+        is_quiet = now() - self._applied_at > QUIET_S
+        bound = max(COMPACT_BYTES, self._snapshots.size // (32 if is_quiet else 8))
         if self._freezing is not None or (entries < self._compact_entries and size < bound):
             return
         self._since_snapshot = [0, 0]

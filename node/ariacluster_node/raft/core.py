@@ -212,6 +212,7 @@ class _SyncObj(Requests):
                 settled.append((callback, FAIL_REASON.SUCCESS if proposed_in_term == term else FAIL_REASON.DISCARDED))
             self.__raftLastApplied = index
         self._since_snapshot[0] += count
+        self._applied_at = now()
         if payloads:
             self._host.apply(payloads)
         for callback, reason in settled:

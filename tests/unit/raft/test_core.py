@@ -864,6 +864,27 @@ def test_snapshot_threshold_depends_on_bytes_and_on_the_last_snapshot_size(
     assert b.log[0][1] == 1, "a follower that lags by less than the kept entries needs no snapshot"
 
 
+def test_quiet_log_gets_its_snapshot_earlier(b: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    def append(index: int) -> None:
+        b.append(index - 1, 1, x(index, 1, "x" * 1000), commit=index)
+        b.pass_time(compaction.QUIET_S - 0.1)
+
+    monkeypatch.setattr(compaction, "COMPACT_BYTES", 1000)
+    b.append(2, 0, x(3, 1, "x" * 1000), commit=3)
+    b.core.tick()
+    for _ in b.snapshots.write(b.frozen[0], [bytes(80_000)]):
+        pass
+    b.core.snapshot_written(b.frozen[0])
+    append(4)
+    b.pass_time(compaction.QUIET_S)
+    assert len(b.frozen) == 1, "a small change is not worth a large snapshot"
+    for index in range(5, 9):
+        append(index)
+    assert len(b.frozen) == 1, "a busy log waits for 10,000 bytes"
+    b.pass_time(0.2)
+    assert [meta.index for meta in b.frozen] == [3, 8]
+
+
 def test_log_kept_after_a_snapshot_is_limited_in_bytes(b: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction, "KEEP_BYTES", 700)
     b.compact_entries = 20
