@@ -138,6 +138,10 @@ class PySyncObjConsensus(Consensus, Listener):
             self._thread.transfer(to)
             await asyncio.sleep(POLL_INTERVAL_S)
 
+    def expedite(self, nodes: Collection[str]) -> None:
+        if self._thread is not None:
+            self._thread.expedite(nodes)
+
     def followers(self) -> list[Follower]:
         if self._thread is None:
             return []

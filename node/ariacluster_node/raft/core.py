@@ -134,8 +134,7 @@ class _SyncObj(Requests):
         self._count_votes()
         self._resign()
         if self._isLeader():
-            for node in self._peers:
-                self._replicate(node, heartbeat=False)
+            self._send_new_entries()
         self._links.flush()
         self._write()
         self._send_held_replies()

@@ -1,6 +1,6 @@
 """The interfaces between Raft and the rest of the node: the replicated log, and the state machine that it drives."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
 import msgspec
@@ -129,6 +129,12 @@ class Consensus(Protocol):
 
         Returns once this node sees the new leader. Raises `NoLeader` if this node does not lead, and `Unavailable` if no
         voter took over in time. In that case, this node may go on leading.
+        """
+
+    def expedite(self, nodes: Collection[str]) -> None:
+        """On the leader: send these learners the committed entries now, and new ones at once for a while. Never raises.
+
+        Other learners get entries in batches, about a quarter of a second later, unless they propose or read.
         """
 
     def followers(self) -> list[Follower]:

@@ -3,10 +3,13 @@
 The library's private attributes are accessed as `self.__name`: see `node_base`.
 """
 
+from collections.abc import Iterable
+
 from pysyncobj.node import Node
 
 from ariacluster_node.raft.core_interfaces import Inconsistent
 from ariacluster_node.raft.elections import Elections
+from ariacluster_node.raft.node_base import peer_of
 from ariacluster_node.raft.progress import Progress
 from ariacluster_node.raft.pysyncobj_patch import now
 from ariacluster_node.raft.transport.messages import (
@@ -20,6 +23,9 @@ from ariacluster_node.raft.transport.messages import (
 
 MAX_BATCH = 1000
 """Limit for the log entries in one `AppendEntries` message."""
+
+MAX_DEFERRED = 100
+"""Limit for the entries that wait for a learner's next batch. It is far below the lag at which a learner can't be promoted."""
 
 
 class _SyncObj(Elections):
@@ -38,14 +44,45 @@ class _SyncObj(Elections):
     def __sendAppendEntries(self) -> None:
         """Send a heartbeat, or missing entries, to the followers. The library calls this when the heartbeat timer expires."""
         self._heartbeats += 1
-        # Learners usually get fewer heartbeats. But with fewer than three voters, a learner may become a voter at any
-        # moment, and then the lease depends on its latest answer.
-        to_all = self._heartbeats % self._timing.learner_slowdown == 0 or len(self._configurations.latest.voters) < 3
+        to_all = self._heartbeats % self._timing.learner_slowdown == 0
+        is_batch_due = self._heartbeats % self._timing.batch_slowdown == 0
         for node in self._peers:
-            self._replicate(node, heartbeat=to_all or node in self.__otherNodes)
+            if to_all or self._is_served_as_voter(node):
+                self._replicate(node, heartbeat=True)
+            elif is_batch_due:
+                self._replicate(node, heartbeat=False)
         is_idle = now() - self._active_at > self._timing.idle_after_s
         self.__newAppendEntriesTime = now() + (self._timing.idle_heartbeat_s if is_idle else self._timing.heartbeat_s)
         self._update_follower_status()
+
+    def _is_served_as_voter(self, node: Node) -> bool:
+        """Return whether the follower gets every heartbeat, and every entry at once.
+
+        Learners usually don't. But with fewer than three voters, a learner may become a voter at any moment, and then the lease
+        depends on its latest answer.
+        """
+        return node in self.__otherNodes or len(self._configurations.latest.voters) < 3
+
+    def expedite(self, peers: Iterable[str]) -> None:
+        """On the leader: send these followers each entry at once for a while, because they wait for the log."""
+        for peer in peers:
+            if progress := self._progress.get(peer_of(peer)):
+                progress.expedited_until = now() + self._timing.expedite_s
+
+    def _send_new_entries(self) -> None:
+        """Send the new entries and the commit index to the followers that can't wait for a batch."""
+        for node in self._peers:
+            if self._is_served_as_voter(node) or not self._can_wait_for_batch(self._progress[node]):
+                self._replicate(node, heartbeat=False)
+
+    def _can_wait_for_batch(self, progress: Progress) -> bool:
+        """Return whether a learner gets its new entries together, when the next batch is due.
+
+        No commit waits for a learner, and waking up for a message costs it far more than applying an entry.
+        """
+        unsent = self.__raftLog[-1][1] + 1 - progress.next
+        is_catching_up = progress.probing or unsent >= MAX_DEFERRED
+        return not is_catching_up and now() >= progress.expedited_until
 
     def _replicate(self, node: Node, *, heartbeat: bool) -> None:
         """Send a follower its missing entries. With `heartbeat`, send a message even if there are none."""
@@ -135,6 +172,8 @@ class _SyncObj(Elections):
         if answer.ok:
             if answer.index > self.__raftLog[-1][1]:
                 raise Inconsistent(f"{node.id} acknowledged entry {answer.index}, which this leader does not have")
+            if progress.probing:
+                self.expedite([node.id])  # A node that has just started is not ready until it has the latest commit.
             progress.accepted(answer.index)
             self.__raftMatchIndex[node] = progress.match
         else:

@@ -31,6 +31,8 @@ class Progress:
         """Time of the last reply."""
         self.acknowledged = 0.0
         """Time at which the latest acknowledged message was *sent*."""
+        self.expedited_until = 0.0
+        """Until this time, the follower gets each new entry at once, even if it is a learner."""
         self.outgoing: Outgoing | None = None
         """The snapshot that is being sent to the follower, if any."""
         self.offset = 0

@@ -129,6 +129,7 @@ class _SyncObj(Compaction):
         if self._blocks_commits():
             self._links.send(node.id, ForwardProposalReply(request.request, error=_DISK_FULL))
             return
+        self.expedite([node.id])
         super().__onMessageReceived(
             node, {"type": "apply_command", "command": request.command, "request_id": request.request}
         )
@@ -153,6 +154,7 @@ class _SyncObj(Compaction):
         return int(self.__raftCommitIndex) if is_confirmed else 0
 
     def _on_read_index_request(self, node: Node, request: ReadIndexRequest) -> None:
+        self.expedite([node.id])
         self._links.send(node.id, ReadIndexReply(request.request, self._safe_index()))
 
     def _on_read_index_reply(self, node: Node, reply: ReadIndexReply) -> None:

@@ -224,6 +224,10 @@ class RaftThread:
         """On the leader: try once to hand the leadership to the voter `to`, or to the most up-to-date voter."""
         self.do(lambda: self.core.transfer(to))
 
+    def expedite(self, nodes: Collection[str]) -> None:
+        """On the leader: send these learners each entry at once for a while."""
+        self.do(lambda: self.core.expedite(nodes))
+
     def set_address(self, node: str, address: str) -> None:
         """Set the address (`host:port`) at which `node` is dialed."""
         self.do(lambda: self.links.set_address(node, address))

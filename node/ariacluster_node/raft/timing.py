@@ -26,6 +26,10 @@ class Timing(msgspec.Struct, frozen=True, kw_only=True):
     """
     learner_slowdown: int = 4
     """Learners get heartbeats this many times less often, and wait this many times longer for them."""
+    batch_slowdown: int = 2
+    """Learners get new entries in one batch for this many heartbeats."""
+    expedite_s: float = 1.0
+    """For this long after a request or `expedite`, a learner gets each new entry at once instead of in a batch."""
     slow_write_s: float = 0.05
     """If a follower's disk write takes longer than this, the follower answers heartbeats without waiting for the write."""
     election_s: tuple[float, float] = (0.38, 0.55)

@@ -17,6 +17,7 @@ from ariacluster.domain.errors import (
     UnsupportedCommand,
     by_code,
 )
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
 from ariacluster.messages import message
 from ariacluster_node.raft.interface import Consensus, ConsensusStatus
@@ -29,6 +30,7 @@ from ariacluster_node.state.commands import (
     Dismiss,
     Outcome,
     Proposal,
+    RecordUsage,
     Refusal,
     Submit,
     TaskCommand,
@@ -142,6 +144,7 @@ class Replica:
             # No node can read the entry, so skipping it keeps all copies of the state equal.
             log.error("log entry skipped", index=index, reason=error.detail)
             return
+        members = self.committed.members  # A member that this entry removes must still hear of that.
         applied = apply(self.committed, proposal)
         if applied.faults:
             log.error(
@@ -153,10 +156,23 @@ class Replica:
         waiter = self._waiting.pop(proposal.id, None)
         if waiter is not None and not waiter.done():
             waiter.set_result(applied.outcomes)
+        self._expedite_learners(members.values(), proposal, applied)
         if self.fallback and self.standalone:
             self.fallback.follow()
             applied = applied._replace(changes=())
         self._notify(applied)
+
+    def _expedite_learners(self, members: Iterable[Member], proposal: Proposal, applied: ApplyResult) -> None:
+        """On the leader: have the entry sent at once to the learners that may have to act on it."""
+        status = self.status
+        if status is None or not status.is_leader:
+            return
+        learners = [member for member in members if member.id not in status.voters]
+        if all(isinstance(command, _ABOUT_TASKS | RecordUsage) for command in proposal.commands):
+            tasks = [task for change in applied.changes for task in change if task]
+            learners = _involved_in(tasks, learners)
+        if learners:
+            self.consensus.expedite([member.id for member in learners])
 
     def supports(self, payload: bytes) -> bool:
         """Return whether this release understands the commands in an encoded log entry."""
@@ -700,6 +716,15 @@ class Replica:
                     watcher(None)
                 except Exception:
                     log.exception("state listener failed again")
+
+
+def _involved_in(tasks: Sequence[Task], members: list[Member]) -> list[Member]:
+    """Return the members that run one of the tasks, or that have or get its files."""
+    if not members or any(task.is_group for task in tasks):
+        return members  # The clients of any node's hub mirror may be waiting for a group.
+    nodes = {node for task in tasks for node in (task.node, task.data_node, *task.spare_nodes)}
+    folders = {copy.folder for task in tasks for copy in task.copies}
+    return [member for member in members if member.id in nodes or member.folder in folders]
 
 
 def _unconfirmed() -> UnknownOutcome:

@@ -105,6 +105,8 @@ class RelayServer:
             while self._allowed_task(node, task_id):  # noqa: ASYNC110
                 await asyncio.sleep(CHECK_INTERVAL_S)
 
+        if (task := self.replica.state.tasks.get(task_id)) is None or task.assigned_to != node:
+            await self.replica.try_sync()  # A learner hears of other nodes' assignments a moment later than they do.
         try:
             await race(self._send(self._allowed_task(node, task_id), request, begin), watch())
         except GatewayError as error:

@@ -1,7 +1,7 @@
 """The `Consensus` interface without a network: nodes of one process that share one log, with links that can be cut."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 import structlog
 
@@ -150,6 +150,8 @@ class FakeConsensus:
         self._where = dict(addresses or {})
         self._bootstrap = bootstrap
         self._compact_entries = compact_entries
+        self.expedited: set[str] = set()
+        """The nodes that `expedite` has named. That has no other effect, because this log sends no batches."""
         self._applied = 0
         self._ready = False
         self._changing = False
@@ -206,6 +208,9 @@ class FakeConsensus:
         if not able:
             raise Unavailable("no other node can lead")
         cluster.lead(able[0])
+
+    def expedite(self, nodes: Collection[str]) -> None:
+        self.expedited.update(nodes)
 
     def followers(self) -> list[Follower]:
         cluster = self._cluster

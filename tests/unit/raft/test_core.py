@@ -12,6 +12,7 @@ from ariacluster_node.raft import compaction, pysyncobj_patch, voter_configurati
 from ariacluster_node.raft.core import Core
 from ariacluster_node.raft.core_interfaces import Inconsistent, Outcome, Status
 from ariacluster_node.raft.elections import MAX_TERM_JUMP
+from ariacluster_node.raft.leader import MAX_DEFERRED
 from ariacluster_node.raft.node_base import MEMBERSHIP, NO_OP, REGULAR
 from ariacluster_node.raft.store.disk import DiskFailed
 from ariacluster_node.raft.store.snapshots import SnapshotMeta, Snapshots
@@ -394,6 +395,71 @@ def test_learners_get_fewer_heartbeats(b: Stage) -> None:
         b.time += b.core.pause() + 0.0001
         receivers += [node for node, _ in b.deliver("a", b.answer(3))]
     assert (receivers.count("a"), receivers.count("d")) == (2 * Timing().learner_slowdown, 2)
+
+
+def outlast_expediting(b: Stage) -> None:
+    """Go on leading with the voter `a` until no learner is expedited any more."""
+    for _ in range(round(Timing().expedite_s / Timing().heartbeat_s)):
+        b.time += Timing().heartbeat_s + 0.0001
+        b.deliver("a", b.answer(b.log[-1][1]))
+    assert b.status.leads
+
+
+def commit_entries(b: Stage, count: int) -> list[list[int]]:
+    """Commit entries one by one with the voter `a`. Return the indexes in each message that the learner `d` has got."""
+    sent = []
+    for _ in range(count):
+        b.core.submit(b"x", object())
+        sent += b.deliver("a")
+        sent += b.deliver("a", b.answer(b.log[-1][1]))
+    appends = [message for node, message in sent if node == "d" and isinstance(message, AppendEntries)]
+    return [[index for _, index, _ in message.entries] for message in appends]
+
+
+def test_learner_gets_entries_in_one_batch(b: Stage) -> None:
+    b.lead().deliver("d", b.answer(3))
+    outlast_expediting(b)
+    assert commit_entries(b, 3) == []
+    sent = []
+    for _ in range(Timing().batch_slowdown):
+        b.time += Timing().heartbeat_s + 0.0001
+        sent += b.deliver("a", b.answer(6))
+    [batch] = [message for node, message in sent if node == "d"]
+    assert isinstance(batch, AppendEntries)
+    assert (batch.entries, batch.commit) == (b.log[-3:], 6)
+
+
+@pytest.mark.parametrize("cause", ["expedite", "read", "proposal"])
+def test_learner_that_waits_gets_entries_at_once_for_a_while(b: Stage, cause: str) -> None:
+    b.lead().deliver("d", b.answer(3))
+    outlast_expediting(b)
+    commit_entries(b, 1)
+    if cause == "expedite":
+        b.core.expedite(["d", "unknown"])
+    requests: dict[str, list[Message]] = {
+        "expedite": [],
+        "read": [ReadIndexRequest(1)],
+        "proposal": [ForwardProposal(1, REGULAR + b"x")],
+    }
+    sent = b.deliver("d", *requests[cause])
+    assert [message.commit for node, message in sent if node == "d" and isinstance(message, AppendEntries)] == [4]
+    assert [b.log[-1][1] + 1] in commit_entries(b, 1)
+    outlast_expediting(b)
+    assert commit_entries(b, 1) == []
+
+
+def test_learner_never_lags_by_more_than_a_full_batch(b: Stage) -> None:
+    b.lead().deliver("d", b.answer(3))
+    outlast_expediting(b)
+    assert [len(batch) for batch in commit_entries(b, MAX_DEFERRED + 10)] == [MAX_DEFERRED]
+
+
+def test_learner_of_a_single_voter_gets_entries_at_once(b: Stage) -> None:
+    b = Stage(bootstrap=("b",))
+    b.pass_time(0.6)
+    b.deliver("d", b.answer(3))
+    outlast_expediting(b)
+    assert [4] in commit_entries(b, 1)
 
 
 @pytest.mark.parametrize("activity", ["read", "write", "slow reply"])

@@ -20,7 +20,7 @@ from ariacluster.domain.errors import (
     UnsupportedCommand,
 )
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import TaskState
+from ariacluster.domain.task import FileEntry, Result, TaskState
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import to_text
 from ariacluster_node.peers.node_info import Membership
@@ -32,11 +32,13 @@ from ariacluster_node.state.commands import (
     Assign,
     Cancel,
     Command,
+    Complete,
     MergeInto,
     Proposal,
     Refusal,
     Register,
     Submit,
+    Unregister,
 )
 from ariacluster_node.state.proposals import MAX_COMMANDS
 from ariacluster_node.state.replica import Replica
@@ -604,3 +606,24 @@ async def test_failing_command_is_refused(site: FakeSite, monkeypatch: pytest.Mo
     with pytest.raises(AriaClusterError, match="Nothing was changed"):
         await node.replica.change(Submit(A, SPEC))
     assert node.replica.state.tasks == {}
+
+
+async def test_leader_expedites_only_the_learners_that_an_entry_concerns(site: FakeSite) -> None:
+    leader, follower, _, runner, keeper, bystander = await site.up("abcdef")
+    for learner in (runner, keeper, bystander):
+        await leader.consensus.remove_voter(learner.me.id, timeout=guard())
+
+    async def expedited(command: Command) -> set[str]:
+        leader.consensus.expedited.clear()
+        await site.commit(command)
+        return leader.consensus.expedited
+
+    assert await expedited(Submit(A, SPEC)) == set()
+    assert await expedited(Assign(A, 1, runner.me.id, "")) == {runner.me.id}
+    assert await expedited(Cancel(A)) == {runner.me.id}
+    await site.commit(Submit(B, msgspec.structs.replace(SPEC, deliver_to=keeper.me.name)))
+    await site.commit(Assign(B, 1, follower.me.id, ""))
+    result = Result(total_bytes=1, file_count=1, files=(FileEntry("file", 1),), manifest="m", attempt=1)
+    assert await expedited(Complete(B, 1, result)) == {keeper.me.id}
+    assert await expedited(Unregister(bystander.me.id)) == {runner.me.id, keeper.me.id, bystander.me.id}
+    assert not follower.consensus.expedited

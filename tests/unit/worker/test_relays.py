@@ -1,5 +1,6 @@
 """A relay for a group asks only the server of that group."""
 
+import asyncio
 from collections.abc import AsyncIterator
 
 import msgspec
@@ -15,9 +16,9 @@ from ariacluster_node.gateway.interface import SmallFile
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.versions import Version
-from ariacluster_node.state.commands import Assign, Register, Submit
+from ariacluster_node.state.commands import Assign, Register, Submit, Withdraw
 from ariacluster_node.worker.relays import RelayServer, Write
-from tests.support.fakes.site import FakeSite
+from tests.support.fakes.site import FakeSite, turns
 from tests.support.servers.scripted import Server, file, redirect, scripted
 
 TASK = "0123456789abcdef"
@@ -30,14 +31,14 @@ class Cluster:
     """The node `m` runs a task, and `n` has another uplink."""
 
     def __init__(self, network: OriginNetwork) -> None:
-        self._network, self._site = network, FakeSite()
+        self._network, self.site = network, FakeSite()
 
     async def run(self, spec: TaskSpec) -> None:
-        self.owner, self.relay = nodes = await self._site.up("mn")
+        self.owner, self.relay = nodes = await self.site.up("mn")
         members = [replace(node.me, own_tags={"uplink": node.me.name}) for node in nodes]
         members[0].own_tags.update(spec.tags)
-        await self._site.commit(*map(Register, members), Submit(TASK, spec), Assign(TASK, 1, self.owner.me.id, ""))
-        self._site.report_from("m", "n")
+        await self.site.commit(*map(Register, members), Submit(TASK, spec), Assign(TASK, 1, self.owner.me.id, ""))
+        self.site.report_from("m", "n")
         node = self.relay
         self._server = RelayServer(
             node.replica, node.node_status, self._network, node.credentials, node.usage, node.clock, members[1]
@@ -113,6 +114,19 @@ async def test_relay_needs_the_required_tags_as_the_cluster_has_them_now(cluster
         await cluster.ask(request)
     await cluster.relay.node_actions.set_limits("n", NodePatch(tags={"vpn": "yes"}))
     assert await cluster.ask(request)
+
+
+async def test_relay_that_has_not_heard_of_the_assignment_catches_up(cluster: Cluster, server: Server) -> None:
+    await cluster.run(folder_at(server))
+    log, owner = cluster.site.consensus, cluster.owner
+    await cluster.site.commit(Withdraw(TASK, 1, ""))
+    log.stuck.add(cluster.relay.me.id)
+    await owner.replica.change(Assign(TASK, 2, owner.me.id, ""))
+    asking = asyncio.create_task(cluster.ask(whole(f"{server.url}/folder/a.bin")))
+    await turns()
+    log.stuck.clear()
+    log.heal(cluster.relay.me.id)
+    assert await asking
 
 
 async def test_named_list_has_no_relays(cluster: Cluster, server: Server) -> None:
