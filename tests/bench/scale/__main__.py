@@ -12,12 +12,18 @@ from tests.bench.dispatch.lines import Line
 from tests.bench.dispatch.parts import parser_of, progress, run_parts
 from tests.support import nodes
 
-from . import many_nodes
+from . import bystanders, long_list, many_nodes, takeover
 
 Part = Callable[[Path, bool], Awaitable[list[Line]]]
 """Measures one `ariacluster-node` program. The second argument says whether the run is a quick one."""
 
-PARTS: dict[str, Part] = {"many": many_nodes.measure}
+PARTS: dict[str, Part] = {
+    "many": many_nodes.measure,
+    "takeover": takeover.takeover,
+    "gap": takeover.gap,
+    "long_list": long_list.measure,
+    "bystanders": bystanders.measure,
+}
 
 
 async def compare(name: str, before: Path | None, is_quick: bool) -> list[Line]:
