@@ -133,7 +133,7 @@ async def test_deposed_leader_refuses_the_next_report(way: Way) -> None:
     async with way.link.report_stream(way.members["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: cpu(way.a, way.b)() == 1.0)
-        way.site.consensus.leaseless.add(way.a.me.id)
+        way.site.consensus.lead(way.b.me.id)
         await stream.send(report_of(way.b))
         with pytest.raises(NoLeader):
             await asyncio.wait_for(stream.receive(), guard())

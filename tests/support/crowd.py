@@ -81,7 +81,7 @@ class Crowd:
         return (await node.get("/readyz"))[0] == 200
 
     async def _sees_whole_cluster(self, node: Node) -> bool:
-        """Return whether the node has a leader, five voters, all nodes online, and a link to each."""
+        """Return whether the node has a leader, five voters, and all nodes online."""
         code, status = await node.get("/status")
         if code != 200 or not status["cluster"]["leader"] or status["cluster"]["voters"] != 5:
             return False

@@ -243,9 +243,8 @@ class Bootstrap:
 
     async def _probe_nodes(self, nodes: Sequence[NodeInfo]) -> list[NodeInfo]:
         """Return the nodes that answer, or else those that are only slow."""
-        answers = list(
-            zip(nodes, await asyncio.gather(*(self._probe(node.api_address) for node in nodes)), strict=True)
-        )
+        results = await asyncio.gather(*(self._probe(node.api_address) for node in nodes))
+        answers = list(zip(nodes, results, strict=True))
         # Private addresses repeat behind NAT, so a different node may answer.
         answering = [node for node, answer in answers if answer == node.node_id]
         return answering or [node for node, answer in answers if answer is Cause.NODE_SLOW]
@@ -403,13 +402,13 @@ class Bootstrap:
     def _report_refusal(self, api_address: str, error: AriaClusterError) -> None:
         """Report that this node waits because of this error, with the name of the other node if that is known."""
         names = {node.api_address: node.node_name for node in self._discovered.nodes()}
-        node, cause, reason = names.get(api_address, api_address), error.message, error.message
+        node = names.get(api_address, api_address)
+        cause = reason = error.message
         if cause_of(reason) is Cause.NEEDS_INVITATION:
             reason = message("join.needs_invitation", staying=node, moving=self._local_node.member.name)
         elif self._may_be_firewall(cause_of(reason)):
-            cause = reason = message(
-                "join.unreachable", reason=reason, advice=cluster_choice.advise_opening(api_address)
-            )
+            reason = message("join.unreachable", reason=reason, advice=cluster_choice.advise_opening(api_address))
+            cause = reason  # The advice gets its own warning, even if the same error has had one without it.
         self._report_wait(cause, message("join.waiting", node=node, reason=reason))
 
     def _may_be_firewall(self, cause: Cause | None) -> bool:

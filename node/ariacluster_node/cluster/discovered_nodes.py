@@ -32,10 +32,10 @@ MAX_NODES = 1000
 MAX_CONCURRENT = 8
 """Limit for the exchanges with other nodes that run at the same time."""
 
-RECOUNT_PER_MEMBER_S = 0.25
-"""Seconds per member between two announcements that differ only in the number of members.
+REANNOUNCE_PER_MEMBER_S = 0.25
+"""Seconds per member between two announcements that differ only in the number of members, or in having a leader.
 
-Each join changes that number on all nodes, and all nodes receive each announcement.
+These change on all nodes at once, and all nodes receive each announcement.
 """
 
 MAX_HOSTS = 512
@@ -245,10 +245,10 @@ class DiscoveredNodes:
         if self._last_announcement is None:
             return True
         last, was_private = self._last_announcement
-        if private != was_private or replace(last, members=own.members) != own:
+        if private != was_private or replace(last, members=own.members, standalone=own.standalone) != own:
             return True
-        is_due = self.clock.monotonic() - self._announced_at >= own.members * RECOUNT_PER_MEMBER_S
-        return own.members != last.members and is_due
+        is_due = self.clock.monotonic() - self._announced_at >= own.members * REANNOUNCE_PER_MEMBER_S
+        return own != last and is_due
 
     def add(self, report: NodeInfo, *, itself: bool = False) -> None:
         """Store the description of a node. `itself` says that the described node has sent it, and not a third one."""

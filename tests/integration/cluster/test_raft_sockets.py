@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 from ariacluster.host import sockets as host_sockets
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.raft.transport import connection_pool
-from ariacluster_node.raft.transport.connection import MAX_BACKLOG_BYTES
+from ariacluster_node.raft.transport.connection import HANDSHAKE_S, MAX_BACKLOG_BYTES
 from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
 from ariacluster_node.raft.transport.sockets import Sockets
@@ -297,7 +297,7 @@ async def test_idle_connections_do_not_block_peers(start: Start) -> None:
         c = await start("c")
         introduce(a, b, c)
         await until(lambda: c.links.connected == {"a", "b"})
-        async with asyncio.timeout(6):
+        async with asyncio.timeout(HANDSHAKE_S + 3):
             for reader, writer in outsiders:
                 with contextlib.suppress(ConnectionResetError):
                     assert await reader.read() == b""

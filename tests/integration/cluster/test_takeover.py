@@ -35,9 +35,12 @@ async def test_only_the_repeatable_download_of_a_killed_leader_goes_on_early(tmp
         def has_moved(task: Any) -> bool:
             return bool(task["attempt"] > 1)
 
+        def is_counting_down(task: Any) -> bool:
+            return bool(task["reason_code"] == "waiting.takeover")
+
         await task_when(nas, tasks["good"], has_moved, "it goes on")
         await completed(nas, tasks["good"])
         for name in ("once", "plain"):
-            task = await ask(nas, "GET", f"/tasks/{tasks[name]['id']}")
+            task = await task_when(nas, tasks[name], is_counting_down, "it says when it goes on")
             assert not has_moved(task)
-            assert (task["reason_code"], task["reason_values"]["time"]) == ("waiting.takeover", "10 min")
+            assert task["reason_values"]["time"] == "10 min"

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster_node.cluster import discovered_nodes as discovery_module
-from ariacluster_node.cluster.discovered_nodes import EXPIRE_S, MAX_CONCURRENT, RECOUNT_PER_MEMBER_S, DiscoveredNodes
+from ariacluster_node.cluster.discovered_nodes import EXPIRE_S, MAX_CONCURRENT, REANNOUNCE_PER_MEMBER_S, DiscoveredNodes
 from ariacluster_node.links.table import LinkTable
 from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.fakes.clock import FakeClock
@@ -209,7 +209,7 @@ async def test_only_changes_are_announced(here: Here, monkeypatch: pytest.Monkey
         here.mine = replace(here.mine, members=members)
         await here.lan.announce()
     assert len(known) == 2, "a growing cluster doesn't announce each join"
-    here.clock.advance(40 * RECOUNT_PER_MEMBER_S)
+    here.clock.advance(40 * REANNOUNCE_PER_MEMBER_S)
     await here.lan.announce()
     assert known[2:] == [here.mine]
 

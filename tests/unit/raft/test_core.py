@@ -17,7 +17,7 @@ from ariacluster_node.raft.node_base import MEMBERSHIP, NO_OP, REGULAR
 from ariacluster_node.raft.store.disk import DiskFailed
 from ariacluster_node.raft.store.snapshots import SnapshotMeta, Snapshots
 from ariacluster_node.raft.store.wal import Wal, Write
-from ariacluster_node.raft.timing import Timing
+from ariacluster_node.raft.timing import UNREST_S, Timing
 from ariacluster_node.raft.transport.messages import (
     MAX_NUMBER,
     AppendEntries,
@@ -538,6 +538,30 @@ def test_pre_vote_changes_no_state(b: Stage) -> None:
     assert vote(b, "a", RequestVote(1, 2, 0, pre=True)) == RequestVoteReply(1, True, True)
     assert vote(b, "c", RequestVote(1, 2, 0, pre=True)) == RequestVoteReply(1, True, True)
     assert b.wal.getCurrentTerm() == 0 and b.wal.getVotedForNodeId() is None
+
+
+def test_timeouts_grow_while_leaders_keep_timing_out_and_shrink_afterwards(b: Stage) -> None:
+    def seconds_until_election() -> float:
+        b.append(2, 0)
+        began = b.time
+        while not b.pass_time(0.01):
+            pass
+        return b.time - began
+
+    waits = [seconds_until_election() for _ in range(7)]
+    assert [round(wait / waits[0]) for wait in waits] == [1, 1, 1, 2, 4, 8, 8]
+    b.pass_time(UNREST_S)
+    assert seconds_until_election() == pytest.approx(waits[0], abs=0.05)
+
+
+def test_leader_waits_longer_for_its_majority_after_repeated_timeouts(b: Stage) -> None:
+    b.lead()
+    for _ in range(5):
+        b.core._stretch.note_timeout(b.time)
+    b.pass_time(3)
+    assert b.status.leads and b.core.lease_until < b.time, "the lease doesn't grow"
+    b.pass_time(3)
+    assert not b.status.leads
 
 
 def test_partitioned_node_does_not_raise_its_term(b: Stage) -> None:
