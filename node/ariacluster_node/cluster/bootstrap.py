@@ -46,7 +46,7 @@ FIRST_RETRY_S, MAX_RETRY_S = 0.5, 3.0
 MEMBER_WAITS_S = 6.0
 """Seconds that a member waits for the answer to a join request. Unlike a new node, it has other work in the same loop."""
 
-SLOW_START_S = 60.0
+SLOW_START_S = 30.0
 """Seconds for which a refused connection is taken for a node that is still starting, and not for a firewall."""
 
 POLL_INTERVAL_S = 0.2

@@ -409,7 +409,10 @@ def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object,
     more free space.
     """
     starts_over = task.data_node in candidate.view.no_path_to
-    first = (*penalties(task, candidate), starts_over, candidate.is_full, candidate.sleeps)
+    # A server that has refused one node may answer only the one that it has sent the partial data to.
+    was_refused = bool(task.failures) and task.failures[-1].kind is FailureKind.LINK
+    may_be_refused = was_refused and candidate.id != task.data_node
+    first = (may_be_refused, *penalties(task, candidate), starts_over, candidate.is_full, candidate.sleeps)
     match strategy:
         case Strategy.ROUND_ROBIN:
             return (*first, candidate.last_assignment, candidate.id)

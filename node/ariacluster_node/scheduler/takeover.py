@@ -45,8 +45,9 @@ def wait_reason(
     """Return the message that says when the task goes on without the offline `node`."""
     views = {candidate.id: candidate.view for candidate in candidates}
     name, status = node.member.name, f"absence.{node.absence}"
-    free = (candidate for candidate in candidates if candidate.has_free_slot)
-    if keeper_wait_reason(task, views.values()) or choose(task, free) is None:
+    free_slots = sum(max(0, other.slots - other.load) for other in candidates if choose(task, [other]))
+    # A time is promised only if there is a slot for each task of the node, because any of them may move first.
+    if keeper_wait_reason(task, views.values()) or free_slots < max(1, state.load_of(node.member.id)):
         return message("waiting.successor", node=name, status=status)
     seconds = patience_s(state, task, node, views, timeout) - (node.silent_for or 0.0)
     return message("waiting.takeover", node=name, status=status, time=format_wait(seconds))

@@ -5,11 +5,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Failure, FailureKind
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Failure, FailureKind, TaskState
 from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.scheduler.decisions import decide
+from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Assign, Release, Start, UseSpare
+from ariacluster_node.state.commands import Assign, Fail, MarkLost, Release, Start, UseSpare
 
 from .test_decisions import ANN, BOB, CAT, GB, PLAIN, commit, settle, state_with, view
 
@@ -134,3 +135,35 @@ def test_download_moves_back_after_a_short_gap_only_for_a_large_gain(
     back = replace(view(ANN, spares={"t0": YOUNG.completed + ahead_s * YOUNG.speed}), recent_gap_s=gap_s)
     commands = decide(state, [back, view(BOB, tasks={"t0": YOUNG})], at, node_timeout=20)
     assert commands == ([UseSpare("t0", 1, "a")] if is_used else [])
+
+
+def taken_over() -> ClusterState:
+    """Return a state in which ann has just taken a followed download from bob."""
+    state = followed()
+    settle(state, [view(ANN), view(CAT), offline(OLD, silent_for=3.1, vanished=True)])
+    return state
+
+
+def refusal(code: int) -> Fail:
+    return Fail("t0", 2, code=code, message="failure.unknown", kind=retry.MEANINGS[code].kind, jitter=0.5)
+
+
+@pytest.mark.parametrize("code", [retry.LOGIN_FAILED, retry.NO_CONNECTION])
+def test_download_returns_to_its_node_and_data_if_the_server_does_not_answer_the_successor(code: int) -> None:
+    state = taken_over()
+    commit(state, Start("t0", 2, GB), refusal(code))
+    task = state.tasks["t0"]
+    assert (task.state, task.data_node, task.spare_nodes, task.failed_attempts) == (TaskState.PENDING, "b", ("a",), 0)
+    later = task.not_before + 1
+    assert decide(state, [view(ANN), view(CAT), offline(OLD, silent_for=10.0)], later, node_timeout=20) == []
+    laptop = view(replace(BOB, machine="laptop"))
+    [assignment] = decide(state, [view(ANN), view(CAT), laptop], later, node_timeout=20)
+    assert isinstance(assignment, Assign)
+    # After a connection error, another node may try, but it gets the data.
+    assert assignment.node == "b" or (code == retry.NO_CONNECTION and assignment.transfer)
+
+
+def test_refusal_is_final_once_the_first_node_is_lost() -> None:
+    state = taken_over()
+    commit(state, MarkLost("b", 1), refusal(retry.LOGIN_FAILED))
+    assert state.tasks["t0"].state is TaskState.FAILED

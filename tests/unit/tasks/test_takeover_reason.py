@@ -51,6 +51,15 @@ async def test_no_time_is_promised_if_no_other_node_can_take_over() -> None:
     assert seen_at(site, "a").reason_code == "waiting.successor"
 
 
+async def test_no_time_is_promised_if_the_free_slots_are_not_enough_for_all() -> None:
+    site = await site_with_download()
+    b = site.nodes["b"].me
+    for name in map(str, range(2 * b.slots)):
+        await site.commit(Submit(name, TaskSpec(urls=(f"{LINK}{name}",))), Assign(name, 1, b.id, "placement.next"))
+    site.report_from("a", "c")
+    assert seen_at(site, "a").reason_code == "waiting.successor"
+
+
 async def test_node_without_recent_reports_calls_nobody_offline() -> None:
     assert seen_at(await site_with_download(), "c").reason_code == "placement.next"
 

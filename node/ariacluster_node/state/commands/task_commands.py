@@ -181,6 +181,8 @@ class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Whether the failure's message names the host at fault. Tasks that wait for the same servers then show it, too."""
     is_throttled: bool = False
     """Whether the server has asked for fewer requests, with status 429 or Retry-After."""
+    back_to: str = ""
+    """One of `Task.spare_nodes`, whose partial data the next attempt continues, because a take-over from it has failed."""
 
 
 class Fail(msgspec.Struct, frozen=True, tag="fail"):

@@ -26,6 +26,9 @@ MAX_HOLD_MS = 24 * 3_600_000
 MAX_DELAY_MS = 365 * MAX_HOLD_MS
 """Limit for the delays in a verdict, which is untrusted input."""
 
+TAKEOVER_WINDOW_MS = 2 * 60_000
+"""If the server refuses the successor of a silent node this soon, or is out of its reach, the take-over has failed."""
+
 
 def with_verdict(state: ClusterState, command: Command, at: int) -> Command:
     """Return the command with its `Verdict` filled in if it reports the failure of a running attempt; otherwise unchanged."""
@@ -41,27 +44,47 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
     settings = state.settings
     if isinstance(command, Release):
         origin_delays: list[int] = []
-        failure, discard = _failure(task, command, at, 0), False
+        failure, discard, back_to = _failure(task, command, at, 0), False, ""
         next_step = retry.next_attempt(task, failure, True, 0.0, settings=settings, silent_ms=command.silent_ms)
     else:
         since, origin_delays = _back_off(state, task, command, at)
         failure, meaning = _failure(task, command, at, since), retry.meaning_of(command.code, command.message)
         needs_link = command.kind is FailureKind.LINK  # The partial data is kept, because a new link can continue it.
         discard = command.permanent or (meaning.restart and not needs_link)
+        back_to = "" if discard else _node_to_return_to(state, task, command, at)
         retryable = _is_retryable(task, command, meaning)
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
+        if back_to and isinstance(next_step, retry.GiveUp):
+            next_step = retry.RetryAt(at + retry.MIN_DELAY_MS)
+    has_run_long = task.state is not TaskState.QUEUED and at - task.updated_at >= retry.CRASH_WINDOW_MS
     return Verdict(
         give_up=next_step.reason if isinstance(next_step, retry.GiveUp) else None,
         delay_ms=next_step.not_before - at if isinstance(next_step, retry.RetryAt) else 0,
         origin_delays_ms=tuple(origin_delays),
-        counts=retry.counts_as_attempt(task, failure),
+        counts=retry.counts_as_attempt(task, failure) and not back_to,
         discard=discard,
-        # A task that has run this long without crashing its node did not cause the earlier crashes either.
-        clears_crashes=task.state is not TaskState.QUEUED and at - task.updated_at >= retry.CRASH_WINDOW_MS,
+        # A task that has run this long without crashing its node did not cause the earlier crashes either. And the suspicion
+        # of a crash would keep a task from returning to its node.
+        clears_crashes=has_run_long or bool(back_to),
         since=failure.since,
         names_host=names_server(command.message),
         is_throttled=isinstance(command, Fail) and _asks_for_fewer_requests(command),
+        back_to=back_to,
     )
+
+
+def _node_to_return_to(state: ClusterState, task: Task, command: Fail, at: int) -> str:
+    """Return the id of the node from which the task was just taken over, if the take-over has failed; else an empty string.
+
+    That node may only have a gap. It has the most data, and may be the only one that the server answers, as behind a VPN.
+    """
+    last = task.failures[-1] if task.failures else None
+    if last is None or last.kind is not FailureKind.LOST or last.node not in task.spare_nodes:
+        return ""
+    if command.kind not in (FailureKind.LINK, FailureKind.UNREACHABLE) or at - last.at > TAKEOVER_WINDOW_MS:
+        return ""
+    member = state.members.get(last.node)
+    return member.id if member and not member.lost_since else ""
 
 
 def _is_retryable(task: Task, command: Fail, meaning: retry.ErrorMeaning) -> bool:
@@ -136,6 +159,10 @@ def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdi
         "failed_attempts": task.failed_attempts + (1 if verdict.counts else 0),
         **(NO_DATA if verdict.discard else {}),
     }
+    if verdict.back_to in task.spare_nodes:
+        with_data = filter(None, (*task.spare_nodes, task.data_node))
+        ended["data_node"] = verdict.back_to
+        ended["spare_nodes"] = tuple(node for node in with_data if node != verdict.back_to)
     if verdict.give_up is not None:
         return state.transition(task, "fail", at, reason=verdict.give_up, **ended)
     due = at + _limit_delay(verdict.delay_ms)

@@ -89,7 +89,8 @@ export const TaskRow = {
     // Dimming is enough, because the page's banner names that node.
     isDimmed: ({ task }) => isAway(task) || isStranded(task),
     reason({ task, isDimmed }) {
-      if (isDimmed && !task.attention) return "";
+      // The reason of a stranded download says when it goes on.
+      if (isDimmed && !task.attention && !isStranded(task)) return "";
       return [task.delivery?.waits && deliveryText(task), translate(task.reason)].filter(Boolean).join(" ");
     },
     // Whether to show a pill for each copy. For a single stored copy, the column "Node" is enough.
@@ -103,7 +104,7 @@ export const TaskRow = {
       return t("sync.every.row", { time: format.duration(task.sync_every) });
     },
     hasTwoLines: ({ task, showCopies, hasError, reason, schedule }) =>
-      showCopies || hasError || schedule || (task.delivery && reason),
+      showCopies || hasError || schedule || ((task.delivery || isStranded(task)) && reason),
     hasError: ({ task }) => task.attention || isLost(task),
     fileLink() {
       return downloadUrl(this.task);
