@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import re
 import secrets
 import sys
 import tempfile
@@ -134,10 +135,9 @@ class Round(Timeline):
     def _on_commit(self, proposal: Proposal, applied: ApplyResult) -> None:
         self._disks.on_event()
         for command, outcome in zip(proposal.commands, applied.outcomes, strict=True):
-            self.note(
-                f"commits {type(command).__name__} {msgspec.json.encode(command).decode()}"
-                + (f", refused: {outcome}" if outcome else "")
-            )
+            # The hash of a copy covers its error, whose path has the name of this run's temporary folder.
+            fields = re.sub(r'"expected":\d+,', "", msgspec.json.encode(command).decode())
+            self.note(f"commits {type(command).__name__} {fields}" + (f", refused: {outcome}" if outcome else ""))
             if isinstance(command, Remove) and command.data and outcome is None:
                 self._disks.wishes[command.task].is_deleted = True
         for problem in illegal_changes(proposal, applied.changes):
