@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from ariacluster_node.raft.timing import NORMAL_TIMEOUTS
 from ariacluster_node.raft.voter_configuration import majority
 
 from .machine import Machine
@@ -212,7 +213,7 @@ class Faults:
         self._cut(self._between([machine.name], one_way=one_way), CUT_OFF_S + 0.01 + self._duration())
 
     def _check_cut_off(self, machine: Machine, process: Process, term: int) -> None:
-        """Check that an isolated leader has stepped down, unless it was paused or busy."""
+        """Check that an isolated leader has stepped down, unless it was paused or busy, or its timeouts were stretched."""
         names = [name for name in self._world.machines if name != machine.name]
         is_cut = not self._world.jumbling and all(self._world.network.is_cut(machine.name, name) for name in names)
         if (
@@ -220,6 +221,7 @@ class Faults:
             and is_cut
             and process.status.voters != (machine.name,)
             and self._world.calm_since(machine, CUT_OFF_S)
+            and len(process.core._stretch._timeouts) <= NORMAL_TIMEOUTS
         ):
             self._world.checks.stepped_down(machine, term)
 

@@ -302,13 +302,7 @@ def reads_need_no_lease() -> None:
 @mutation("three")
 def isolated_leader_stays() -> None:
     """As in stock pysyncobj, an isolated leader stays for 30 s."""
-
-    def init(self: Any, *arguments: Any, **named: Any) -> None:
-        built(self, *arguments, **named)
-        self._SyncObj__conf.leaderFallbackTimeout = 30.0
-
-    built = Core.__init__
-    Core.__init__ = init
+    Core._quorum_timeout = lambda _: 30.0
 
 
 # Membership.

@@ -14,6 +14,6 @@ Invariants:
 - A ticket works once, and grants nothing.
 - A connection ends with its link, so nothing waits on a dead path.
 - Requests name a member, not an address. Each node dials all addresses of each member, and prefers the LAN to a tunnel.
-- An address that accepts no connection is given up after seconds. A handshake gets time, but waits its turn (`handshake_queue.py`).
+- A dead address is given up within seconds. A handshake gets more time, but waits for its turn (`handshake_queue.py`).
 - A path is missing only if both ends say so (`missing_paths.py`). A dead node can't, so a crash never costs a vote that way.
 """
