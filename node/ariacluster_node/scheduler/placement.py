@@ -21,6 +21,7 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import (
+    SERVER_FAILURES,
     SERVER_PROBLEMS,
     awaited_login,
     connection_failure,
@@ -404,15 +405,18 @@ def _distance(task: Task, candidate: Candidate) -> int:
 def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object, ...]:
     """Return the key by which nodes are compared for a task. The node with the lowest key gets it.
 
-    In this order, it prefers few penalties, a path to the partial data, a free slot, and a machine that is always on. Then the
-    strategy decides. The default one prefers the node with partial data, then a follower, then the least work, and then much
-    more free space.
+    In this order, it prefers a node that the server serves, few penalties, a path to the partial data, a free slot, and a
+    machine that is always on. Then the strategy decides. The default one prefers the node with partial data, then a follower,
+    then the least work, and then much more free space.
     """
     starts_over = task.data_node in candidate.view.no_path_to
-    # A server that has refused one node may answer only the one that it has sent the partial data to.
-    was_refused = bool(task.failures) and task.failures[-1].kind is FailureKind.LINK
-    may_be_refused = was_refused and candidate.id != task.data_node
-    first = (may_be_refused, *penalties(task, candidate), starts_over, candidate.is_full, candidate.sleeps)
+    first = (
+        _may_be_refused(task, candidate),
+        *penalties(task, candidate),
+        starts_over,
+        candidate.is_full,
+        candidate.sleeps,
+    )
     match strategy:
         case Strategy.ROUND_ROBIN:
             return (*first, candidate.last_assignment, candidate.id)
@@ -427,6 +431,14 @@ def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object,
         -max(0, candidate.free_for(task.spec.destination)).bit_length(),
         candidate.id,
     )
+
+
+def _may_be_refused(task: Task, candidate: Candidate) -> bool:
+    """Return whether the task should rather return to its first node, because the server has failed that node's successor."""
+    if len(task.failures) < 2 or candidate.id == task.data_node:
+        return False
+    lost, last = task.failures[-2:]
+    return lost.kind is FailureKind.LOST and lost.node == task.data_node and last.kind in SERVER_FAILURES
 
 
 def _place_among_followers(task: Task, candidate: Candidate) -> int:

@@ -137,6 +137,9 @@ SERVER_PROBLEMS = frozenset({FailureKind.THROTTLED, FailureKind.UNREACHABLE})
 They don't count as failed attempts. The task gives up only after `MAX_OUTAGE_MS` or `MAX_UNREACHABLE_MS`.
 """
 
+SERVER_FAILURES = SERVER_PROBLEMS | {FailureKind.ORIGIN, FailureKind.LINK}
+"""The kinds of failures that a server causes. It may treat another node differently, as behind a VPN or with a CDN."""
+
 MEANINGS: dict[int, ErrorMeaning] = {
     UNKNOWN_ERROR: ErrorMeaning(FailureKind.ORIGIN, True, "failure.connection"),
     TIMEOUT: ErrorMeaning(FailureKind.ORIGIN, True, "failure.timeout"),

@@ -15,6 +15,7 @@ from ariacluster.timing import loop_time
 from ariacluster_node.aria2.interface import ForbiddenName
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, HandoffDone, RecordDocument, Start, UseOrigin, Withdraw
+from ariacluster_node.state.handlers.failure_handlers import taken_over_from
 from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.retry import BAD_OPTION, FILE_SYSTEM_LIMIT, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
@@ -366,7 +367,9 @@ class ActionRunner:
             return [waits_for_room(task, download.refusal, download.refusal.needed + download.refusal.withheld)]
         if download.error_code == retry.LOGIN_WITHHELD:
             return [waits_for_login(task, download)]
-        if download.error_code == retry.FILE_CHANGED and task.id in self._resumed:
+        # After a take-over, the server may merely show this node another version. The first node can tell.
+        may_return = bool(taken_over_from(self._replica.state, task, task.updated_at))
+        if download.error_code == retry.FILE_CHANGED and task.id in self._resumed and not may_return:
             # The file has changed at the server, so the task starts over in a new attempt. That also stops the clients and
             # nodes that are reading the old version while it downloads.
             log.warning("file changed at origin", task=task.id)

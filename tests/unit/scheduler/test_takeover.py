@@ -148,19 +148,21 @@ def refusal(code: int) -> Fail:
     return Fail("t0", 2, code=code, message="failure.unknown", kind=retry.MEANINGS[code].kind, jitter=0.5)
 
 
-@pytest.mark.parametrize("code", [retry.LOGIN_FAILED, retry.NO_CONNECTION])
-def test_download_returns_to_its_node_and_data_if_the_server_does_not_answer_the_successor(code: int) -> None:
+@pytest.mark.parametrize(
+    "code", [retry.LOGIN_FAILED, retry.NO_CONNECTION, retry.OVERLOADED, retry.TIMEOUT, retry.FILE_CHANGED]
+)
+def test_download_returns_to_its_node_and_data_if_the_server_fails_the_successor(code: int) -> None:
     state = taken_over()
     commit(state, Start("t0", 2, GB), refusal(code))
     task = state.tasks["t0"]
-    assert (task.state, task.data_node, task.spare_nodes, task.failed_attempts) == (TaskState.PENDING, "b", ("a",), 0)
+    assert (task.state, task.data_node, task.failed_attempts) == (TaskState.PENDING, "b", 0)
+    assert task.spare_nodes == (() if code == retry.FILE_CHANGED else ("a",))
     later = task.not_before + 1
     assert decide(state, [view(ANN), view(CAT), offline(OLD, silent_for=10.0)], later, node_timeout=20) == []
     laptop = view(replace(BOB, machine="laptop"))
     [assignment] = decide(state, [view(ANN), view(CAT), laptop], later, node_timeout=20)
     assert isinstance(assignment, Assign)
-    # After a connection error, another node may try, but it gets the data.
-    assert assignment.node == "b" or (code == retry.NO_CONNECTION and assignment.transfer)
+    assert assignment.node == "b"
 
 
 def test_refusal_is_final_once_the_first_node_is_lost() -> None:

@@ -27,7 +27,7 @@ MAX_DELAY_MS = 365 * MAX_HOLD_MS
 """Limit for the delays in a verdict, which is untrusted input."""
 
 TAKEOVER_WINDOW_MS = 2 * 60_000
-"""If the server refuses the successor of a silent node this soon, or is out of its reach, the take-over has failed."""
+"""If the successor of a silent node has trouble with the server this soon, the take-over has failed."""
 
 
 def with_verdict(state: ClusterState, command: Command, at: int) -> Command:
@@ -51,7 +51,7 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         failure, meaning = _failure(task, command, at, since), retry.meaning_of(command.code, command.message)
         needs_link = command.kind is FailureKind.LINK  # The partial data is kept, because a new link can continue it.
         discard = command.permanent or (meaning.restart and not needs_link)
-        back_to = "" if discard else _node_to_return_to(state, task, command, at)
+        back_to = taken_over_from(state, task, at) if command.kind in retry.SERVER_FAILURES else ""
         retryable = _is_retryable(task, command, meaning)
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
         if back_to and isinstance(next_step, retry.GiveUp):
@@ -73,18 +73,17 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
     )
 
 
-def _node_to_return_to(state: ClusterState, task: Task, command: Fail, at: int) -> str:
-    """Return the id of the node from which the task was just taken over, if the take-over has failed; else an empty string.
+def taken_over_from(state: ClusterState, task: Task, at: int) -> str:
+    """Return the id of the node from which the task was just taken over, unless that is lost; else an empty string.
 
-    That node may only have a gap. It has the most data, and may be the only one that the server answers, as behind a VPN.
+    The task returns there if the server fails the successor. That node may only have a gap, has the most data, and may be the
+    only one that the server serves.
     """
     last = task.failures[-1] if task.failures else None
-    if last is None or last.kind is not FailureKind.LOST or last.node not in task.spare_nodes:
-        return ""
-    if command.kind not in (FailureKind.LINK, FailureKind.UNREACHABLE) or at - last.at > TAKEOVER_WINDOW_MS:
+    if last is None or last.kind is not FailureKind.LOST or at - last.at > TAKEOVER_WINDOW_MS:
         return ""
     member = state.members.get(last.node)
-    return member.id if member and not member.lost_since else ""
+    return member.id if member and member.id in task.spare_nodes and not member.lost_since else ""
 
 
 def _is_retryable(task: Task, command: Fail, meaning: retry.ErrorMeaning) -> bool:
@@ -160,7 +159,7 @@ def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdi
         **(NO_DATA if verdict.discard else {}),
     }
     if verdict.back_to in task.spare_nodes:
-        with_data = filter(None, (*task.spare_nodes, task.data_node))
+        with_data = () if verdict.discard else filter(None, (*task.spare_nodes, task.data_node))
         ended["data_node"] = verdict.back_to
         ended["spare_nodes"] = tuple(node for node in with_data if node != verdict.back_to)
     if verdict.give_up is not None:
