@@ -366,6 +366,26 @@ class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
         return self.standalone or (self.voters > 0 and not self.has_quorum)
 
 
+INTERNET = "internet"
+"""The end of a flow that stands for all servers and torrent peers."""
+
+CLIENTS = "clients"
+"""The end of a flow that stands for the programs on other machines that read files from a node, or use its mirror."""
+
+MAX_FLOW_TASKS = 10
+"""The most downloads that a flow names."""
+
+
+class FlowResource(msgspec.Struct, frozen=True, kw_only=True):
+    """The traffic from one place to another. Each place is the id of a node, `internet` or `clients`."""
+
+    source: str
+    target: str
+    speed: int
+    tasks: list[str] = []
+    """The ids of up to ten downloads whose bytes these are, the fastest first."""
+
+
 class StatusResource(msgspec.Struct, frozen=True, kw_only=True):
     """The overview of the cluster: the response to `GET /status`."""
 
@@ -400,3 +420,7 @@ class StatusResource(msgspec.Struct, frozen=True, kw_only=True):
 
     Those that are `lost` count as completed in `tasks_by_status`.
     """
+    lan_speed: int = 0
+    """The bytes per second that the nodes send to each other. `download_speed` and `upload_speed` don't include them."""
+    flows: list[FlowResource] = []
+    """All traffic at this moment, with one entry for each direction between two places."""
