@@ -103,7 +103,9 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     total_slots: int
     used_slots: int
     download_speed: int
+    """The bytes per second that the node gets from the internet."""
     upload_speed: int
+    """The bytes per second that the node sends to the internet."""
     disk_free: int
     disk_total: int
     cpu_usage: float
@@ -174,6 +176,10 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """The tags in the node's own settings."""
     changed_tags: dict[str, str | None] = {}
     """The tags that were set with `PATCH /nodes/{id}`. Null stands for a removed one."""
+    lan_receive_speed: int = 0
+    """The bytes per second that the node gets from other nodes."""
+    lan_send_speed: int = 0
+    """The bytes per second that the node sends to other nodes."""
 
     @property
     def tag_origins(self) -> list[tuple[str, str]]:
@@ -258,7 +264,9 @@ class SpeedHistoryResource(msgspec.Struct, frozen=True, kw_only=True):
     download_speeds: list[int]
     upload_speeds: list[int]
     nodes: dict[str, list[int]]
-    """The download speeds of the nodes that had traffic, by node id."""
+    """The download speeds of the nodes that have downloaded from the internet, by node id."""
+    lan_speeds: list[int] = []
+    """The traffic between the nodes, which the other lists don't include."""
 
 
 class FolderResource(msgspec.Struct, frozen=True):
@@ -398,7 +406,9 @@ class StatusResource(msgspec.Struct, frozen=True, kw_only=True):
     system_load: float
     """The used share of all slots, in percent."""
     download_speed: int
+    """The bytes per second that all nodes get from the internet."""
     upload_speed: int
+    """The bytes per second that all nodes send to the internet."""
     version: str
     problems: list[str] = []
     """Sentences about everything that needs your attention, the most urgent first."""

@@ -83,6 +83,7 @@ from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
+from ariacluster_node.peers.traffic_meter import TrafficMeter
 from ariacluster_node.scheduler.attention import login_problems, setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
@@ -127,7 +128,7 @@ from ariacluster_node.worker.relays import RelayClient, RelayServer
 from ariacluster_node.worker.reuse import ContentSearch
 from ariacluster_node.worker.seeder import Seeder
 from ariacluster_node.worker.staging_index import StagingIndex
-from ariacluster_node.worker.status_reporting import OwnReport, StatusReporter, Traffic
+from ariacluster_node.worker.status_reporting import OwnReport, StatusReporter
 from ariacluster_node.worker.usage_meter import UsageMeter
 from ariacluster_node.worker.worker import Worker
 
@@ -217,6 +218,7 @@ class Wiring:
         self.reserve = ReserveKeeper(self.settings.data_folder)
         self.document_folder = DocumentFolder(self.settings.data_folder / "documents")
         self.peer_addresses = self.adapters.peer_addresses
+        self.traffic_meter = TrafficMeter(self.clock.monotonic)
         self._peers = cast(PeerClient, CancellableRequests(self.adapters.peer_client))
 
     def _create_replication(self) -> None:
@@ -481,7 +483,7 @@ class Wiring:
     def _create_downloading(self) -> None:
         """Create the services that download this node's tasks, and that relay parts of other nodes' tasks."""
         replica, engine, clock = self.replica, self.engine, self.clock
-        self.usage = UsageMeter(replica, clock)
+        self.usage = UsageMeter(replica, clock, self.traffic_meter)
         self.relay_server = RelayServer(
             replica, self.node_status, engine.network, self.credentials, self.usage, clock, self.me
         )
@@ -550,7 +552,9 @@ class Wiring:
             node_status=self.node_status,
             clock=self.clock,
             machine=self.adapters.create_machine(self.settings.download_folder),
-            traffic=Traffic(self.group_downloads, self.usage, self.relay_server, self.bandwidth),
+            downloader=self.group_downloads,
+            traffic_meter=self.traffic_meter,
+            bandwidth=self.bandwidth,
             worker=self.worker,
             reconciler=self.folder_reconciler,
             reserve=self.reserve,

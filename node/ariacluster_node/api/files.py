@@ -32,7 +32,7 @@ from ariacluster.protocol.browser_headers import (
 )
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.api.authorization import end_with_lock
-from ariacluster_node.api.peers import is_from_member
+from ariacluster_node.api.peers import counting_writer, is_from_member
 from ariacluster_node.api.request_parsing import bool_param, check_query, int_param, parse_body, split_commas
 from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import (
@@ -184,11 +184,11 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
     async def send() -> web.StreamResponse:
         archive = await request.app[FILES].archive(task, indexes)
         headers = {"Content-Length": str(archive.length), **file_headers(archive.name, inline=False)}
-        return await _stream(request, web.StreamResponse(headers=headers), archive.blocks)
+        return await _stream(request, task, web.StreamResponse(headers=headers), archive.blocks)
 
     async def forward(node: str, is_last: bool) -> web.StreamResponse:
         path = paths.TASK_ARCHIVE.format(id=task.id) + (f"?files={','.join(map(str, indexes))}" if indexes else "")
-        stream = partial(_stream, request)
+        stream = partial(_stream, request, task)
         return await _forward(request, task, node, path, archive_name(task), stream, inline=False, is_last=is_last)
 
     return await _respond(request, task, send, forward)
@@ -354,7 +354,7 @@ async def _stream_file(
         goes_on = request.method == "GET" and (span.start > 0 or response.status == 416)
         _check_same_version(request, task, index, etag, goes_on=goes_on)
     if request.method == "HEAD" or response.status not in (200, 206):
-        return await _stream(request, response, blocks)
+        return await _stream(request, task, response, blocks)
     files.check_not_rejected(task, etag)
     if is_from_client:
         blocks = files.resumed(task, index, etag, span, blocks)
@@ -364,7 +364,7 @@ async def _stream_file(
     if is_whole_file and task.spec.checksum and task.result is None:
         blocks = files.verified(task, etag, span.stop, blocks)
     async with aclosing(blocks):
-        return await _stream(request, response, blocks)
+        return await _stream(request, task, response, blocks)
 
 
 def _check_same_version(request: web.Request, task: Task, index: int, etag: str, *, goes_on: bool) -> None:
@@ -416,15 +416,16 @@ def file_response(wanted: range | None, length: int, headers: dict[str, str]) ->
 
 
 async def _stream(
-    request: web.Request, response: web.StreamResponse, blocks: AsyncIterator[bytes]
+    request: web.Request, task: Task, response: web.StreamResponse, blocks: AsyncIterator[bytes]
 ) -> web.StreamResponse:
     """Send the blocks as fast as the client reads them. If they end early, break the connection, so that the client notices."""
     await response.prepare(request)
     if request.method == "HEAD":
         return response
+    write = counting_writer(request, response, task.id)
     try:
         async for block in blocks:
-            await response.write(block)
+            await write(block)
         await response.write_eof()
     except (AriaClusterError, ConnectionError) as error:
         log.info("file not sent completely", path=request.path, reason=str(error))

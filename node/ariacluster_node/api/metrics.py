@@ -156,8 +156,10 @@ class NodeCollector(Collector):
         for name, help_text, field in (
             ("online", "1 while the node is online.", None),
             ("slots", "Maximum number of concurrent downloads.", "total_slots"),
-            ("download_bytes_per_second", "Total download speed.", "download_speed"),
-            ("upload_bytes_per_second", "Total upload speed.", "upload_speed"),
+            ("download_bytes_per_second", "Speed from the internet.", "download_speed"),
+            ("upload_bytes_per_second", "Speed to the internet.", "upload_speed"),
+            ("lan_receive_bytes_per_second", "Speed from other nodes.", "lan_receive_speed"),
+            ("lan_send_bytes_per_second", "Speed to other nodes.", "lan_send_speed"),
             ("disk_free_bytes", "Free space on the disk of the download folder.", "disk_free"),
             ("disk_total_bytes", "Size of the disk of the download folder.", "disk_total"),
         ):

@@ -3,6 +3,7 @@
 Members use mutual TLS. A node that wants to join uses TLS without a certificate, and only discovery works over plain HTTP.
 """
 
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 
 import msgspec
@@ -13,6 +14,7 @@ from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput,
 from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.allowed_networks import is_this_machine
+from ariacluster.protocol.cluster_resources import CLIENTS
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, parse_body, read_body
 from ariacluster_node.api.responses import error_response, json_response
 from ariacluster_node.api.route_declarations import needs
@@ -213,9 +215,10 @@ async def send_data(request: web.Request) -> web.StreamResponse:
     # A receiver hangs up if it no longer needs the piece.
     with suppress(ConnectionError):
         await response.prepare(request)
+        write = counting_writer(request, response, ref.task_id)
         # Slices stay in the CPU's cache while they are encrypted, and don't pile up in the transport's buffer.
         for start in range(0, len(data), SLICE_BYTES):
-            await response.write(memoryview(data)[start : start + SLICE_BYTES])
+            await write(memoryview(data)[start : start + SLICE_BYTES])
     return response
 
 
@@ -231,8 +234,10 @@ async def send_digests(request: web.Request) -> web.Response:
 async def send_batch(request: web.Request) -> web.Response:
     """Send a member several small files in one response."""
     require_member(request)
-    files = await request.app[TASK_FILES].small_files(await parse_body(request, BatchRequest))
-    return web.Response(body=msgspec.msgpack.encode(files), content_type="application/msgpack")
+    batch = await parse_body(request, BatchRequest)
+    body = msgspec.msgpack.encode(await request.app[TASK_FILES].small_files(batch))
+    request.app[SERVICES].traffic_meter.count(member_of(request) or "", batch.task, len(body))
+    return web.Response(body=body, content_type="application/msgpack")
 
 
 @routes.post(paths.PEER_ROWS)
@@ -260,7 +265,7 @@ async def relay_range(request: web.Request) -> web.StreamResponse:
     async def begin(length: int) -> Write:
         response.content_length = length
         await response.prepare(request)
-        return response.write
+        return counting_writer(request, response, request.match_info["id"])
 
     try:
         await request.app[RELAY].serve(member_of(request) or "", request.match_info["id"], body, begin)
@@ -304,6 +309,22 @@ def _parse_int(request: web.Request, name: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 19):
         raise InvalidInput("request.number", field=name)
     return int(text)
+
+
+def counting_writer(
+    request: web.Request, response: web.StreamResponse, task_id: str
+) -> Callable[[bytes | memoryview], Awaitable[None]]:
+    """Return a function that writes bytes of a task's files to the response, and counts those that leave this machine."""
+    member = member_of(request)
+    if member is None and is_this_machine(request.remote or ""):
+        return response.write
+    traffic_meter = request.app[SERVICES].traffic_meter
+
+    async def write(data: bytes | memoryview) -> None:
+        await response.write(data)
+        traffic_meter.count(member or CLIENTS, task_id, len(data))
+
+    return write
 
 
 def is_from_member(request: web.Request) -> bool:

@@ -25,6 +25,7 @@ from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.traffic_meter import TrafficMeter
 from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.tasks.actions import TaskActions
@@ -68,6 +69,7 @@ class Services(Protocol):
     file_pages: FilePages
     leadership: LeadershipTransfer
     usage: UsageMeter
+    traffic_meter: TrafficMeter
     notifications: Notifications
     peer_addresses: PeerAddresses
     authenticator: Authenticator

@@ -43,6 +43,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     checked: int | None = None
     """While the download only waits for a check of its files: the bytes of `total` that have been checked. Else None."""
     speed: int = 0
+    copy_speed: int = 0
+    """For a group: the part of `speed` that comes from the disks of nodes."""
     upload_speed: int = 0
     connections: int = 0
     is_repeatable: bool = False

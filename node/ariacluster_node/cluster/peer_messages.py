@@ -27,8 +27,8 @@ MAX_INVENTORY = 64 * 1024 * 1024
 STREAM_REFUSED = 4000
 """WebSocket close code (RFC 6455, section 7.4.2) when the leader closes a stream; the close reason is an error code."""
 
-SpeedSamples = dict[int, dict[str, tuple[int, int]]]
-"""Download and upload speed in bytes/s, by second since the epoch and node id."""
+SpeedSamples = dict[int, dict[str, tuple[int, int, int]]]
+"""The speeds from the internet, to it, and to other nodes in bytes/s, by second since the epoch and node id."""
 
 
 class ReportFrame(msgspec.Struct, frozen=True, array_like=True):

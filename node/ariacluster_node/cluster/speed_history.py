@@ -21,7 +21,7 @@ Newer seconds are incomplete, so they would look like a drop in speed.
 
 
 class SpeedHistory:
-    """The download and upload speed of each node in each of the last `SPAN_S` seconds."""
+    """The download, upload and LAN speed of each node in each of the last `SPAN_S` seconds."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -37,11 +37,11 @@ class SpeedHistory:
     def record(self, report: StatusReport) -> None:
         """Add a report that has just arrived. If it is late, it also counts for the seconds that it has missed."""
         previous = self._busy_at.pop(report.node, None)
-        if report.download_speed or report.upload_speed:
+        speeds = (report.download_speed, report.upload_speed, report.lan_speed)
+        if any(speeds):
             now = self._busy_at[report.node] = self.end + DELAY_S
             first = now if previous is None else min(now, max(previous + 1, now - DELAY_S))
-            sample = {report.node: (report.download_speed, report.upload_speed)}
-            self.merge(dict.fromkeys(range(first, now + 1), sample))
+            self.merge({second: {report.node: speeds} for second in range(first, now + 1)})
 
     def merge(self, samples: SpeedSamples) -> None:
         """Add samples, and forget the old ones. The higher speed of a second wins, so that a short download stays visible."""
@@ -60,10 +60,11 @@ class SpeedHistory:
         """Return the history for the API: one value per second, the oldest first, and 0 where there is no sample."""
         end = self.end
         seconds = [self._samples.get(second, {}) for second in range(end - SPAN_S + 1, end + 1)]
-        nodes = sorted({node for speeds in seconds for node in speeds})
+        nodes = sorted({node for speeds in seconds for node, (down, _, _) in speeds.items() if down})
         return SpeedHistoryResource(
             until=to_datetime(end * 1000),
-            download_speeds=[sum(down for down, _ in speeds.values()) for speeds in seconds],
-            upload_speeds=[sum(up for _, up in speeds.values()) for speeds in seconds],
-            nodes={node: [speeds.get(node, (0, 0))[0] for speeds in seconds] for node in nodes},
+            download_speeds=[sum(down for down, _, _ in speeds.values()) for speeds in seconds],
+            upload_speeds=[sum(up for _, up, _ in speeds.values()) for speeds in seconds],
+            lan_speeds=[sum(lan for _, _, lan in speeds.values()) for speeds in seconds],
+            nodes={node: [speeds.get(node, (0, 0, 0))[0] for speeds in seconds] for node in nodes},
         )

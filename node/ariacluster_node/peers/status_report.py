@@ -1,10 +1,12 @@
 """The status that a node reports to the leader once a second: load, disk space, and the progress of its tasks."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Self
 
 import msgspec
 
 from ariacluster.domain.member import Member
+from ariacluster.protocol.cluster_resources import CLIENTS, MAX_FLOW_TASKS
 from ariacluster_node.peers.network_paths import Route
 
 OFFLINE_AFTER_S = 5.0
@@ -66,12 +68,36 @@ def disk_problem(dir: str, disks: dict[str, Disk]) -> str:
     return disks[place].problem if (place := disk_for(dir, disks)) else ""
 
 
-class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
+def fastest(speeds: Mapping[str, int], count: int) -> dict[str, int]:
+    """Return up to `count` of these speeds by task id, the highest first. Bytes of no task, and idle tasks, are left out."""
+    ranked = sorted(
+        (task_id for task_id in speeds if task_id and speeds[task_id]), key=lambda task_id: -speeds[task_id]
+    )
+    return {task_id: speeds[task_id] for task_id in ranked[:count]}
+
+
+class Flow(msgspec.Struct, frozen=True, array_like=True):
+    """The traffic from one place to another."""
+
+    speed: int
+    """Bytes per second."""
+    tasks: tuple[str, ...] = ()
+    """The ids of the fastest tasks whose bytes these are."""
+
+    @classmethod
+    def of(cls, speeds: Mapping[str, int]) -> Self:
+        """Return the flow that consists of these speeds by task id."""
+        return cls(sum(speeds.values()), tuple(fastest(speeds, MAX_FLOW_TASKS)))
+
+
+class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True, omit_defaults=True):
     """The status that a node sends to the leader once a second. It is not replicated, and a lost report doesn't matter."""
 
     node: str
     download_speed: int = 0
+    """The bytes per second that the node gets from the internet, also as a relay."""
     upload_speed: int = 0
+    """The bytes per second that the node sends to the peers of torrents."""
     disk_free: int = 0
     disk_total: int = 0
     """The size of the download folder's disk; 0 if the disk doesn't report it. `disk_free` is `UNKNOWN_FREE` then."""
@@ -101,8 +127,8 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """The progress of the files that arrive from other nodes or are being verified, by task id."""
     undeleted: str = ""
     """Why the node can't delete the files of a removed task, or empty."""
-    relayed_speed: int = 0
-    """The bytes per second that relays fetch for this node's downloads. They count in the relays' `download_speed` only."""
+    fetched_speed: int = 0
+    """The bytes per second that count against the node's download limit besides `download_speed`: from relays, and copies."""
     disk_reserved: int = 0
     """The part of `disk_free` that is reserved for this node's copies, and by other nodes on its machine."""
     cache_problem: str = ""
@@ -116,6 +142,15 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """The further disks, by their path below the download folder."""
     evictable: dict[str, int] = {}
     """The bytes that the hub mirror's cache gives up when they are needed, by the keys of `disks`; "" for the main disk."""
+    download_tasks: dict[str, int] = {}
+    """The parts of `download_speed` by task id, the fastest first."""
+    sent: dict[str, Flow] = {}
+    """The files that the node sends, by the id of the receiving node, or `CLIENTS`."""
+
+    @property
+    def lan_speed(self) -> int:
+        """The bytes per second that the node sends to other nodes."""
+        return sum(flow.speed for target, flow in self.sent.items() if target != CLIENTS)
 
     def free_for(self, dir: str) -> int:
         """Return the free bytes on the disk that has the folder `dir`, or `UNKNOWN_FREE`."""

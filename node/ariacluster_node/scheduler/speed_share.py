@@ -117,7 +117,8 @@ class SpeedShares:
     def _use(self, report: StatusReport, share: int) -> Use:
         is_active = any(progress.active for progress in (*report.tasks.values(), *report.copies.values()))
         # The bytes that the hub mirror passes on belong to no task, and only show in the speed.
-        return Use(report.download_speed + report.relayed_speed, share, is_active or report.download_speed > 0)
+        speed = report.download_speed + report.fetched_speed
+        return Use(speed, share, is_active or speed > 0)
 
     def _equal_share(self, limit: int) -> int:
         return max(1, limit // max(1, len(self._replica.state.members)))

@@ -31,7 +31,6 @@ from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import Throttle, race
-from ariacluster_node.system.speed_meter import SpeedMeter
 from ariacluster_node.worker.usage_meter import UsageMeter
 
 CHECK_INTERVAL_S = 0.1
@@ -86,8 +85,6 @@ class RelayServer:
     me: Member
 
     def __post_init__(self) -> None:
-        self.sent = SpeedMeter()
-        """Measures the speed at which this node passes data on to other nodes."""
         self._throttle = Throttle(self._speed_limit)
 
     async def serve(self, node: str, task_id: str, body: bytes, begin: Begin) -> None:
@@ -155,7 +152,6 @@ class RelayServer:
         answer = msgspec.msgpack.encode(file)
         write = await begin(len(answer))
         await write(answer)
-        self.sent.count(len(answer))
 
     async def _send_range(self, task: Task, session: OriginSession, request: RelayRequest, begin: Begin) -> None:
         with closing(await open_range(session, request)) as response:
@@ -166,7 +162,6 @@ class RelayServer:
                 while block := block[:left]:
                     length = await self._throttle.take(len(block))
                     await write(block[:length])
-                    self.sent.count(length)
                     block, left = block[length:], left - length
                 if not left:
                     return

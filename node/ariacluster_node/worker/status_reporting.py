@@ -7,16 +7,17 @@ others asks the leader for them, and gets them as an `Overview`.
 import asyncio
 import contextlib
 import math
+from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from dataclasses import dataclass
 
 import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader
 from ariacluster.domain.member import Member
-from ariacluster.protocol.cluster_resources import DayUsage
+from ariacluster.domain.task import TaskState
+from ariacluster.protocol.cluster_resources import INTERNET, DayUsage
 from ariacluster.timing import Backoff
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.clock import ClusterClock
@@ -28,7 +29,8 @@ from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, Rep
 from ariacluster_node.cluster.report_stream import ReportStream
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.peer_transfers import Bandwidth
-from ariacluster_node.peers.status_report import StatusReport
+from ariacluster_node.peers.status_report import Flow, StatusReport, fastest
+from ariacluster_node.peers.traffic_meter import TrafficMeter
 from ariacluster_node.scheduler.relay_choice import uses_relays
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.state.replica import Replica
@@ -36,8 +38,7 @@ from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next, with_jitter
 from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine, SystemStats
-from ariacluster_node.worker.relays import RelayServer
-from ariacluster_node.worker.usage_meter import RECORD_INTERVAL_S, UsageMeter
+from ariacluster_node.worker.usage_meter import RECORD_INTERVAL_S
 from ariacluster_node.worker.worker import Worker
 
 log = structlog.get_logger()
@@ -84,6 +85,9 @@ The delay doubles each time, with jitter. It starts short, because a new leader 
 WARN_AFTER = 4
 """The number of failed attempts to reach the leader after which a warning is logged. Every election causes a few."""
 
+MAX_DOWNLOAD_TASKS = 64
+"""The most tasks in `StatusReport.download_tasks`. Hundreds of small downloads may have ended within a few seconds."""
+
 SMOOTHING_S = 3.0
 """Seconds over which speeds are averaged for the peak: aria2 receives data in bursts."""
 
@@ -108,35 +112,6 @@ class PeakSpeed:
         return round(self._peak)
 
 
-class Speeds(NamedTuple):
-    """The speeds of a node in bytes per second, as in `StatusReport`."""
-
-    download: int
-    relayed: int
-    upload: int
-    peak: int
-
-
-@dataclass(frozen=True)
-class Traffic:
-    """Adds up the traffic of this node: its own downloads, those that it relays, and its copies from other nodes."""
-
-    downloader: Downloader
-    usage: UsageMeter
-    relay: RelayServer
-    bandwidth: Bandwidth
-    _peak: PeakSpeed = field(default_factory=PeakSpeed, init=False)
-
-    def measure(self, now: float) -> Speeds:
-        """Return the speeds at the monotonic time `now`, in seconds."""
-        totals = self.downloader.totals()
-        relayed_speed = min(totals.relayed_speed, totals.download_speed)
-        own_speed = self.usage.take_counted_speed() or totals.download_speed - relayed_speed
-        uplink_speed = own_speed + self.relay.sent.speed
-        peak_speed = self._peak.update(uplink_speed, now)
-        return Speeds(uplink_speed + self.bandwidth.speed, relayed_speed, totals.upload_speed, peak_speed)
-
-
 @dataclass(kw_only=True)
 class OwnReport:
     """Asks the services of this node for the fields of its `StatusReport`."""
@@ -145,7 +120,9 @@ class OwnReport:
     node_status: NodeStatuses
     clock: ClusterClock
     machine: Machine
-    traffic: Traffic
+    downloader: Downloader
+    traffic_meter: TrafficMeter
+    bandwidth: Bandwidth
     worker: Worker
     reconciler: FolderReconciler
     reserve: ReserveKeeper
@@ -158,19 +135,15 @@ class OwnReport:
         self._stats_index = 0
         """The index of the last applied log entry at the time of the previous report."""
         self._idle_reports = 0
+        self._peak = PeakSpeed()
 
     async def create(self, last: StatusReport | None) -> StatusReport:
         """Return a new report without the clocks, which are read when it is sent. `last` is the previous report."""
         stats = await self._machine_stats(last)
         now = self.clock.monotonic()
-        speeds = self.traffic.measure(now)
         files = self.reconciler.fetcher.context.files
-        return StatusReport(
+        report = StatusReport(
             node=self.replica.node_id,
-            download_speed=speeds.download,
-            relayed_speed=speeds.relayed,
-            upload_speed=speeds.upload,
-            peak_speed=speeds.peak,
             disk_free=stats.disk_free,
             disk_total=stats.disk_total,
             disk_reserved=await files.account.reserved_besides_tasks(),
@@ -179,7 +152,7 @@ class OwnReport:
             cpu=stats.cpu,
             memory=stats.memory,
             uptime=now - self._started_at,
-            aria2_version=self.traffic.downloader.version,
+            aria2_version=self.downloader.version,
             problem=self.reserve.problem or self.worker.problem,
             evacuate=self.worker.evacuate,
             completion_rate=self.worker.completion_rate,
@@ -190,6 +163,33 @@ class OwnReport:
             cache_problem=self.cache_problem(),
             routes=self.member_links.routes(),
         )
+        return self._with_speeds(report, now)
+
+    def _with_speeds(self, report: StatusReport, now: float) -> StatusReport:
+        """Add the speeds that aria2 and the traffic meter have measured to a report."""
+        totals, sent = self.downloader.totals(), self.traffic_meter.speeds(self._may_pause)
+        besides_aria2 = Counter(sent.pop(INTERNET, {}))
+        # aria2 can't tell the bytes of relays from those of the server. The relays report them as their download.
+        relayed_speed = min(totals.relayed_speed, totals.download_speed)
+        download_speed = totals.download_speed - relayed_speed + besides_aria2.total()
+        # The hub mirror's ranges, which have no task, share the bandwidth with the copies, but come from the internet.
+        copy_speed = max(0, self.bandwidth.speed - besides_aria2[""])
+        return msgspec.structs.replace(
+            report,
+            download_speed=download_speed,
+            download_tasks=fastest(besides_aria2 + Counter(self.worker.origin_speeds()), MAX_DOWNLOAD_TASKS),
+            upload_speed=totals.upload_speed,
+            fetched_speed=relayed_speed + copy_speed,
+            peak_speed=self._peak.update(download_speed, now),
+            sent={target: Flow.of(speeds) for target, speeds in sent.items()},
+        )
+
+    def _may_pause(self, place: str, task_id: str) -> bool:
+        """Return whether the place is a node that may be waiting for the next piece of the task."""
+        state = self.replica.state
+        task = state.tasks.get(task_id)
+        is_running = task is not None and task.state in (TaskState.DOWNLOADING, TaskState.DELIVERING)
+        return is_running and place in state.members
 
     async def _machine_stats(self, last: StatusReport | None) -> SystemStats:
         """Return the machine's load and disk space.

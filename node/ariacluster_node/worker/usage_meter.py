@@ -1,7 +1,6 @@
 """Count the bytes that this node transfers, add them to the cluster's statistics, and enforce the data cap."""
 
 import asyncio
-import math
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
@@ -12,10 +11,11 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError, UnknownOutcome
 from ariacluster.domain.task import Task
 from ariacluster.messages import message
-from ariacluster.protocol.cluster_resources import DayUsage, StatisticsResource, UplinkResource
+from ariacluster.protocol.cluster_resources import INTERNET, DayUsage, StatisticsResource, UplinkResource
 from ariacluster.time_zones import local_time
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.peers.traffic_meter import TrafficMeter
 from ariacluster_node.state.commands import RecordUsage
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.traffic_usage import add_counts, cap_of, uplink_of, used_since
@@ -37,8 +37,9 @@ class UsageMeter:
     The worker calls `start` and `observe`, and `run` writes the counts to the log.
     """
 
-    def __init__(self, replica: Replica, clock: Clock) -> None:
+    def __init__(self, replica: Replica, clock: Clock, traffic_meter: TrafficMeter) -> None:
         self._replica = replica
+        self._traffic_meter = traffic_meter
         self._clock = clock
         self._tasks: dict[str, Task] = {}
         self._resumed: set[str] = set()
@@ -51,7 +52,6 @@ class UsageMeter:
         self._by_task: Counter[str] = Counter()
         """Downloaded bytes by task id that are not recorded in the log yet."""
         self._has_traffic = asyncio.Event()
-        self._sample_bytes, self._sample_start, self._sample_has_finished = 0, self._seen_at, False
 
     def start(self, task: Task, *, resumes: bool) -> None:
         """Begin counting the traffic of a task that is being added to aria2.
@@ -82,25 +82,23 @@ class UsageMeter:
             seen[gid] = (
                 replace(download, relayed_bytes=before.relayed_bytes + relayed) if download.relayed_bytes else download
             )
-            self._sample_bytes += count - relayed
-            self._sample_has_finished |= _has_finished(download) and not _has_finished(before)
-            self.count(task, count - relayed + max(0, download.extra_bytes - before.extra_bytes))
+            # aria2 has no speed for a finished download, so it would miss those that take less than a second.
+            if download.status == "complete" or download.seeding:
+                self.count(task, count - relayed)
+            else:
+                self._add(task, count - relayed)
+            self.count(task, max(0, download.extra_bytes - before.extra_bytes))
         self._seen, self._seen_at = seen, now
         if self._downloaded or self._uploaded:
             self._has_traffic.set()
 
-    def take_counted_speed(self) -> int:
-        """Return the average download speed since the last call in bytes/s if a download has finished meanwhile; else 0.
-
-        aria2 reports a steadier speed, but only for running downloads, so it misses those that take less than a second.
-        """
-        now = self._clock.monotonic()
-        speed = math.ceil(self._sample_bytes / max(1.0, now - self._sample_start)) if self._sample_has_finished else 0
-        self._sample_bytes, self._sample_start, self._sample_has_finished = 0, now, False
-        return speed
-
     def count(self, task: Task | None, downloaded: int) -> None:
-        """Count bytes that this node has fetched for a task, which may run on another node, or for none."""
+        """Count bytes that aria2's speed doesn't include. Their task may run on another node, or they may have none."""
+        if downloaded:
+            self._traffic_meter.count(INTERNET, task.id if task else "", downloaded)
+        self._add(task, downloaded)
+
+    def _add(self, task: Task | None, downloaded: int) -> None:
         if not downloaded:
             return
         self._downloaded += downloaded
@@ -173,10 +171,6 @@ class UsageMeter:
         state = self._replica.state
         first, following = billing_month(self._today(), state.settings.data_cap_day)
         return used_since(state.usage.values(), first.isoformat()), following
-
-
-def _has_finished(download: Download) -> bool:
-    return download.status == "complete" or download.seeding
 
 
 def billing_month(today: date, first_day: int) -> tuple[date, date]:

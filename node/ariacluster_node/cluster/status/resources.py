@@ -29,6 +29,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.status.flows import Traffic
 from ariacluster_node.cluster.status.problems import ClusterProblems, removal_command
 from ariacluster_node.cluster.status.reachability import Reachability
 from ariacluster_node.cluster.voter_selection import (
@@ -234,11 +235,20 @@ class ClusterStatus:
 
     def nodes(self) -> list[NodeResource]:
         """Return all members, sorted by name. A removed node lists only itself, because it no longer hears of the others."""
+        return self._nodes(self.traffic())
+
+    def traffic(self) -> Traffic:
+        """Return the flows of the cluster, and the speeds of its nodes."""
+        return Traffic(self.replica.state, self.node_status.views())
+
+    def _nodes(self, traffic: Traffic) -> list[NodeResource]:
         replica = self.replica
         views = sorted(self.reachability.views(), key=lambda view: (view.member.name, view.member.id))
         routes = self.reachability.routes(views)
         return [
-            self._node(view, routes) for view in views if not replica.was_removed or view.member.id == replica.node_id
+            self._node(view, routes, traffic)
+            for view in views
+            if not replica.was_removed or view.member.id == replica.node_id
         ]
 
     def node(self, name_or_id: str, *, before_stop: bool = False) -> NodeResource:
@@ -248,12 +258,13 @@ class ClusterStatus:
         """
         node, views = self.node_actions.find(name_or_id).id, self.reachability.views()
         view = next(view for view in views if view.member.id == node)
-        return self._node(view, self.reachability.routes(views), before_stop=before_stop)
+        return self._node(view, self.reachability.routes(views), self.traffic(), before_stop=before_stop)
 
     def status(self) -> StatusResource:
         """Return a summary of the cluster and its problems."""
         state = self.replica.state
-        nodes = self.nodes()
+        traffic = self.traffic()
+        nodes = self._nodes(traffic)
         online = [node for node in nodes if node.status != "offline"]
         troubles = self.count_troubles()
         other_clusters = self._other_clusters()
@@ -271,8 +282,10 @@ class ClusterStatus:
             total_tasks=len(state.tasks),
             tasks_by_status={task_state.value: len(state.by_state[task_state]) for task_state in TaskState},
             system_load=round(100 * used / slots, 1) if slots else 0.0,
-            download_speed=sum(node.download_speed for node in nodes),
-            upload_speed=sum(node.upload_speed for node in nodes),
+            download_speed=traffic.download.total(),
+            upload_speed=traffic.upload.total(),
+            lan_speed=traffic.lan_sent.total(),
+            flows=traffic.flows,
             version=self.local_node.member.version,
             problems=[to_text(problem) for problem in problems],
             problem_codes=[code for code, _ in map(split, problems)],
@@ -373,7 +386,7 @@ class ClusterStatus:
         return announced.node_id in state.removed_members and announced.cluster_id in state.merged_clusters
 
     def _node(
-        self, view: NodeView, routes: dict[str, list[RouteResource]], *, before_stop: bool = False
+        self, view: NodeView, routes: dict[str, list[RouteResource]], traffic: Traffic, *, before_stop: bool = False
     ) -> NodeResource:
         state, node = self.replica.state, view.member.id
         waits_for = []
@@ -387,15 +400,14 @@ class ClusterStatus:
             waits_for=waits_for,
             now=to_datetime(self.clock.now()),
         )
-        stored_bytes = self._stored_bytes.in_folder(view.member.folder)
-        resource = msgspec.structs.replace(resource, reached_by=routes.get(node, []), stored_bytes=stored_bytes)
-        if resource.download_speed and view.report:
-            # The state knows at once that a download was paused or removed. The report is up to two seconds older.
-            reported = ((state.tasks.get(task_id), progress) for task_id, progress in view.report.tasks.items())
-            stopped = sum(
-                progress.speed for task, progress in reported if not (task and (task.assigned_to or task.result))
-            )
-            resource = msgspec.structs.replace(resource, download_speed=max(0, resource.download_speed - stopped))
+        resource = msgspec.structs.replace(
+            resource,
+            reached_by=routes.get(node, []),
+            stored_bytes=self._stored_bytes.in_folder(view.member.folder),
+            download_speed=traffic.download[node],
+            lan_receive_speed=traffic.lan_received[node],
+            lan_send_speed=traffic.lan_sent[node],
+        )
         if not before_stop and (not draining or resource.stays_drained):
             return resource
         is_needed = view.online and self._is_needed_for_majority(node)

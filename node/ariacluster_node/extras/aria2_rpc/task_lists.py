@@ -4,6 +4,7 @@ from sortedcontainers import SortedList
 
 from ariacluster.domain.task import ASSIGNED, FINAL, Seeding, Task, TaskState
 from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.status.flows import Traffic
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.commands import SetQueuePosition
 from ariacluster_node.state.queue import move_in_queue
@@ -136,14 +137,9 @@ class TaskLists:
         return [task for task_id in state.seeding if (task := state.tasks[task_id]).state is TaskState.COMPLETED]
 
     def speeds(self) -> tuple[int, int]:
-        """Return the download speed of the active tasks together, and the upload speed of all nodes."""
-        state = self._replica.state
-        tasks = (task for node in state.busy_nodes() for task in state.assigned_to(node))
-        progresses = (self._node_status.progress(task.node, task.id) for task in tasks if is_active(task))
-        reports = [view.report for view in self._node_status.views() if view.online and view.report]
-        download_speed = sum(progress.speed for progress in progresses if progress)
-        upload_speed = sum(report.upload_speed for report in reports)
-        return download_speed, upload_speed
+        """Return the cluster's speeds from and to the internet."""
+        traffic = Traffic(self._replica.state, self._node_status.views())
+        return traffic.download.total(), traffic.upload.total()
 
     def aria2_version(self) -> str:
         """Return the lowest version of aria2 in the cluster; empty if no node has reported one."""

@@ -26,6 +26,7 @@ from ariacluster.protocol.address_quotas import Quota
 from ariacluster.protocol.browser_headers import file_headers
 from ariacluster_node.api.authorization import act_as, principal_of
 from ariacluster_node.api.files import file_response, requested_range
+from ariacluster_node.api.peers import counting_writer
 from ariacluster_node.api.request_guard import may_start_download
 from ariacluster_node.api.request_parsing import read_body
 from ariacluster_node.api.responses import ERROR_FORMS, json_response
@@ -364,10 +365,11 @@ async def _resolve(request: web.Request, name: HubFolder, caller: Caller) -> web
 
 async def send_file(request: web.Request, response: web.StreamResponse, reading: Request) -> AriaClusterError | None:
     """Send the file. After an error in its middle, break the connection, so that the client notices, and return the error."""
+    write_counted = counting_writer(request, response, "")
 
     async def write(data: bytes) -> None:
         await response.prepare(request)
-        await response.write(data)
+        await write_counted(data)
 
     try:
         await request.app[HUB_MIRROR].send(reading, write)
