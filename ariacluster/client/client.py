@@ -509,6 +509,7 @@ class NodeClient:
     async def page(
         self,
         *,
+        ids: Iterable[str] = (),
         states: Iterable[str] = (),
         node: str = "",
         tags: Iterable[str] = (),
@@ -523,6 +524,7 @@ class NodeClient:
         """Return one page of the task list.
 
         Args:
+            ids: Only tasks with these ids.
             states: Only tasks in one of these states.
             node: Only tasks that run on this node or have files there.
             tags: Only tasks with these tags, each `KEY=VALUE` or `KEY`.
@@ -536,6 +538,7 @@ class NodeClient:
         """
         query = _query(
             limit=limit and min(limit, routes.MAX_LIMIT),
+            ids=",".join(ids),
             status=",".join(states),
             node=node,
             tag=",".join(tags),

@@ -226,7 +226,7 @@ async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, brow
     async with webapp(tmp_path, f"http://{others[1].address}") as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/")
         await expect(page.locator(".ac-cluster-status")).to_contain_text("All 3 nodes online")
-        leader_name = page.locator(".ac-topology-leader .ac-topology-name")
+        leader_name = page.locator(".ac-map-leader b")
         await expect(leader_name).to_have_text(leader.name)
         await expect(page.locator(".ac-download-row")).to_have_count(5)
         bar = page.locator(".ac-download-row").first.locator(".ac-bar i")

@@ -107,7 +107,7 @@ async def test_pages_update_live(watched: Watched, cluster: BusySite) -> None:
     speed = page.locator(".ac-kpi-down .ac-kpi-number")
     before = await speed.text_content()
     await expect(speed).not_to_have_text(before or "")
-    leader = page.locator(".ac-topology-leader .ac-topology-name")
+    leader = page.locator(".ac-map-leader b")
     await expect(leader).to_have_text(cluster.nodes[0].me.name)
     await cluster.elect(cluster.nodes[1])
     await expect(leader).to_have_text(cluster.nodes[1].me.name)

@@ -24,7 +24,7 @@ STATIC = Path(__file__).parent / "static"
 SCRIPTS = STATIC / "js"
 
 STYLE_SHEETS = (
-    "themes", "base", "dashboard", "nodes", "statistics", "activity", "settings",
+    "themes", "base", "dashboard", "map", "nodes", "statistics", "activity", "settings",
     "task_list", "task_page", "add_dialog", "access", "connect",
 )  # fmt: skip
 """The names of the CSS files, in the order in which they are joined. Later ones override earlier ones.
@@ -99,7 +99,7 @@ _components: dict[str, str] = {}
 
 
 class VueComponent(ui.element):
-    """A NiceGUI element drawn by one of our Vue components: `class Topology(VueComponent, script="dashboard/topology")`.
+    """A NiceGUI element drawn by one of our Vue components: `class ClusterMap(VueComponent, script="map/cluster_map")`.
 
     Components read the state of the cluster from `static/js/state.js`; props are only for what differs from place to place.
     """

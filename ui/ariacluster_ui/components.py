@@ -61,8 +61,8 @@ class SpeedChart(VueComponent, script="dashboard/speed_chart"):
     """A chart of the download speed of each node. With the prop `node`, it shows only that node."""
 
 
-class Topology(VueComponent, script="dashboard/topology"):
-    """A diagram of the cluster, with the leader in the middle and the other nodes around it."""
+class ClusterMap(VueComponent, script="map/cluster_map"):
+    """The internet and all nodes, with an arrow for each flow between them. `NodeCards` shows it, too."""
 
 
 class FastestDownloads(VueComponent, script="dashboard/fastest_downloads"):
@@ -84,7 +84,7 @@ class LatestEvents(VueComponent, script="activity/latest_events"):
 
 
 class NodeCards(VueComponent, script="nodes/node_list"):
-    """One card for each node of the cluster.
+    """The map of the cluster, and one card for each node.
 
     Events:
         action: The user has chosen the `action` for the node with the `id`.
@@ -118,7 +118,7 @@ class AddDownloads(VueComponent, script="add_dialog/form"):
 
 
 class TaskList(VueComponent, script="task_list/table"):
-    """One page of the list of downloads. The URL parameters `show`, `q`, `node`, `tag`, `sort` and `page` are its view.
+    """One page of the list of downloads. The URL parameters `show`, `q`, `node`, `tag`, `ids`, `sort` and `page` are its view.
 
     Props:
         actions: All actions by name, in the order of the buttons.

@@ -25,6 +25,9 @@ NODES = "nodes"
 NODE_STATS = "node_stats"
 """The topic with the load and speed of each node. A page has to subscribe to it."""
 
+FLOWS = "flows"
+"""The topic with the traffic between the nodes and the internet. A page has to subscribe to it."""
+
 FASTEST = "fastest"
 """The topic with the fastest running downloads. A page has to subscribe to it."""
 
@@ -96,8 +99,8 @@ class Publisher:
         self.tabs: dict[str, Tab] = {}
         self.sequence = 0
         """The number of the latest push. A tab that sees a gap in these numbers loads a snapshot."""
-        self._sent: dict[str, dict[str, Any]] = {NODES: {}, NODE_STATS: {}}
-        """The node rows of the previous push, by topic and node id. The next push has only what differs from them."""
+        self._sent: dict[str, dict[str, Any]] = {NODES: {}, NODE_STATS: {}, FLOWS: {}}
+        """The rows of the previous push, by topic and key. The next push has only what differs from them."""
         self._last_event_seq = 0
         """The number of the latest history entry that was pushed."""
         self._speeds_sent_until = 0
@@ -177,6 +180,8 @@ class Publisher:
         messages = {SUMMARY: to_javascript({"type": SUMMARY} | self._summary())}
         if changes := self._changes(NODES, self._nodes()):
             messages[NODES] = to_javascript(changes)
+        if changes := self._changes(FLOWS, self._flows()):
+            messages[FLOWS] = to_javascript(changes)
         stats = self._changes(NODE_STATS, self._node_stats()) or {"type": NODE_STATS, "set": {}, "removed": []}
         if self.sequence % CHART_INTERVAL == 0 and store.speeds:
             stats["history"] = self._speed_history(after=self._speeds_sent_until)
@@ -197,6 +202,8 @@ class Publisher:
             "nodes": self._nodes(),
             "node_stats": self._node_stats(),
             "node_speeds": self._node_speeds(),
+            # A flow that began after the latest push could end before the next one, and no message would remove it.
+            "flows": self._sent[FLOWS],
             "fastest": [tasks.short_row(task) for task in store.fastest],
             "history": activity.outcome_rows(store.history)[-HISTORY_ROWS:],
             "speed_history": self._speed_history(),
@@ -232,7 +239,7 @@ class Publisher:
         if store.status is not None:
             summary |= cluster.summary(store.status, store.nodes)
         if not store.connected:
-            summary |= {"down": 0, "up": 0}
+            summary |= {"down": 0, "up": 0, "lan": 0}
         return summary
 
     def _nodes(self) -> dict[str, dict[str, Any]]:
@@ -249,6 +256,10 @@ class Publisher:
 
     def _node_speeds(self) -> dict[str, list[int]]:
         return {node.id: [node.download_speed, node.upload_speed] for node in self.store.nodes.values()}
+
+    def _flows(self) -> dict[str, dict[str, Any]]:
+        store = self.store
+        return cluster.flow_rows(store.status.flows) if store.connected and store.status else {}
 
     def _changes(self, topic: str, rows: dict[str, dict[str, Any]]) -> dict[str, Any] | None:
         """Return a message with the differences between `rows` and the topic's previous rows, or None if there are none.

@@ -16,7 +16,6 @@ from tests.support.documentation import failover_clip, list_at_work
 WHERE = Path(__file__).parents[3] / "docs" / "pictures"
 
 SIMULATED = {
-    "dashboard-dark.png": "/",
     "download-light.png": "/downloads/{task}",
     "add-phone.png": "/downloads?add=1",
 }
@@ -43,11 +42,7 @@ async def take_list(browser: Browser, work: Path, into: Path) -> None:
     await list_at_work.take(browser, work, into / "downloads-light.png")
 
 
-async def take_failover(browser: Browser, work: Path, into: Path) -> None:
-    await failover_clip.record(browser, work, into / "failover.webp")
-
-
-SCENES = {"simulated": take_simulated, "empty": take_empty, "list": take_list, "failover": take_failover}
+SCENES = {"simulated": take_simulated, "empty": take_empty, "list": take_list, "failover": failover_clip.record}
 
 
 async def _take(browser: Browser, url: str, path: str, file: Path) -> None:

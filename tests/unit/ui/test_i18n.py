@@ -80,16 +80,18 @@ def test_every_language_has_the_same_placeholders(code: str) -> None:
     assert {key for key, names in different.items() if names - ({"n"} if key.endswith(".one") else set())} == set()
 
 
+ABOUT_VOTERS = ("map.voter", "map.none_may_fail", "map.may_fail_help")
 KEYS_AND_OPTIONS = "|".join(name for name in [*SETTINGS, *OPTIONS] if re.search("[-_]", name))
 INTERNAL_WORDS = {
-    r"raft|term|quorum|majority|vot(es?|ers?|ing)|learners?|snapshots?|log entry|(in|to|with) the log(?! of)": (),
+    r"vot(es?|ers?|ing)": ABOUT_VOTERS,
+    r"raft|term|quorum|majority|learners?|snapshots?|log entry|(in|to|with) the log(?! of)": (),
     r"amtszeit|mehrheit|stimmen?|stimm(be)?recht\w*|log-eintrag": (),
     r"gid|control file|staging|scheduler|released from": (),
     r"aria2c?": ("connect.", "token_list.", "account.rpc_options", "input.unknown_option"),
     f"(?-i:{KEYS_AND_OPTIONS})": ("option_refused.", "failure.login_host"),
 }
-"""Words of the implementation, each with the texts that may have them: those about aria2's clients, and those that say
-which option to type."""
+"""Words of the implementation, each with the texts that may have them: the map, which shows who votes, those about
+aria2's clients, and those that say which option to type."""
 
 OTHER_NOUNS = re.compile(
     r"\b(tasks?|jobs?|groups?|members?|workers?|voters?|witness(es)?|computers?)\b"
@@ -111,7 +113,7 @@ def test_texts_have_no_internal_words(code: str) -> None:
 
 
 def test_texts_and_settings_have_one_noun_for_each_thing() -> None:
-    texts = [text for code in TEXTS for text in TEXTS[code].values()]
+    texts = [text for code in TEXTS for key, text in TEXTS[code].items() if not key.startswith(ABOUT_VOTERS)]
     texts += [setting.help for setting in SETTINGS.values()]
     texts += map(node_settings.description, node_settings.FIELDS)
     texts += [error.title for error in vars(errors).values() if isinstance(error, type) and hasattr(error, "title")]

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from ariacluster.protocol import events
-from ariacluster.protocol.cluster_resources import HistoryEntry, SpeedHistoryResource
+from ariacluster.protocol.cluster_resources import FlowResource, HistoryEntry, SpeedHistoryResource
 from ariacluster.time_zones import to_datetime
-from ariacluster_ui.live_updates import FASTEST, NODE_STATS, Publisher, Tab, changed_fields, to_javascript
+from ariacluster_ui.live_updates import FASTEST, FLOWS, NODE_STATS, Publisher, Tab, changed_fields, to_javascript
 from ariacluster_ui.store import Store
 from tests.support.fakes.site import FakeSite
 from tests.support.resources import node, running, task
@@ -82,6 +82,21 @@ async def test_only_changes_are_pushed(store: Store, publisher: Publisher, tab: 
     publisher.publish()
     assert client.last_push[1]["node_stats"]["set"] == {"id-a": {"used": 3}}
     assert client.last_push[1]["nodes"] == {"type": "nodes", "set": {}, "removed": ["id-b"]}
+
+
+async def test_flow_is_pushed_once_and_ends_with_the_connection(
+    store: Store, publisher: Publisher, tab: Tab, client: FakeClient
+) -> None:
+    tab.topics = frozenset({FLOWS})
+    status = (await summary(0)).status
+    for speed, tasks in ((5, ["a1", "b2"]), (7, ["b2", "a1"])):
+        flow = FlowResource(source="internet", target="id-a", speed=speed, tasks=tasks)
+        await store.handle(events.Summary(status=msgspec.structs.replace(status, flows=[flow])))
+        publisher.publish()
+    assert client.last_push[1]["flows"]["set"] == {"internet id-a": {"speed": 7}}
+    await store.handle(events.Bye(code="not_ready", reason="The node is stopping."))
+    publisher.publish()
+    assert client.last_push[1]["flows"]["removed"] == ["internet id-a"]
 
 
 async def test_tab_gets_the_topics_of_its_page(

@@ -239,6 +239,6 @@ class TestNodeLimits:
 
 
 def test_deleting_all_matching_files_keeps_every_filter() -> None:
-    view = list_query({"show": "completed", "node": "nas", "q": "cat"})
-    wanted = TaskFilter(status=["intact"], q="cat", stored_on="nas")
+    view = list_query({"show": "completed", "node": "nas", "q": "cat", "ids": "a1,b2"})
+    wanted = TaskFilter(ids=["a1", "b2"], status=["intact"], q="cat", stored_on="nas")
     assert matching_filter(view, "delete") == wanted

@@ -1,4 +1,4 @@
-"""`/`: first steps, the downloads that need attention and those that run, then the cluster and its statistics."""
+"""`/`: the key figures, the map of the cluster beside its downloads and its activity, then the statistics."""
 
 from collections.abc import Callable
 from typing import Any
@@ -10,6 +10,7 @@ from ariacluster.protocol.requests import TaskFilter
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks, TaskActions
 from ariacluster_ui.actions.node_dialogs import NodeActions
 from ariacluster_ui.components import (
+    ClusterMap,
     FastestDownloads,
     FirstSteps,
     KeyFigures,
@@ -17,11 +18,10 @@ from ariacluster_ui.components import (
     NeedsAttention,
     SpeedChart,
     Statistics,
-    Topology,
 )
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.live_updates import FASTEST, HISTORY, NODE_STATS
+from ariacluster_ui.live_updates import FASTEST, FLOWS, HISTORY, NODE_STATS
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
@@ -31,18 +31,18 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 
 def build(layout: Layout) -> None:
     """Add the dashboard's cards to the tab, and connect their events."""
-    layout.start_page(t("nav.dashboard"), NODE_STATS, FASTEST, HISTORY, speed=False, attention=False)
-    steps = FirstSteps(destination=None)
+    layout.start_page(t("nav.dashboard"), NODE_STATS, FLOWS, FASTEST, HISTORY, speed=False, attention=False)
+    NeedsAttention().on("retry", lambda: _retry_all(layout))
+    with ui.element("div").classes("ac-dashboard"):
+        figures = KeyFigures(destination=None)
+        ClusterMap()
+        with ui.element("div").classes("ac-now"):
+            steps = FirstSteps(destination=None)
+            FastestDownloads()
+            LatestEvents()
+        SpeedChart()
     steps.on("add", lambda: layout.open_add_dialog())
     steps.on("invite", NodeActions(layout).invite)
-    NeedsAttention().on("retry", lambda: _retry_all(layout))
-    with ui.element("div").classes("ac-columns").classes("ac-now"):
-        FastestDownloads()
-        LatestEvents()
-    figures = KeyFigures(destination=None)
-    with ui.element("div").classes("ac-columns"):
-        SpeedChart()
-        Topology()
     Statistics().on("load", lambda: _send_statistics(layout))
 
     async def load_destination() -> None:

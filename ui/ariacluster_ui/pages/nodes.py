@@ -10,7 +10,7 @@ from ariacluster_ui.actions.node_dialogs import NodeActions
 from ariacluster_ui.components import LatestEvents, NodeCards, NodeHeader, NodeTasks, SpeedChart
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.live_updates import HISTORY, NODE_STATS
+from ariacluster_ui.live_updates import FLOWS, HISTORY, NODE_STATS
 from ariacluster_ui.presenters.nodes import node_task_rows
 
 MAX_TASKS = 10
@@ -35,8 +35,8 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 
 
 def build_all(layout: Layout) -> None:
-    """Build the page with a card for each node."""
-    layout.start_page(t("nav.nodes"), NODE_STATS, speed=False)
+    """Build the page with the map and a card for each node."""
+    layout.start_page(t("nav.nodes"), NODE_STATS, FLOWS, speed=False)
     actions = NodeActions(layout)
     cards = NodeCards()
     cards.on("action", actions.handle)

@@ -185,6 +185,7 @@ def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
     if not states:
         return None
     return TaskFilter(
+        ids=list(view["ids"]),
         status=states,
         node=view["node"] or None,
         tag=list(view["tags"]),

@@ -1,13 +1,13 @@
 """The state of the cluster that every page shows, and its problems, the worst first."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import chain, repeat
 from typing import Any
 
 from ariacluster.domain.causes import Cause, cause_of, quoted_cause
 from ariacluster.messages import Values, message, message_or_text
-from ariacluster.protocol.cluster_resources import NodeResource, StatusResource
+from ariacluster.protocol.cluster_resources import FlowResource, NodeResource, StatusResource
 from ariacluster_ui.presenters.logins import refusal_in
 
 WAITING = ("pending", "queued")
@@ -46,6 +46,7 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "removed_names": {node.id: node.name for node in status.cluster.removed},
         "down": status.download_speed,
         "up": status.upload_speed,
+        "lan": status.lan_speed,
         "tasks_total": status.total_tasks,
         "tasks_by_status": counts,
         "needs_attention": status.needs_attention,
@@ -56,6 +57,22 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "speed_limit": status.speed_limit,
         "slow_mode": status.slow_mode,
         "problems": problems(status, nodes),
+    }
+
+
+def flow_rows(flows: Iterable[FlowResource]) -> dict[str, dict[str, Any]]:
+    """Return the arrows of the map, each under a key that stays the same while its flow lasts.
+
+    The tasks are sorted, so that a row doesn't change whenever one of them overtakes another.
+    """
+    return {
+        f"{flow.source} {flow.target}": {
+            "source": flow.source,
+            "target": flow.target,
+            "speed": flow.speed,
+            "tasks": sorted(flow.tasks),
+        }
+        for flow in flows
     }
 
 

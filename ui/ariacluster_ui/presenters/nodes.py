@@ -48,6 +48,7 @@ def node_row(node: NodeResource, *, leader: str | None, color: int) -> dict[str,
         "problem": message_or_text(node.problem_code, node.problem_values, node.problem),
         "version": node.version,
         "away": node.away,
+        "no_path_to": [other.id for route in node.reached_by if route.network == "none" for other in route.nodes],
         "routes": [
             {"from": route.origin, "text": route.description, "network": route.network} for route in node.reached_by
         ],

@@ -12,6 +12,7 @@ from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import ATTENTION, INTACT, Trouble
 from ariacluster.messages import message_or_text
+from ariacluster.protocol.cluster_resources import MAX_FLOW_TASKS
 from ariacluster.protocol.routes import SORTS
 from ariacluster.protocol.task_resources import (
     LiveResource,
@@ -319,6 +320,7 @@ def list_query(view: Mapping[str, Any]) -> dict[str, Any]:
         "states": LIST_TABS[tab],
         **node_filter,
         "tags": [tag] if tag else [],
+        "ids": [task_id for task_id in str(view.get("ids") or "").split(",") if task_id][:MAX_FLOW_TASKS],
         "q": str(view.get("q") or "")[:MAX_SEARCH_CHARS],
         "sort": sort if sort.removeprefix("-") in SORTS else DEFAULT_SORTS[tab],
         "offset": (max(1, number) - 1) * PAGE_SIZE,

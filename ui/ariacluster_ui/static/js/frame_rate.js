@@ -20,9 +20,17 @@ function startsOrStops({ type, down }) {
   return type === "summary" && Boolean(down) !== Boolean(updates.state.summary.down);
 }
 
+// Whether the message adds an arrow to the map, or removes one. Only a new flow comes with its `source`.
+function changesArrows({ type, set, removed }) {
+  return type === "flows" && (removed.length > 0 || Object.values(set).some((flow) => flow.source));
+}
+
 // Whether the message has more than progress, and so must be shown at once.
 const isNews = (message) =>
-  ["nodes", "task"].includes(message.type) || message.rows?.some((row) => row.status) || startsOrStops(message);
+  ["nodes", "task"].includes(message.type) ||
+  message.rows?.some((row) => row.status) ||
+  startsOrStops(message) ||
+  changesArrows(message);
 
 function flush() {
   for (const [sequence, messages] of held) updates.push(sequence, messages);

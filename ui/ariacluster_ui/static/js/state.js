@@ -18,6 +18,7 @@ export const state = reactive({
   nodes: {}, // the facts about each node that rarely change, by id
   nodeStats: {}, // the load, used slots and disk space of each node, by id
   nodeSpeeds: {}, // [download, upload] in bytes per second, by node id
+  flows: {}, // the traffic from one place to another, which the map draws as arrows
   fastest: [],
   taskSpeeds: {}, // last speeds of the fastest downloads, by id
   history: [], // the rows of the latest history entries, the newest first
@@ -36,7 +37,7 @@ export const state = reactive({
 // -- messages
 
 // The types of the messages that are the same for all tabs. A snapshot contains their data, too.
-const SHARED_TYPES = new Set(["summary", "nodes", "node_stats", "fastest", "history"]);
+const SHARED_TYPES = new Set(["summary", "nodes", "node_stats", "flows", "fastest", "history"]);
 const handlers = {
   summary(message) {
     // Assign only the changed fields, so that Vue redraws only the components that show them.
@@ -54,6 +55,7 @@ const handlers = {
     state.nodeSpeeds = message.speeds;
     if (message.history) addSpeeds(message.history);
   },
+  flows: (message) => mergeRows(state.flows, message),
   // The rows of the fastest downloads keep their places for some seconds, so that the user can read and click them.
   fastest(message) {
     const rows = new Map(message.rows.map((row) => [row.id, row]));
@@ -179,6 +181,7 @@ async function fetchSnapshot() {
   state.nodes = snapshot.nodes;
   state.nodeStats = snapshot.node_stats;
   state.nodeSpeeds = snapshot.node_speeds;
+  state.flows = snapshot.flows;
   state.fastest = snapshot.fastest;
   state.history = snapshot.history.reverse();
   state.sequence = snapshot.sequence;

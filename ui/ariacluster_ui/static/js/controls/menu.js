@@ -7,7 +7,7 @@ import { Icon } from "ariacluster/controls/icon.js";
 import template from "ariacluster/controls/menu.vue";
 
 let openMenu = null;
-addEventListener("scroll", () => openMenu?.close(), { passive: true, capture: true });
+addEventListener("scroll", () => openMenu?.closeIfMoved(), { passive: true, capture: true });
 addEventListener("pointerdown", (event) => {
   if (openMenu && !openMenu.$el.contains(event.target)) openMenu.close();
 });
@@ -35,6 +35,7 @@ export const Menu = {
       openMenu?.close();
       openMenu = this;
       this.shown = true;
+      this.openedAt = this.buttonPosition();
       this.position = { visibility: "hidden" };
       await this.$nextTick();
       this.position = this.findPosition();
@@ -52,6 +53,14 @@ export const Menu = {
         left: `${left}px`,
         top: `${fitsBelow ? button.bottom + 4 : Math.max(8, button.top - list.height - 4)}px`,
       };
+    },
+    buttonPosition() {
+      const { x, y } = this.$refs.button?.getBoundingClientRect() ?? {};
+      return `${x} ${y}`;
+    },
+    // The event of a scroll arrives a frame late, so it may be about one that has ended before the menu was opened.
+    closeIfMoved() {
+      if (this.buttonPosition() !== this.openedAt) this.close();
     },
     close(focusButton = false) {
       this.shown = false;

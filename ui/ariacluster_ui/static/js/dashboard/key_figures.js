@@ -3,7 +3,7 @@ import { Icon, format, sparkline, state, t } from "ariacluster";
 import template from "ariacluster/dashboard/key_figures.vue";
 
 const SPARKLINE_POINTS = 150;
-const LABELS = { down: "kpi.down", up: "kpi.up" };
+const ICONS = { down: "arrow-down", up: "arrow-up", lan: "network" };
 
 export default {
   components: { Icon },
@@ -13,13 +13,14 @@ export default {
     summary: () => state.summary,
     usedSlotsPercent: ({ summary }) => (summary.slots_total ? (100 * summary.slots_used) / summary.slots_total : 0),
     speeds() {
-      return ["down", "up"].map((direction) => {
+      return Object.entries(ICONS).map(([direction, icon]) => {
         const [value, unit] = format.speedParts(state.summary[direction] || 0);
-        const points = state.speedHistory[direction];
+        const points = state.speedHistory[direction] ?? [];
         const line = sparkline(points.slice(-SPARKLINE_POINTS), 200, 66, { top: 16 });
         return {
           direction,
-          label: t(LABELS[direction]),
+          icon,
+          label: t(`kpi.${direction}`),
           value,
           unit,
           peak: format.speed(Math.max(state.summary[direction] || 0, ...points)),

@@ -1,20 +1,8 @@
 <template>
   <div class="ac-kpis">
-    <svg width="0" height="0" style="position: absolute" aria-hidden="true">
-      <defs>
-        <linearGradient id="ac-fade-down" x1="0" y1="0" x2="0" y2="1">
-          <stop offset="0" stop-color="var(--ac-accent)" stop-opacity=".26" />
-          <stop offset="1" stop-color="var(--ac-accent)" stop-opacity="0" />
-        </linearGradient>
-        <linearGradient id="ac-fade-up" x1="0" y1="0" x2="0" y2="1">
-          <stop offset="0" stop-color="var(--ac-up)" stop-opacity=".26" />
-          <stop offset="1" stop-color="var(--ac-up)" stop-opacity="0" />
-        </linearGradient>
-      </defs>
-    </svg>
     <div v-for="speed in speeds" :key="speed.direction" :class="'ac-card ac-kpi ac-kpi-' + speed.direction">
       <div class="ac-kpi-name">
-        <Icon :name="speed.direction === 'down' ? 'arrow-down' : 'arrow-up'" />{{ speed.label }}
+        <Icon :name="speed.icon" />{{ speed.label }}
       </div>
       <div class="ac-kpi-number">{{ speed.value }}<small>{{ speed.unit }}</small></div>
       <div class="ac-kpi-note">{{ t('kpi.peak', { speed: speed.peak }) }}</div>
@@ -23,7 +11,6 @@
           class="ac-sparkline"
           viewBox="0 0 200 66"
           preserveAspectRatio="none"
-          :style="{ '--tone': speed.direction === 'down' ? 'var(--ac-accent)' : 'var(--ac-up)' }"
         >
           <path :d="speed.line.line" />
           <path class="ac-area" :d="speed.line.area" />

@@ -1,10 +1,11 @@
-// All nodes, as cards.
+// All nodes, on the map and as cards.
 import { Icon, Menu, format, isMissing, navigate, state, t, translate, url } from "ariacluster";
+import ClusterMap from "ariacluster/map/cluster_map.js";
 import { LoadBars, Slots, SpeedLine, nodeActions, nodeView } from "ariacluster/nodes/status_and_menu.js";
 import template from "ariacluster/nodes/node_list.vue";
 
 export default {
-  components: { Icon, LoadBars, Menu, Slots, SpeedLine },
+  components: { ClusterMap, Icon, LoadBars, Menu, Slots, SpeedLine },
   emits: ["action", "invite", "join"],
   computed: {
     // Missing nodes come first, so that nobody has to look for them in a large cluster.

@@ -9,6 +9,7 @@
       </button>
       <p v-if="nodes.length === 1" class="ac-muted">{{ t('first_steps.node_text') }}</p>
     </div>
+    <ClusterMap />
     <div class="ac-node-cards">
       <article
         v-for="node in nodes"

@@ -26,7 +26,7 @@ import { listAppearance } from "ariacluster/task_list/view_menu.js";
 import { FINAL } from "ariacluster/task_states.js";
 import template from "ariacluster/task_list/table.vue";
 
-const VIEW_PARAMS = ["show", "q", "node", "tag", "sort", "page"];
+const VIEW_PARAMS = ["show", "q", "node", "tag", "ids", "sort", "page"];
 // The columns for which the first click on the header puts the largest value on top.
 const DESCENDING_FIRST = ["progress", "speed", "updated", "size"];
 // The tabs in which nothing runs. They hide the speed, and show the time of the last change instead of the time left.
@@ -134,11 +134,13 @@ export default {
       return Object.keys(state.nodes).find((id) => state.nodes[id].name === this.node);
     },
     tag: () => queryParams().get("tag") || "",
+    // Whether the list has only the downloads of one arrow of the map.
+    isFromMap: () => queryParams().has("ids"),
     search: () => queryParams().get("q") || "",
     page: () => Math.max(1, parseInt(queryParams().get("page") || "1", 10) || 1),
     view: () => JSON.stringify(VIEW_PARAMS.map((name) => queryParams().get(name) || "")),
     filtered() {
-      return !!(this.search || this.node || this.tag);
+      return !!(this.search || this.node || this.tag || this.isFromMap);
     },
     pageCount() {
       return Math.max(1, Math.ceil(this.total / this.pageSize));
@@ -259,7 +261,7 @@ export default {
       setQuery({ page: null, ...changes });
     },
     clearFilter() {
-      this.changeView({ show: null, q: null, node: null, tag: null });
+      this.changeView({ show: null, q: null, node: null, tag: null, ids: null });
     },
     requestView() {
       this.viewNumber += 1;

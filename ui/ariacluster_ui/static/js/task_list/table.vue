@@ -10,6 +10,14 @@
       @change="changeView"
       @sort="sortBy"
     />
+    <p v-if="isFromMap" class="ac-active-filter">
+      <span class="ac-tag">
+        <Icon name="network" />{{ t('map.filter') }}
+        <button type="button" class="ac-remove-tag" :aria-label="t('filter.clear')" @click="changeView({ ids: null })">
+          <Icon name="x" />
+        </button>
+      </span>
+    </p>
     <p v-if="tag" class="ac-active-filter">
       <span class="ac-tag">
         <Icon name="tag" />

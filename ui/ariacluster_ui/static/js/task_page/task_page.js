@@ -196,7 +196,7 @@ export default {
       if (task.sync) facts.push(...syncFacts(task));
       for (const [name, text] of task.limits) facts.push({ name: t(`option.${name}`), text });
       if (task.unsynced)
-        facts.push({ name: t("topology.title"), text: t("tasks.unsynced"), title: t("tasks.unsynced_help") });
+        facts.push({ name: t("map.title"), text: t("tasks.unsynced"), title: t("tasks.unsynced_help") });
       if (task.only_node) facts.push({ name: t("task.pinned"), text: task.only_node });
       if (task.wanted_copies) facts.push({ name: t("add.copies"), text: targetName(String(task.wanted_copies)) });
       if (task.not_before > state.now)
