@@ -26,6 +26,7 @@ from ariacluster.cli.views.cluster_view import (
 from ariacluster.cli.views.event_view import event_line
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.client.events import Disconnected, EventStream, check_refusal
+from ariacluster.domain.event_kinds import FAILOVER_KINDS
 from ariacluster.messages import to_text
 from ariacluster.protocol.cluster_resources import HistoryEntry, NodeResource, StatusResource
 from ariacluster.protocol.events import PERIOD, Frame, Hello, History, Nodes, Summary
@@ -37,7 +38,7 @@ HISTORY_LENGTH = 300
 MAX_DOWNLOADS = 30
 """The maximum number of downloads on the screen. The node reports the fastest ones."""
 
-MAX_EVENTS = 20
+MAX_EVENTS = 50
 """The number of latest history events that are kept for the screen."""
 
 SMOOTHING = 0.3
@@ -267,9 +268,17 @@ async def _tick(state: DashboardState, changed: asyncio.Event) -> None:
 
 
 async def _print_records(output: Output, state: DashboardState) -> None:
-    """Print a line or a JSON object each second in which something changed."""
+    """Print a line or a JSON object each second in which something changed. People also get new problems and failovers."""
     last: object = None
+    problems: list[str] = []
+    seq = state.events[-1].seq if state.events else 0
     while True:
+        if output.for_people:
+            news = [entry.text for entry in state.events if entry.seq > seq and entry.kind in FAILOVER_KINDS]
+            news += [problem for problem in state.status.problems if problem not in problems]
+            for sentence in news:
+                output.sentence(Text(plain(sentence)))
+            problems, seq = state.status.problems, state.events[-1].seq if state.events else 0
         document = status_document(state.status, list(state.nodes.values()))
         line = status_line(state.status)
         current: object = line.plain if output.for_people else document

@@ -218,7 +218,11 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NODE_OFFLINE: (
         "unavailable.offline",
         "cluster.offline",
+        "cluster.absent",
+        "cluster.offline_elected",
         "cluster.offline_waiting",
+        "cluster.offline_waiting_up_to",
+        "cluster.offline_no_successor",
         "cluster.offline_moved",
     ),
     Cause.NODE_GONE: ("cluster.offline_for_good",),

@@ -16,6 +16,7 @@ class Kind(StrEnum):
     TASK_LOST = "task_lost"
     TASK_RELEASED = "task_released"
     TASK_MOVED = "task_moved"
+    TASK_CONTINUED = "task_continued"
     TASK_RESTARTED = "task_restarted"
     TASK_PAUSED = "task_paused"
     TASK_RESUMED = "task_resumed"
@@ -55,6 +56,10 @@ class Kind(StrEnum):
     TOKEN_CREATED = "token_created"
     TOKEN_REVOKED = "token_revoked"
     LOGIN_REFUSED = "login_refused"
+
+
+FAILOVER_KINDS = (Kind.LEADER_ELECTED, Kind.TASK_CONTINUED, Kind.TASK_RESTARTED)
+"""The kinds of events that tell how the cluster went on without a node."""
 
 
 def shown_kind(kind: str) -> str:

@@ -38,7 +38,10 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True, tag="summary"):
 
     status: StatusResource
     top: list[TaskResource] = []
-    """The fastest downloads, the fastest first, as many as requested (`top=8`)."""
+    """The downloads and deliveries that are under way, as many as requested (`top=8`).
+
+    Those of offline nodes come first, and then the fastest.
+    """
     stale: bool = False
 
 

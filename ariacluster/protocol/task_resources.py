@@ -484,14 +484,18 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def shown_failures(self) -> list[AttemptResource]:
-        """`failures` for people. Of several failed connections in a row, only the last one is listed."""
-        pairs = pairwise(self.failures)
+        """`failures` for people. Of several failed connections in a row, only the last one is listed.
+
+        An attempt whose node went offline is left out, because nothing was wrong with the download.
+        """
+        failures = [failure for failure in self.failures if failure.kind != FailureKind.LOST]
+        pairs = pairwise(failures)
         earlier = [
             failure
             for failure, following in pairs
             if not (failure.is_connection_failure and following.is_connection_failure)
         ]
-        return [*earlier, *self.failures[-1:]]
+        return [*earlier, *failures[-1:]]
 
     @property
     def has_lost_files(self) -> bool:

@@ -412,7 +412,16 @@ class Wiring:
 
         reachability = Reachability(replica, node_status, discovered)
         problems = ClusterProblems(
-            replica, node_status, reachability, local_node, discovered, home_networks, bootstrap, clock, task_problems
+            replica,
+            node_status,
+            reachability,
+            local_node,
+            discovered,
+            home_networks,
+            bootstrap,
+            clock,
+            task_problems,
+            takeover_waits=lambda node: self.task_actions.describer().takeover_waits(node),
         )
         self.cluster_status = ClusterStatus(
             replica,

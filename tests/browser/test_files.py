@@ -183,7 +183,7 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         assert await watched.violations() == []
         waiting = await add(first, web.url("/bytes/3000/disk.iso"), node=first.name)
         await watched.open("/")
-        await expect(page.get_by_role("region", name="Downloading")).to_contain_text("1 download has yet to reach")
+        await expect(page.get_by_role("region", name="Downloading")).to_contain_text(f"Waiting for {nas.name}")
         await watched.open(f"/downloads/{waiting['id']}")
         await expect(page.locator(".ac-task-status")).to_contain_text(f"Downloaded. Waiting for {nas.name}")
         await expect(page.get_by_role("link", name="Download", exact=True)).to_be_visible()

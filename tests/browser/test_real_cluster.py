@@ -209,7 +209,7 @@ async def lose_majority(page: Page, node: Node, others: list[Node]) -> None:
     await page.locator(".ac-sidebar").get_by_role("link", name="Downloads").click()
     row = page.locator("[data-task]", has_text="disk-0.iso")
     await expect(row.locator(".ac-td-status")).to_have_text("Node offline")
-    await expect(problems.get_by_role("link", name="Remove node")).to_be_visible()
+    await expect(problems.get_by_role("link", name="View nodes")).to_be_visible()
     await row.get_by_role("checkbox").check()
     await page.get_by_role("toolbar").get_by_role("button", name="Remove").click()
     await expect(page.locator(".ac-toast")).to_have_text(re.compile("^Nothing was changed"))

@@ -32,12 +32,14 @@ EVENTS = [
         "at": 0,
         "icon": "info",
         "kind": kind,
+        "count": 1,
         "task": task,
         "to": task and f"/{task}",
         "text": text,
     }
     for number, (kind, task, text) in enumerate(
         (
+            *(("task_continued", name, f"{name} continued.") for name in "abc"),
             ("task_submitted", "film", "Film was added."),
             ("task_attempt_failed", "typo", "Typo failed on pi."),
             ("task_attempt_failed", "film", "Film failed on nas."),
@@ -103,6 +105,7 @@ async def test_pages_update_live(watched: Watched, cluster: BusySite) -> None:
     lines = ["Typo failed on nas. 2 times", "Pi is offline. 2 times", "Film is done."]
     await expect(page.locator(".ac-feed li:nth-child(-n + 3) p")).to_have_text(lines)
     await expect(page.locator(".ac-feed")).not_to_contain_text(re.compile("Film (was|failed)"))
+    await expect(page.locator(".ac-feed li:nth-child(4) p")).to_contain_text("took over 3 downloads.")
     await page.evaluate("timer => clearInterval(timer)", timer)
     speed = page.locator(".ac-kpi-down .ac-kpi-number")
     before = await speed.text_content()

@@ -67,7 +67,8 @@ async def test_machines_join_die_and_are_replaced(home: Home) -> None:  # noqa: 
     for folder in (".local", "Downloads"):
         await asyncio.to_thread(shutil.rmtree, home.nas.facts.files / folder)
     await laptop.run("ariacluster add https://example.org/waiting.bin")
-    laptop.enter((await status_shows(laptop, "ariacluster node rm nas"))[0])
+    await status_shows(laptop, "nas is offline")
+    laptop.enter("ariacluster node rm nas")
     choice = await laptop.shows(r"(\d) +Save them on workstation[\s\S]*Your choice")
     assert "holiday.mkv" in laptop.output and "send new downloads to nas" in laptop.output
     laptop.answer(choice[1])

@@ -151,7 +151,7 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
         assert all(host.name in problem["detail"] for host in lab.hosts[1:]), problem
         status = await survivor.status()
         assert {node["name"] for node in status["cluster"]["missing"]} == {host.name for host in lab.hosts[1:]}
-        assert "ariacluster node rm " in status["problems"][0]
+        assert "works on its own" in status["problems"][0]
         alone = await submit(survivor, origin, "alone")
         assert set(await tasks(survivor)) == {finished, running, alone}
         code, body = await survivor.call("POST", "/cluster/recover", {"confirm": "yes"})

@@ -187,7 +187,9 @@ class Publisher:
             stats["history"] = self._speed_history(after=self._speeds_sent_until)
             self._speeds_sent_until = stats["history"]["time"]
         messages[NODE_STATS] = to_javascript(stats | {"speeds": self._node_speeds() if store.connected else {}})
-        messages[FASTEST] = to_javascript({"type": FASTEST, "rows": [tasks.short_row(task) for task in store.fastest]})
+        messages[FASTEST] = to_javascript(
+            {"type": FASTEST, "rows": [tasks.dashboard_row(task) for task in store.fastest]}
+        )
         if entries := [entry for entry in store.history if entry.seq > self._last_event_seq]:
             self._last_event_seq = entries[-1].seq
             rows = activity.outcome_rows(entries)[-HISTORY_ROWS:]
@@ -204,7 +206,7 @@ class Publisher:
             "node_speeds": self._node_speeds(),
             # A flow that began after the latest push could end before the next one, and no message would remove it.
             "flows": self._sent[FLOWS],
-            "fastest": [tasks.short_row(task) for task in store.fastest],
+            "fastest": [tasks.dashboard_row(task) for task in store.fastest],
             "history": activity.outcome_rows(store.history)[-HISTORY_ROWS:],
             "speed_history": self._speed_history(),
         }

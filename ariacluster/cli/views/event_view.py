@@ -19,6 +19,7 @@ EVENT_ICONS = {
     "task_lost": ("↻", "bright_black"),
     "task_canceled": ("⊘", "bright_black"),
     "task_started": ("↓", "bold blue"),
+    "task_continued": ("→", "green"),
     "task_restarted": ("↻", "yellow"),
     "task_moved": ("→", "cyan"),
     "node_lost": ("○", "red"),

@@ -36,7 +36,7 @@ MAX_MESSAGE_BYTES = 64 * 1024
 SUBSCRIPTION_ENDED = 4000
 """WebSocket close code (RFC 6455, section 7.4.2) after the `Bye` frame; the close reason is its `code`."""
 
-TOP = Parameter("top", "Number of the fastest downloads to include in each summary.", integer(0, MAX_TOP, 0))
+TOP = Parameter("top", "Number of the downloads under way to include in each summary.", integer(0, MAX_TOP, 0))
 
 HEADERS = {
     "Content-Type": "text/event-stream",

@@ -41,6 +41,9 @@ FROZEN_AFTER_S = 2.5
 GAP_MEMORY_MS = 10 * 60_000
 """For how long a gap counts as recent. Until then, the node keeps its tasks in further gaps, such as those of bad Wi-Fi."""
 
+MAX_ELECTION_S = 60.0
+"""If a cluster had no leader for longer than this, it has lacked a majority, so the time says nothing about the election."""
+
 MIN_OFFLINE_S = 3600.0
 """Seconds for which a leader must itself have seen a node offline before it removes the node automatically.
 
@@ -77,6 +80,8 @@ class NodeStatuses:
         """When each node last sent a report directly to this node (monotonic seconds). Forwarded reports don't count."""
         self._disconnected: set[str] = set()
         """The nodes that have closed their stream of reports to this node while it leads."""
+        self._dropped_at: dict[str, float] = {}
+        """The `dropouts` of another leader, each with the start of its silence (monotonic seconds)."""
         self._gaps: dict[str, Gap] = {}
         """The last gap of each node, which this node or another leader has seen."""
         self._leading_since: float | None = None
@@ -144,11 +149,32 @@ class NodeStatuses:
         """
         self._disconnected.add(node)
 
+    def dropouts(self) -> dict[str, float]:
+        """Return the seconds of silence of each member that the leader has lost touch with, by id.
+
+        A new leader has all members as offline at first. Until they are overdue, only its predecessor counts.
+        """
+        now = self._clock.monotonic()
+        if self._leading_since is None:
+            return {node: now - since for node, since in self._dropped_at.items()}
+        status = self._replica.status
+        predecessor = status.succession.predecessor if status and status.succession else None
+        # This runs for each overview, so it avoids the views of the members that have just reported.
+        recent = max(self._leading_since, now - OFFLINE_AFTER_S)
+        silent = (node for node in self._replica.state.members if self._reported_at.get(node, -math.inf) < recent)
+        dropouts = {}
+        for node in self._replica.state.members.keys() & {*silent, *self._disconnected}:
+            seconds = self._view(node, now).silent_for or 0.0
+            if node in self._disconnected or node == predecessor or seconds >= OFFLINE_AFTER_S:
+                dropouts[node] = seconds
+        return dropouts
+
     def update_all(self, overview: Overview) -> None:
         """Store the reports that the leader forwarded."""
         now = self._clock.monotonic()
         self.speeds.merge(overview.speeds)
         self._gaps = self.recent_gaps() | overview.gaps
+        self._dropped_at = {node: now - seconds for node, seconds in overview.dropouts.items()}
         for received in overview.nodes:
             report, at = received.report, now - received.age
             if report.node not in self._reports or self._reports[report.node].at < at:
@@ -181,6 +207,7 @@ class NodeStatuses:
             self._disconnected.clear()
         elif self._leading_since is None or was_frozen:
             self._leading_since = self._clock.monotonic()
+            self._dropped_at = {}
 
     def views(self) -> list[NodeView]:
         """Return each member with its last report, and whether it is online."""
@@ -261,6 +288,8 @@ class NodeStatuses:
             vanished = reported and not online and not is_expected
             awaited = now - max(self._leading_since, self._member_since.get(node, now))
             silent = awaited if silent is None else min(silent, awaited)
+        elif node in self._dropped_at and node != self._replica.node_id:
+            online, silent = False, now - self._dropped_at[node]
         is_unreachable = not online and any(node in path.nodes for path in self.missing_paths)
         gap = self._gaps.get(node)
         return NodeView(
@@ -339,8 +368,15 @@ class LostNodeMonitor:
             cut_off=[node for node, at in self._cut_off_at.items() if now - at <= forget_after],
         )
         if status.term > state.term:
-            commands.insert(0, RecordLeader(status.me, status.term))
+            commands.insert(0, _record_leader(status))
         return commands
+
+
+def _record_leader(status: ConsensusStatus) -> RecordLeader:
+    succession = status.succession
+    if succession is None or succession.seconds > MAX_ELECTION_S:
+        return RecordLeader(status.me, status.term)
+    return RecordLeader(status.me, status.term, succession.predecessor, round(1000 * succession.seconds))
 
 
 def find_lost_members(

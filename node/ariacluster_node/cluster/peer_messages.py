@@ -65,6 +65,8 @@ class Overview(msgspec.Struct, frozen=True, array_like=True):
     """The speeds of all nodes in the seconds since the last overview, for charts."""
     gaps: dict[str, Gap] = {}
     """The last gap of each node that has recently come back, by id. The next leader must know these, too."""
+    dropouts: dict[str, float] = {}
+    """The leader's `NodeStatuses.dropouts`, so that all nodes show a failure at once, and count down to the same take-over."""
 
 
 _encoder = msgspec.msgpack.Encoder()

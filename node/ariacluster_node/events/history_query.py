@@ -6,7 +6,7 @@ from itertools import islice
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
 from ariacluster.domain.settings import SETTINGS
-from ariacluster.messages import message, text_fields, texts
+from ariacluster.messages import message, parse, text_fields, texts
 from ariacluster.protocol.cluster_resources import HistoryEntry
 from ariacluster.protocol.routes import DEFAULT_LIMIT
 from ariacluster.time_zones import to_datetime
@@ -19,7 +19,12 @@ Watcher = Callable[[Sequence[Entry]], None]
 UNLIMITED_AT_0 = ("speed_limit", "upload_limit", "origin_connections", "max_downloads")
 """The settings for which 0 means "no limit". The history shows that in words, as the web app does in the empty field."""
 
-WITH_DETAIL = {Kind.TASK_COMPLETED: "copy.delivered", Kind.NODE_STOPPED: "event.node_asleep"}
+WITH_DETAIL = {
+    Kind.TASK_COMPLETED: "copy.delivered",
+    Kind.TASK_CONTINUED: "event.task_continued_at",
+    Kind.TASK_RESTARTED: "event.task_restarted_on",
+    Kind.NODE_STOPPED: "event.node_asleep",
+}
 """The message codes that replace the usual text of these kinds of history entries if the entry has a detail."""
 
 
@@ -135,6 +140,8 @@ def history_entry(entry: Entry) -> HistoryEntry:
 
 def event_message(entry: Entry) -> str:
     """Return a translatable message that describes a history entry."""
+    if entry.kind is Kind.LEADER_ELECTED and parse(entry.detail):
+        return entry.detail
     return message(
         (entry.detail and WITH_DETAIL.get(entry.kind)) or f"event.{entry.kind}",
         n=entry.count,

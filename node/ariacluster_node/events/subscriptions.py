@@ -359,22 +359,31 @@ class EventHub:
         self._summaries = fresh
 
     def _fastest(self, count: int) -> list[Task]:
-        """Return the fastest downloads of the cluster, the fastest first. Those that are being verified come last."""
+        """Return the downloads and deliveries that are under way, the fastest first.
+
+        The downloads of offline nodes come before all others, so that they stay visible until they go on.
+        """
         state = self.replica.state
-        speeds = {
-            task_id: progress.speed
-            for node, (report, _) in self.node_status.reports().items()
-            if self.node_status.view(node).online
-            for task_id, progress in report.tasks.items()
-            if (progress.speed or progress.checked is not None)
-            and (task := state.tasks.get(task_id)) is not None
-            and task.state is TaskState.DOWNLOADING
-            and (task.node, task.attempt) == (node, progress.attempt)
-        }
-        return [
-            state.tasks[task_id]
-            for task_id in heapq.nlargest(count, speeds, key=lambda task_id: (speeds[task_id], task_id))
-        ]
+        online = {view.member.id for view in self.node_status.views() if view.online}
+        waiting_deliveries = islice(state.by_state[TaskState.DELIVERING].values(), count)
+        speeds = dict.fromkeys(chain(state.by_state[TaskState.DOWNLOADING].values(), waiting_deliveries), 0)
+        for node, (report, _) in self.node_status.reports().items():
+            for task_id, progress in chain(report.tasks.items(), report.copies.items()):
+                if (task := state.tasks.get(task_id)) is None:
+                    continue
+                if node not in online:
+                    if progress.active and task.state in (TaskState.PENDING, TaskState.QUEUED):
+                        speeds.setdefault(task_id, 0)  # The download is on its way to another node.
+                elif task.state is TaskState.DELIVERING and task_id in report.copies:
+                    speeds[task_id] = max(speeds.get(task_id, 0), progress.speed)
+                elif task.state is TaskState.DOWNLOADING and (task.node, task.attempt) == (node, progress.attempt):
+                    speeds[task_id] = progress.speed
+
+        def rank(task: Task) -> tuple[bool, int, str]:
+            is_stranded = task.assigned_to is not None and task.assigned_to not in online
+            return is_stranded, speeds[task.id], task.id
+
+        return heapq.nlargest(count, (state.tasks[task_id] for task_id in speeds), key=rank)
 
     async def _send_tasks(self, is_tick: bool) -> None:
         """Send each subscriber the changes of the tasks that it watches. With many tasks, the event loop runs in between."""

@@ -15,6 +15,9 @@ OFFLINE_AFTER_S = 5.0
 MIN_GAP_S = 3.0
 """Seconds of silence until an offline node can lose tasks. A running node needs less to reconnect, or to find a new leader."""
 
+RECONNECT_S = 1.0
+"""Seconds in which a running node usually reports again after an election or a broken connection. Users don't see such gaps."""
+
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """The progress of one attempt, in bytes and bytes per second. It is sent in status reports, never written to the log."""

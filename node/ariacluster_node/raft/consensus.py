@@ -220,6 +220,7 @@ class PySyncObjConsensus(Consensus, Listener):
             ready=status.ready,
             missing=status.missing,
             replayed=status.replayed,
+            succession=status.succession,
         )
         self._notify_if_changed(before)
 

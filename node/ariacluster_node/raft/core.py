@@ -253,6 +253,7 @@ class _SyncObj(Requests):
                     ready=self._ready,
                     missing=missing,
                     replayed=replayed,
+                    succession=self._succession if leads else None,
                 )
             )
 

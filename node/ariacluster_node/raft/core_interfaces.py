@@ -7,6 +7,7 @@ from typing import Any, Protocol
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster_node.raft.interface import Succession
 from ariacluster_node.raft.store.snapshots import SnapshotMeta, Snapshots
 from ariacluster_node.raft.store.wal import Wal, Write
 from ariacluster_node.raft.timing import Timing
@@ -56,6 +57,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The voters that this node has no connection to."""
     replayed: bool = False
     """Whether this node has applied all entries that it knew to be committed when it started."""
+    succession: Succession | None = None
 
 
 class FollowerStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ from pysyncobj.node import Node
 from pysyncobj.syncobj import _RAFT_STATE
 
 from ariacluster_node.raft.core_interfaces import CoreContext, Inconsistent
+from ariacluster_node.raft.interface import Succession
 from ariacluster_node.raft.node_base import RaftBase
 from ariacluster_node.raft.pysyncobj_patch import now
 from ariacluster_node.raft.transport.messages import RequestVote, RequestVoteReply, TimeoutNow
@@ -34,6 +35,10 @@ class _SyncObj(RaftBase):
 
         It starts as the current time, because a lease that this node granted before its restart may still be valid.
         """
+        self._followed = ""
+        """The id of the leader of `_leader_contact`; empty if this node has followed none since it started or last led."""
+        self._succession: Succession | None = None
+        """How this node has won its last election; see `ConsensusStatus.succession`."""
         self._given_up: float | None = None
         """Time at which this leader gave up its lease for a transfer."""
         self.lease_until = 0.0
@@ -157,6 +162,9 @@ class _SyncObj(RaftBase):
         super().__setState(state)
 
     def __onBecomeLeader(self) -> None:
+        replaces_silent_leader = self._followed and self.__raftCurrentTerm != self._transfer_term
+        self._succession = Succession(self._followed, now() - self._leader_contact) if replaces_silent_leader else None
+        self._followed = ""
         self._won_pre_vote, self._pre_votes = False, None
         self._progress.clear()
         self.__setState(_RAFT_STATE.LEADER)
@@ -199,7 +207,7 @@ class _SyncObj(RaftBase):
             self.__raftLeader = node
             self._update_connections()
         self._pre_votes, self._won_pre_vote = None, False
-        self._leader_contact = now()
+        self._followed, self._leader_contact = node.id, now()
         if not self.__transferInProgress:
             slowdown = 1 if self._me in self._configurations.latest.voters else self._timing.learner_slowdown
             self.__raftElectionDeadline = self._leader_contact + slowdown * self.__generateRaftTimeout()

@@ -40,6 +40,15 @@ class StateMachine(Protocol):
         """
 
 
+class Succession(msgspec.Struct, frozen=True):
+    """An election that has replaced a leader that no longer answered."""
+
+    predecessor: str
+    """The id of that leader."""
+    seconds: float
+    """The time from its last message until the end of the election, as the winner has measured it."""
+
+
 class ConsensusStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The Raft state of this node. Nodes are identified by their ids."""
 
@@ -62,6 +71,8 @@ class ConsensusStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The voters that this node has no connection to."""
     replayed: bool = True
     """Whether this node has applied the committed entries that it found on its disk at the start. That needs no leader."""
+    succession: Succession | None = None
+    """On the leader: how it was elected. None elsewhere, after a hand-over, and if it has followed no leader before."""
 
     @property
     def is_leader(self) -> bool:

@@ -39,17 +39,25 @@ def patience_s(state: ClusterState, task: Task, node: NodeView, views: Mapping[s
     return min(timeout, MIN_GAP_S if is_followed else max(MIN_GAP_S, progress.repeat_s))
 
 
+def seconds_left(
+    state: ClusterState, task: Task, node: NodeView, candidates: Sequence[Candidate], timeout: float
+) -> float | None:
+    """Return the time until the task goes on without the offline `node`; None if that can't be promised."""
+    views = {candidate.id: candidate.view for candidate in candidates}
+    free_slots = sum(max(0, other.slots - other.load) for other in candidates if choose(task, [other]))
+    # A time is promised only if there is a slot for each task of the node, because any of them may move first.
+    if keeper_wait_reason(task, views.values()) or free_slots < max(1, state.load_of(node.member.id)):
+        return None
+    return patience_s(state, task, node, views, timeout) - (node.silent_for or 0.0)
+
+
 def wait_reason(
     state: ClusterState, task: Task, node: NodeView, candidates: Sequence[Candidate], timeout: float
 ) -> str:
     """Return the message that says when the task goes on without the offline `node`."""
-    views = {candidate.id: candidate.view for candidate in candidates}
     name, status = node.member.name, f"absence.{node.absence}"
-    free_slots = sum(max(0, other.slots - other.load) for other in candidates if choose(task, [other]))
-    # A time is promised only if there is a slot for each task of the node, because any of them may move first.
-    if keeper_wait_reason(task, views.values()) or free_slots < max(1, state.load_of(node.member.id)):
+    if (seconds := seconds_left(state, task, node, candidates, timeout)) is None:
         return message("waiting.successor", node=name, status=status)
-    seconds = patience_s(state, task, node, views, timeout) - (node.silent_for or 0.0)
     return message("waiting.takeover", node=name, status=status, time=format_wait(seconds))
 
 

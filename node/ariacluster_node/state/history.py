@@ -47,7 +47,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     count: int = 1
     """The number of events that share this entry."""
     detail: str = ""
-    """Text that depends on the kind: a reason, the changed fields, a `deliver_to`, a Raft term or a cluster id."""
+    """Text that depends on the kind: a reason, the changed fields, a `deliver_to`, a percentage, or the like."""
     seqs: bytes = b""
     """The `Task.seq` of all tasks that share this entry, 4 bytes each; empty if there is only one."""
     details_differ: bool = False
@@ -64,9 +64,11 @@ class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
         A reason that may apply only to another task is left out.
         """
         detail = self.detail
-        if self.kind in (Kind.TASK_ASSIGNED, Kind.TASK_MOVED):
+        is_about_other_task = self.details_differ and task.id != self.task
+        is_takeover = self.kind in (Kind.TASK_CONTINUED, Kind.TASK_RESTARTED)
+        if self.kind in (Kind.TASK_ASSIGNED, Kind.TASK_MOVED) or (is_takeover and is_about_other_task):
             detail = ""
-        elif self.details_differ and task.id != self.task and self.kind is not Kind.TASK_COMPLETED:
+        elif is_about_other_task and self.kind is not Kind.TASK_COMPLETED:
             detail = message("event.one_of_several", n=self.count)
         return msgspec.structs.replace(self, task=task.id, name=_short_name(task), count=1, detail=detail, seqs=b"")
 

@@ -144,7 +144,8 @@ def note_of(command: Command, before: Task | None, after: Task | None, members: 
         changed = [name for name in new.__struct_fields__ if getattr(old, name) != getattr(new, name)]
         return Note(kind, task, detail=", ".join(changed))
     if kind is Kind.TASK_RESTARTED and before:
-        return Note(kind, task, node=before.data_node or "")
+        successor = members.get(task.node or "")
+        return Note(kind, task, node=before.data_node or "", detail=successor.name if successor else "")
     if kind not in NODE_KINDS:
         return Note(kind, task)
     if kind is Kind.TASK_COMPLETED and (receiver := _completing_receiver(before, task)):

@@ -308,8 +308,11 @@ class TaskActions:
 
     def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
         """Return an iterator that converts the tasks to API resources one at a time."""
-        resources = TaskResources(self.replica, self.node_status, self.attention, self.clock.now(), self.why_unlinked)
-        return map(resources.describe, tasks)
+        return map(self.describer().describe, tasks)
+
+    def describer(self) -> TaskResources:
+        """Return the object that describes tasks as the nodes see them at this moment."""
+        return TaskResources(self.replica, self.node_status, self.attention, self.clock.now(), self.why_unlinked)
 
     # -- inside -------------------------------------------------------------------------------------------------
 

@@ -32,7 +32,7 @@ from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.location_resources import LocationResources
-from ariacluster_node.peers.status_report import Progress
+from ariacluster_node.peers.status_report import RECONNECT_S, Progress
 from ariacluster_node.scheduler import decisions, placement, takeover
 from ariacluster_node.scheduler.attention import Judge, concern_of, why_outdated
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
@@ -51,9 +51,6 @@ from ariacluster_node.tasks.attention_index import AttentionIndex
 
 ALMOST_DONE = 99.99
 """The highest progress in percent that a group shows while any of its files is missing."""
-
-JUST_ELECTED_S = 1.0
-"""A new leader has all nodes as offline until they report to it, which takes them less than this many seconds."""
 
 
 @dataclass(eq=False)
@@ -184,15 +181,26 @@ class TaskResources:
     def _takeover_reason(self, task: Task, node: str | None) -> str:
         """Return the message that says when the task goes on without this node; empty unless the node is offline."""
         view = self._views.get(node or "")
-        if view is None or view.online or (view.silent_for or 0.0) < JUST_ELECTED_S:
+        if view is None or view.online or (view.silent_for or 0.0) < RECONNECT_S:
             return ""
+        timeout = self._node_timeout()
+        return "" if timeout is None else takeover.wait_reason(self._state, task, view, self._candidates, timeout)
+
+    def takeover_waits(self, node: str) -> list[float | None]:
+        """Return `takeover.seconds_left` for each task that is assigned to this offline node."""
+        timeout = self._node_timeout()
+        if timeout is None:
+            return []
+        view, tasks = self._views[node], self._state.assigned_to(node)
+        return [takeover.seconds_left(self._state, task, view, self._candidates, timeout) for task in tasks]
+
+    def _node_timeout(self) -> float | None:
+        """Return the leader's `node_timeout`; None if even the leader seems offline, because this node lacks recent reports."""
         status = self.replica.status
         leader = self._views.get(status.leader or "") if status else None
-        # If even the leader seems offline, this node merely lacks recent reports.
         if leader is None or not leader.online:
-            return ""
-        timeout = self._state.settings.node_timeout or leader.member.node_timeout
-        return takeover.wait_reason(self._state, task, view, self._candidates, timeout)
+            return None
+        return self._state.settings.node_timeout or leader.member.node_timeout
 
 
 def keeping_nodes(group: Task, folders: Folders) -> list[Member]:

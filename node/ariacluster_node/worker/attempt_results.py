@@ -1,4 +1,4 @@
-"""Build the commands that report how an attempt has failed or completed, small enough for one log entry."""
+"""Build the commands that report how an attempt has gone on, failed or completed, small enough for one log entry."""
 
 from collections.abc import Awaitable
 from itertools import accumulate
@@ -7,6 +7,7 @@ import msgspec
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import Copy, Result, Task, name_of
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, parse
@@ -15,7 +16,16 @@ from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.error_pages import Obstacle
 from ariacluster_node.gateway.errors import page_reason
 from ariacluster_node.state import retry
-from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo, Withdraw
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import (
+    Command,
+    Complete,
+    CompleteEarlier,
+    Fail,
+    RecordIncident,
+    SetFileInfo,
+    Withdraw,
+)
 from ariacluster_node.state.file_locations import differing_paths
 from ariacluster_node.state.origin_servers import hash_links
 from ariacluster_node.state.retry import DISK_FULL
@@ -154,6 +164,17 @@ def _reported(receipt: Receipt) -> tuple[Result, Copy | None]:
     fitting_count = sum(length <= MAX_LISTED_BYTES for length in lengths)
     result = msgspec.structs.replace(receipt.result, files=receipt.result.files[:fitting_count])
     return result, Copy(folder=receipt.folder, paths=differing_paths(result, receipt.paths)) if receipt.folder else None
+
+
+def takeover_event(state: ClusterState, task: Task, adopted_bytes: int | None, download: Download) -> RecordIncident:
+    """Build the event that says how much an attempt has kept of a lost node's download. `adopted_bytes` is None if unknown."""
+    node = task.node or ""
+    if adopted_bytes == 0:
+        return RecordIncident(Kind.TASK_RESTARTED, task.failures[-1].node, state.name_of(node), task=task.id)
+    percent = ""
+    if adopted_bytes and download.total:
+        percent = str(100 * min(adopted_bytes, download.completed) // download.total)
+    return RecordIncident(Kind.TASK_CONTINUED, node, percent, task=task.id)
 
 
 def file_info_command(task: Task, size: int, validator: str = "") -> SetFileInfo:

@@ -26,6 +26,7 @@ from ariacluster_node.worker.attempt_results import (
     Outcome,
     download_failed,
     file_info_command,
+    takeover_event,
     waits_for_login,
     waits_for_room,
 )
@@ -62,10 +63,18 @@ class PlanResult(NamedTuple):
     """The first error that stopped an action, such as a missing disk or leader; None if there was none."""
 
 
+class Takeover(NamedTuple):
+    """An attempt that is to continue the partial download of a lost node."""
+
+    task: Task
+    adopted_bytes: int | None
+    """The bytes that were on this node's disk when the attempt began; None for a group, which has its files elsewhere."""
+
+
 class ActionRunner:
     """Carries out the actions of the worker's plan.
 
-    Its only state is which downloads were resumed, and which batches failed.
+    Its only state is which downloads were resumed or taken over, and which batches failed.
     """
 
     def __init__(
@@ -81,6 +90,8 @@ class ActionRunner:
         self._checks = context.checks
         self._transfers = context.transfers
         self._resumed: set[str] = set()
+        self._takeovers: dict[str, Takeover] = {}
+        """The attempts that are to continue the download of a lost node, by task id, until the history has their start."""
         self._suspects: dict[str, float] = {}
         """The tasks of failed batches, each with the loop time until which it runs alone. That reveals the task at fault."""
         self._completion = completion
@@ -103,17 +114,20 @@ class ActionRunner:
 
     def keep_only(self, wanted: Iterable[str]) -> None:
         """Forget what is remembered about tasks that are not `wanted`, or whose staging folders are gone."""
-        self._resumed.intersection_update(wanted)
+        wanted = set(wanted)
+        self._resumed &= wanted
+        self._takeovers = {task_id: takeover for task_id, takeover in self._takeovers.items() if task_id in wanted}
         self._completion.forget_deleted()
 
     async def carry_out(self, plan: Sequence[Action]) -> PlanResult:
         """Carry out the actions in batches. An error ends only the actions of its own task."""
         now = loop_time()
         self._suspects = {task_id: until for task_id, until in self._suspects.items() if until > now}
+        commands = self._report_takeovers()
         async with asyncio.TaskGroup() as group:
             runs = [group.create_task(self._run_chains(batch)) for batch in batch_by_kind(plan, alone=self._suspects)]
         outcomes = [outcome for run in runs for outcome in run.result()]
-        commands = [command for outcome in outcomes if isinstance(outcome, list) for command in outcome]
+        commands += [command for outcome in outcomes if isinstance(outcome, list) for command in outcome]
         error = next((outcome for outcome in outcomes if isinstance(outcome, AriaClusterError)), None)
         return PlanResult(commands, error)
 
@@ -201,6 +215,9 @@ class ActionRunner:
                 if task.id in resumes:
                     self._resumed.add(task.id)
                     name = await self._current_file_name(task)
+                if _continues_lost_attempt(task):
+                    adopted_bytes = None if task.is_group else await self._storage.completed_bytes(task.id)
+                    self._takeovers[task.id] = Takeover(task, adopted_bytes)
                 ready.append(PreparedTask(task, folder, name))
             except AriaClusterError as error:
                 outcomes[task.id] = error
@@ -220,6 +237,21 @@ class ActionRunner:
                 log_added = log.info if task.id in resumes else log.debug
                 log_added("download added", task=task.id, attempt=task.attempt, resume=task.id in resumes)
         return outcomes
+
+    def _report_takeovers(self) -> list[Command]:
+        """Return the events that say where the downloads of lost nodes have gone on.
+
+        That is known only once aria2 reports bytes, because the server may refuse this node, or have another file by now.
+        """
+        commands: list[Command] = []
+        for task, adopted_bytes in list(self._takeovers.values()):
+            download = self._aria2.downloads.get(task.id)
+            is_current = self._aria2.attempts.get(task.id) == task.attempt
+            if is_current and download and download.completed and download.status in ("active", "complete"):
+                del self._takeovers[task.id]
+                commands.append(takeover_event(self._replica.state, task, adopted_bytes, download))
+        # The history belongs to the cluster, so a node without a leader can't add to it.
+        return [] if self._replica.standalone else commands
 
     async def _current_file_name(self, task: Task) -> str | None:
         """Return the name of the partial file of a single-file task; None if there is none.
@@ -393,3 +425,11 @@ class ActionRunner:
             self._health.expire()
             self._wake_worker()
         return [error or [] for error in errors]
+
+
+def _continues_lost_attempt(task: Task) -> bool:
+    """Return whether the task is about to start with partial data, right after its attempt on another node was lost."""
+    last = task.failures[-1] if task.failures else None
+    if last is None or last.kind is not FailureKind.LOST or last.attempt != task.attempt - 1:
+        return False
+    return task.state is TaskState.QUEUED and last.node != task.node and task.data_node == task.node

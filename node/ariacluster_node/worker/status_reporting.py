@@ -262,6 +262,7 @@ class LeaderStream:
                     self.upload_shares.share_of(self.node),
                     speeds,
                     self.node_status.recent_gaps(),
+                    self.node_status.dropouts(),
                 )
             self._wake.clear()
             await self._wake.wait()

@@ -247,7 +247,7 @@ curl -N 'localhost:8000/events?topics=history'
 | `hello` | first: the node, the number of the latest event, and `resumed`: whether all events after `since` follow |
 | `summary` | every {PERIOD:.0f} s if it has changed: the status; with `top=N` (at most {
     MAX_TOP
-}) the fastest downloads |
+}) the downloads under way |
 | `nodes` | every {PERIOD:.0f} s: changed fields of each node, with its `id`; all fields if `whole` is set |
 | `tasks` | tasks that you select with `watch=ID,ID` (at most {MAX_WATCHED:,}): first completely, then changed fields |
 | `history` | immediately: what happened, with a number (`id` of the server-sent event, `seq` of the entry) |

@@ -105,7 +105,7 @@ async def test_get_cluster_returns_the_view_of_this_node(site: FakeSite) -> None
         assert (known["leader"], known["has_quorum"], len(known["missing"])) == (None, False, 2)
         status = (await ask("GET", "/status")).body
         assert status["cluster"] == known
-        assert "`ariacluster node rm m`" in status["problems"][0]
+        assert status["problems"][0].startswith("m and o are offline, so n works on its own")
         assert any("network: y and z" in problem for problem in status["problems"])
 
 

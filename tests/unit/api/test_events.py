@@ -175,7 +175,7 @@ async def test_progress_and_fastest_tasks_are_sent(site: FakeSite, events: Event
         site.nodes["m"].node_status.update(StatusReport(node=m, tasks=progress))
         [row] = (await rows.next("tasks"))["tasks"]
         assert (row["completed_bytes"], row["progress"], row["download_speed"]) == (5, 50.0, 70)
-        while not (top := (await ear.next("summary"))["top"]):
+        while not (top := (await ear.next("summary"))["top"])[0]["download_speed"]:
             pass
         assert [(task["id"], task["download_speed"]) for task in top] == [(B, 90)]
         await ear.socket.send_str(json.dumps({"top": 2}))

@@ -75,6 +75,7 @@ async def test_node_without_path_to_the_leader_is_not_taken_for_dead(machine: st
     site = FakeSite()
     leader, observer, cut_off = await site.up("abc")
     await site.commit(Register(replace(cut_off.me, machine=machine)), MarkLost(cut_off.me.id, 1))
+    await site.commit(MarkLost(leader.me.id, 1), MarkLost(observer.me.id, 1))  # Only then is a removal suggested.
     site.consensus.cut(cut_off.me.id)
     for node in (leader, observer):
         node.node_status.update(StatusReport(node=leader.me.id))
@@ -124,6 +125,7 @@ async def announce(node: SiteNode) -> None:
 async def test_two_nodes_that_only_hear_each_other_suspect_their_firewalls() -> None:
     site = FakeSite(multicast=True)
     one, two = await site.up("ab")
+    await site.commit(MarkLost(two.me.id, 1))  # Only then is a removal suggested.
     site.consensus.cut(two.me.id)
     for node, other in ((one, two), (two, one)):
         await announce(node)

@@ -8,6 +8,7 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FailureKind, Result
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import to_text
+from ariacluster_node.aria2.interface import Download
 from ariacluster_node.events.history_query import event_message, history_entry
 from ariacluster_node.state import history
 from ariacluster_node.state.cluster_state import ClusterState
@@ -43,6 +44,7 @@ from ariacluster_node.state.history import Entry
 from ariacluster_node.state.log_codec import decode_snapshot, encode_snapshot
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import apply
+from ariacluster_node.worker.attempt_results import takeover_event
 
 SPEC = TaskSpec(urls=("http://one/file.iso",))
 ANN = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002")
@@ -186,3 +188,21 @@ def test_long_text_is_truncated() -> None:
 def test_password_in_a_link_is_not_used_as_a_name() -> None:
     known = Recorder(Register(ANN))
     assert known(Submit("t", TaskSpec(urls=("http://me:secret@one/",)))) == ["one was added."]
+
+
+@pytest.mark.parametrize(
+    ("adopted_bytes", "completed", "sentence"),
+    [
+        (619, 700, "file.iso continued on bob at 61 %."),
+        (619, 500, "file.iso continued on bob at 50 %."),
+        (0, 700, "file.iso started over on bob, because ann was not available."),
+        (None, 700, "bob took over file.iso."),
+    ],
+)
+def test_takeover_says_what_the_new_attempt_began_with(
+    adopted_bytes: int | None, completed: int, sentence: str
+) -> None:
+    known = Recorder(Register(ANN), Register(BOB), Submit("t", SPEC), Assign("t", 1, "a", ""), Start("t", 1))
+    known(Release("t", 1, ""), Assign("t", 2, "b", "", transfer=True))
+    download = Download(gid="t", status="active", total=1000, completed=completed)
+    assert known(takeover_event(known.state, known.state.tasks["t"], adopted_bytes, download)) == [sentence]

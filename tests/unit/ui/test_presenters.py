@@ -64,7 +64,8 @@ class TestProblems:
         for other in others:
             site.consensus.cut(other.me.id)
         [problem] = cluster.problems(leader.cluster_status.status(), {})
-        assert problem["tone"] == "plain" and problem["text"].startswith("cluster.recover_hint ")
+        assert problem["text"].startswith("cluster.standalone ")
+        assert (problem["tone"], problem["to"]) == ("plain", "/nodes")
 
     def test_offline_node_is_linked(self, status: StatusResource) -> None:
         code = message("cluster.offline", nodes=["nas"], n=1)
@@ -72,7 +73,7 @@ class TestProblems:
             status, problems=[to_text(code)], problem_codes=[split(code)[0]], problem_values=[split(code)[1]]
         )
         [problem] = cluster.problems(status, {"id-nas": node("nas", status="offline")})
-        assert (problem["name"], problem["to"], problem["tone"]) == ("nas", "/nodes/id-nas", "error")
+        assert (problem["name"], problem["to"], problem["tone"]) == ("nas", "/nodes/id-nas", "warn")
 
     def test_dead_node_is_removed_with_a_button(self, status: StatusResource) -> None:
         offline = message("cluster.offline", nodes=["nas"], n=1)
@@ -168,8 +169,8 @@ class TestActivity:
         assert set(Kind) - activity.SCHEDULING == {kind for kinds in activity.EVENT_FILTERS.values() for kind in kinds}
 
     def test_scheduling_is_left_out(self) -> None:
-        entries = [self.entry(kind=kind) for kind in ("task_assigned", "leader_elected", "task_completed")]
-        assert [row["kind"] for row in activity.outcome_rows(entries)] == ["task_completed"]
+        entries = [self.entry(kind=kind) for kind in ("task_assigned", "leader_elected", "task_continued")]
+        assert [row["kind"] for row in activity.outcome_rows(entries)] == ["leader_elected", "task_continued"]
 
     @pytest.mark.parametrize(
         ("requested_by", "shown"),

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
+from ariacluster.domain.event_kinds import FAILOVER_KINDS
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains
 from ariacluster.protocol.cluster_resources import HistoryEntry
@@ -18,6 +19,7 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "task_failed": ("x", "error"),
     "task_lost": ("unplug", "plain"),
     "task_released": ("undo-2", "plain"),
+    "task_continued": ("arrow-right", "ok"),
     "task_restarted": ("rotate-ccw", "warn"),
     "task_moved": ("move", "accent"),
     "task_paused": ("pause", "plain"),
@@ -61,8 +63,8 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
 }
 """The icon and the tone (a color) of each kind of history entry. Kinds that only newer nodes know get a neutral icon."""
 
-SCHEDULING = frozenset({"task_assigned", "task_started", "task_released", "task_lost", "task_moved", "leader_elected"})
-"""The kinds of history entries about how the cluster organizes its work. The activity page and the dashboard omit them."""
+SCHEDULING = frozenset({"task_assigned", "task_started", "task_released", "task_lost", "task_moved"})
+"""The kinds of history entries about the steps of the scheduler. The activity page and the dashboard omit them."""
 
 OUTCOMES = tuple(kind for kind in EVENT_ICONS if kind not in SCHEDULING)
 """The kinds of history entries that the activity page shows: all but those in `SCHEDULING`."""
@@ -76,7 +78,7 @@ EVENT_FILTERS: dict[str, tuple[str, ...]] = {
     "nodes": tuple(
         kind
         for kind in OUTCOMES
-        if kind.startswith(("node_", "majority_", "cluster_")) and kind not in ACCESS_SETTINGS_EVENTS
+        if kind.startswith(("node_", "majority_", "cluster_", *FAILOVER_KINDS)) and kind not in ACCESS_SETTINGS_EVENTS
     ),
     "settings": ("settings_changed", "node_limits_changed", *ACCESS_SETTINGS_EVENTS),
 }
@@ -118,6 +120,7 @@ def event_row(entry: HistoryEntry) -> dict[str, Any]:
         "name": name if name in entry.text else "",
         "to": None if entry.kind in REMOVAL_EVENTS else to,
         "task": entry.task if entry.count == 1 else None,
+        "count": entry.count,
         "node": entry.node,
         "client": _sender(entry.requested_by),
     }

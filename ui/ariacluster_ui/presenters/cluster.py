@@ -86,7 +86,7 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
 
     Every row has these keys:
         text: The problem, as a message for the browser to translate.
-        tone: `error`, `warn` or `plain`.
+        tone: `warn` or `plain`.
         icon: The name of an icon.
         to: The path of a page with details, or None.
 
@@ -106,7 +106,9 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
         if cause_of(code) not in WITHOUT_BANNER
     ]
     if found and (status.cluster.works_alone or status.cluster.private):
-        found[0] |= {"tone": "plain", "icon": "info", "to": None}
+        # The page of the nodes shows who is missing, and can remove a node that the user knows to be dead.
+        to = "/nodes" if status.cluster.missing and not status.cluster.private else None
+        found[0] |= {"tone": "plain", "icon": "info", "name": "", "to": to}
     if found and status.problem_codes and cause_of(status.problem_codes[0]) is Cause.MAJORITY_GONE:
         gone = next((nodes[node.id] for node in status.cluster.missing if node.id in nodes), None)
         if gone:
@@ -141,7 +143,7 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
     if cause in JOIN_PROBLEMS:
         problem["join"] = True
     if cause in (Cause.NODE_OFFLINE, Cause.NODE_GONE):
-        problem |= {"tone": "error", "icon": "cloud-off", "to": "/nodes"}
+        problem |= {"icon": "cloud-off", "to": "/nodes"}
     if cause is Cause.NODE_GONE:
         namesakes = [node for node in nodes.values() if node.name == values["node"] and node.status == "offline"]
         if len(namesakes) == 1:

@@ -109,6 +109,11 @@ def short_row(task: TaskResource) -> dict[str, Any]:
     }
 
 
+def dashboard_row(task: TaskResource) -> dict[str, Any]:
+    """Return a task as a row of the dashboard's list: `short_row` with what it waits for, and where it is delivered."""
+    return short_row(task) | {"status": task.status, "reason": _reason(task), "delivery": _delivery_row(task)}
+
+
 def list_row(task: TaskResource) -> dict[str, Any]:
     """Return a task as a row of the list of downloads: `short_row` with its status, reason, copies and actions."""
     reason = _reason(task)

@@ -4,18 +4,20 @@ A problem is a message (`ariacluster/messages`): a code with values, which the C
 """
 
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Trouble
-from ariacluster.messages import message, message_or_text
+from ariacluster.messages import message, message_or_text, split
 from ariacluster.protocol.cluster_resources import (
     ClusterResource,
     NamedId,
     NodeResource,
 )
-from ariacluster.units import format_size
+from ariacluster.units import format_size, format_wait
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock, describe_error
 from ariacluster_node.cluster.cluster_choice import best_informed, join_advice, moves_into
@@ -25,13 +27,19 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status.reachability import Reachability
 from ariacluster_node.peers.node_info import NodeInfo
-from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView
+from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, RECONNECT_S, NodeView
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import hold_reason
 from ariacluster_node.state.replica import Replica
 
 MAX_LISTED_ORIGINS = 5
 """The status names at most this many servers that asked for fewer requests, and only counts the rest."""
+
+ELECTION_NEWS_MS = 60_000
+"""For how long the message about an offline leader also tells of the election. After that, only the history has it."""
+
+LONG_GONE_MS = 2 * 3_600_000
+"""For how long a node must be offline until the status suggests removing it. Restarts, updates and repairs take less."""
 
 
 @dataclass(eq=False)
@@ -48,6 +56,8 @@ class ClusterProblems:
     clock: ClusterClock
     task_problems: Callable[[], list[str]]
     """Returns the problems with settings and copies, which packages above this one find."""
+    takeover_waits: Callable[[str], list[float | None]]
+    """Returns the seconds until each task of an offline node goes on elsewhere, or None for a task without a successor."""
 
     def find(
         self,
@@ -113,43 +123,72 @@ class ClusterProblems:
         # A node that has moved to another cluster is not dead, so don't advise the user to remove it.
         if not names or all(node.id in moved for node in cluster.missing):
             return [alone]
+        # A node that doesn't know the missing members can't tell for how long they are gone, and offers no other way out.
+        members = self.replica.state.members
+        if not all(self._is_long_gone(members[node.id]) for node in cluster.missing if node.id in members):
+            return [alone]
         command = removal_command(self.replica.state, cluster.missing[0])
         return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names), command=command)]
 
     def _offline_problems(self, cluster: ClusterResource) -> list[str]:
-        """Return one message about all nodes that are offline although they should be running. Empty if there are none."""
+        """Return one message about the nodes that are offline, and how the cluster goes on. Empty if there are none."""
         # Reports come through the leader, so nodes look offline during an election and for a moment after it.
         if not cluster.leader:
             return []
-        gone = [view.member for view in self.reachability.views() if self._is_unexpectedly_offline(view)]
-        if not gone:
-            return []
-        return [self._with_removal_hint(self._describe_offline(gone), gone)]
+        dropouts = self.node_status.dropouts()
+        silent = [view for view in self.reachability.views() if self._is_silent(view, dropouts)]
+        if gone := [view.member for view in silent if view.absence == "offline"]:
+            offline = message("cluster.offline", nodes=sorted(member.name for member in gone), n=len(gone))
+            return [self._with_removal_hint(self._with_failover(offline, gone), gone)]
+        # A machine that sleeps or has stopped is no problem, except while downloads wait for it.
+        for view in silent:
+            if not view.is_unreachable and self.replica.state.load_of(view.member.id):
+                absent = message("cluster.absent", node=view.member.name, status=f"absence.{view.absence}")
+                return [self._with_failover(absent, [view.member])]
+        return []
 
-    def _is_unexpectedly_offline(self, view: NodeView) -> bool:
-        """Return whether another member has been silent for a while, and is not merely asleep or unreachable."""
-        if view.online or view.absence != "offline" or view.member.id == self.replica.node_id:
+    def _is_silent(self, view: NodeView, dropouts: Collection[str]) -> bool:
+        """Return whether another member has been silent for longer than it would need to reconnect."""
+        if view.online or view.member.id == self.replica.node_id:
             return False
-        return bool(view.member.lost_since) or (view.silent_for or 0.0) >= OFFLINE_AFTER_S
+        needed_s = RECONNECT_S if view.member.id in dropouts else OFFLINE_AFTER_S
+        return bool(view.member.lost_since) or (view.silent_for or 0.0) >= needed_s
 
-    def _describe_offline(self, gone: list[Member]) -> str:
-        """Return the message that these nodes are offline, and what happens to their downloads."""
+    def _with_failover(self, problem: str, gone: list[Member]) -> str:
+        """Add to the message who leads instead of these nodes, and what happens to their downloads."""
+        if election := self._recent_election(gone):
+            problem = message("cluster.offline_elected", reason=problem, election=election)
         state = self.replica.state
+        waits = [wait for member in gone if state.load_of(member.id) for wait in self.takeover_waits(member.id)]
+        if promised := [wait for wait in waits if wait is not None]:
+            first, last = format_wait(min(promised)), format_wait(max(promised))
+            code = "cluster.offline_waiting" if first == last else "cluster.offline_waiting_up_to"
+            return message(code, reason=problem, n=len(promised), time=last)
+        if waits:
+            return message("cluster.offline_no_successor", reason=problem, n=len(waits))
         gone_ids = {member.id for member in gone}
-        offline = message("cluster.offline", nodes=sorted(member.name for member in gone), n=len(gone))
-        if any(state.load_of(member.id) for member in gone if not member.lost_since):
-            return message("cluster.offline_waiting", reason=offline, n=len(gone))
         running = (task for node in state.members.keys() - gone_ids for task in state.assigned_to(node))
         moved = sum(not gone_ids.isdisjoint(task.spare_nodes) for task in running)
-        return message("cluster.offline_moved", reason=offline, n=moved) if moved else offline
+        return message("cluster.offline_moved", reason=problem, n=moved) if moved else problem
+
+    def _recent_election(self, gone: list[Member]) -> str:
+        """Return the message about the latest election, if that has just replaced one of these nodes; else an empty string."""
+        since = self.clock.now() - ELECTION_NEWS_MS
+        recent = takewhile(lambda entry: entry.at > since, reversed(self.replica.state.history.entries))
+        election = next((entry.detail for entry in recent if entry.kind is Kind.LEADER_ELECTED), "")
+        _, values = split(election)
+        return election if any(member.name == values.get("predecessor") for member in gone) else ""
 
     def _with_removal_hint(self, problem: str, gone: list[Member]) -> str:
-        """Add the command that removes a dead node to the message, if a node has been offline longer than a restart takes."""
-        lost = next((member for member in gone if member.lost_since), None)
+        """Add the command that removes a dead node to the message, if a node has been gone for long."""
+        lost = next(filter(self._is_long_gone, gone), None)
         if lost is None:
             return problem
         command = removal_command(self.replica.state, NamedId(lost.id, lost.name))
         return message("cluster.offline_for_good", reason=problem, node=lost.name, command=command)
+
+    def _is_long_gone(self, member: Member) -> bool:
+        return 0 < member.lost_since <= self.clock.now() - LONG_GONE_MS
 
     def _node_problems(self, online: list[NodeResource]) -> list[str]:
         """Return the problems of single nodes, such as little disk space, a wrong clock or differing versions."""

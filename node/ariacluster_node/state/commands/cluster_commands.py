@@ -116,6 +116,10 @@ class RecordLeader(msgspec.Struct, frozen=True, tag="record_leader"):
 
     node: str
     term: int
+    predecessor: str = ""
+    """The id of the leader that no longer answered; empty if there was none, as after a hand-over."""
+    after_ms: int = 0
+    """The time from the predecessor's last message until the end of the election."""
 
 
 class RecordIncident(msgspec.Struct, frozen=True, tag="record_incident"):

@@ -7,6 +7,7 @@ import msgspec
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import TaskState
+from ariacluster.messages import message
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
@@ -27,7 +28,12 @@ MAX_SKEW_MS = 10_000
 def _record_leader(state: ClusterState, command: RecordLeader, _at: int) -> Outcome:
     if command.term > state.term:
         state.term = command.term
-        state.note(Kind.LEADER_ELECTED, command.node, str(command.term))
+        detail = str(command.term)
+        if command.predecessor:
+            node, predecessor = state.name_of(command.node), state.name_of(command.predecessor)
+            time = f"{command.after_ms / 1000:.1f} s"
+            detail = message("event.leader_replaced", node=node, predecessor=predecessor, time=time)
+        state.note(Kind.LEADER_ELECTED, command.node, detail)
     return None
 
 

@@ -1,17 +1,19 @@
-// The dashboard's card with the fastest running downloads, and the numbers of those that wait, are paused or don't fit.
-import { Icon, NodeChip, format, sparkline, state, t, url } from "ariacluster";
+// The dashboard's card with the downloads and deliveries that are under way, and the numbers of the others.
+import { Icon, NodeChip, format, sparkline, state, t, translate, url } from "ariacluster";
+import { deliveryText } from "ariacluster/task_list/cells.js";
 import template from "ariacluster/dashboard/fastest_downloads.vue";
+
+const listed = (...statuses) => state.fastest.filter((row) => statuses.includes(row.status)).length;
 
 export default {
   components: { Icon, NodeChip },
   computed: {
-    delivering: () => state.summary.tasks_by_status?.delivering,
-    others({ delivering }) {
-      const { downloading = 0, paused } = state.summary.tasks_by_status ?? {};
+    others() {
+      const { downloading = 0, delivering = 0, paused } = state.summary.tasks_by_status ?? {};
       const counts = {
-        more: downloading - state.fastest.length,
-        waiting: state.summary.tasks_waiting,
-        delivering,
+        more: downloading - listed("downloading"),
+        waiting: state.summary.tasks_waiting - listed("pending", "queued"),
+        delivering: delivering - listed("delivering"),
         paused,
       };
       return Object.entries(counts)
@@ -24,6 +26,7 @@ export default {
         ...row,
         line: sparkline(state.taskSpeeds[row.id] || [row.speed], 96, 24, { top: 4, minPoints: 30 }),
         timeLeft: format.timeLeft(row.done, row.total, row.speed),
+        note: [deliveryText(row), !row.speed && translate(row.reason)].filter(Boolean).join(" "),
       }));
     },
   },

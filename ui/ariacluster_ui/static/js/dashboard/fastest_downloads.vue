@@ -20,18 +20,18 @@
             <path :d="row.line.area" />
           </svg>
           <span class="ac-download-speed">
-            <b>{{ row.verifying ? t('state.verifying') : speed(row.speed) }}</b>
-            <small v-if="!row.verifying">{{ row.timeLeft }}</small>
+            <b v-if="row.verifying">{{ t('state.verifying') }}</b>
+            <b v-else-if="row.note && !row.speed">{{ t('fastest.stalled') }}</b>
+            <template v-else>
+              <b>{{ speed(row.speed) }}</b>
+              <small>{{ row.timeLeft }}</small>
+            </template>
           </span>
           <NodeChip v-if="row.node" :id="row.node" />
+          <small v-if="row.note" class="ac-download-note">{{ row.note }}</small>
         </a>
       </li>
     </ul>
-    <div v-else-if="delivering" class="ac-empty">
-      <Icon name="arrow-right" />
-      <b>{{ t('fastest.undelivered', { n: delivering }) }}</b>
-      <a class="ac-button" :href="url('/downloads?show=delivering')">{{ t('fastest.show_undelivered') }}</a>
-    </div>
     <div v-else class="ac-empty">
       <Icon name="download" />
       <b>{{ t('fastest.idle') }}</b>
