@@ -15,22 +15,28 @@ let held = []; // the pushes that have not been applied yet
 for (const name of ["pointermove", "pointerdown", "keydown", "wheel"])
   addEventListener(name, () => (lastInput = performance.now()), { passive: true, capture: true });
 
-// Whether the message says that the cluster has started or stopped downloading.
-function startsOrStops({ type, down }) {
-  return type === "summary" && Boolean(down) !== Boolean(updates.state.summary.down);
-}
-
-// Whether the message adds an arrow to the map, or removes one. Only a new flow comes with its `source`.
-function changesArrows({ type, set, removed }) {
-  return type === "flows" && (removed.length > 0 || Object.values(set).some((flow) => flow.source));
+// Whether the cluster has started or stopped downloading, or its problems have changed, as in a failover's countdown.
+function isNewSummary({ down, problems }) {
+  const shown = updates.state.summary;
+  return Boolean(down) !== Boolean(shown.down) || JSON.stringify(problems) !== JSON.stringify(shown.problems);
 }
 
 // Whether the message has more than progress, and so must be shown at once.
-const isNews = (message) =>
-  ["nodes", "task"].includes(message.type) ||
-  message.rows?.some((row) => row.status) ||
-  startsOrStops(message) ||
-  changesArrows(message);
+function isNews(message) {
+  switch (message.type) {
+    case "nodes":
+    case "task":
+      return true;
+    case "summary":
+      return isNewSummary(message);
+    case "flows": // Only a new flow comes with its `source`.
+      return message.removed.length > 0 || Object.values(message.set).some((flow) => flow.source);
+    case "tasks_changed": // These rows have only the fields that have changed.
+      return message.rows.some((row) => row.status);
+    default:
+      return false;
+  }
+}
 
 function flush() {
   for (const [sequence, messages] of held) updates.push(sequence, messages);
