@@ -256,7 +256,7 @@ class Stage:
 
     def _move(self, words: Words, named: Named) -> list[str]:
         row = self.state.tasks[words[0]]
-        reason = f"{words[1]}: moved by a user"
+        reason = f"{words[1]} was chosen by a user."
         return self._propose(
             Move(row.id, row.attempt + 1, words[1], reason, row.connections, transfer="empty" not in words)
         )

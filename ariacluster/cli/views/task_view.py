@@ -413,11 +413,7 @@ def _reason_label(task: TaskResource) -> str:
     is_obstacle = cause in (Cause.SERVER_UNREACHABLE, Cause.LOGIN_WITHHELD, Cause.AWAITS_NODE)
     if is_obstacle or task.attention == Trouble.OUTDATED:
         return "reason"
-    if task.result and cause is not Cause.NODE_CHOSEN:
-        return "files"
-    if task.node_id:
-        return "chosen for"
-    return "waiting for" if task.status == "pending" else "reason"
+    return "files" if task.result and cause is not Cause.NODE_CHOSEN else "reason"
 
 
 def _option_facts(task: TaskResource, now: datetime) -> list[tuple[str, Text]]:

@@ -16,9 +16,8 @@ from sortedcontainers import SortedList
 
 from ariacluster.domain.errors import TaskGuard
 from ariacluster.domain.seeding import MAX_INTERRUPTION_S
-from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.messages import message
-from ariacluster.units import format_size
 from ariacluster_node.peers.status_report import MIN_GAP_S, OFFLINE_AFTER_S, NodeView, StatusReport, disk_for
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import (
@@ -354,7 +353,7 @@ class _Decision:
                 yield from self._drain(view, view.member.drain_until)
             elif view.report.evacuate and view.report.problem:
                 for task in self._state.assigned_to(node):
-                    why = message("unavailable.problem", node=view.member.name, problem=view.report.problem)
+                    why = message("placement.problem", node=view.member.name, problem=view.report.problem)
                     yield from self._move_away(_with_expected_size(task, view.report), why)
             elif view.report.evacuate:
                 yield from self._free_disk_space(view, view.report)
@@ -365,7 +364,7 @@ class _Decision:
             is_running = task.state is TaskState.DOWNLOADING
             may_finish_here = is_running and (self._now < until or self._is_nearly_done(view, task))
             if not may_finish_here:
-                yield from self._move_away(task, message("unavailable.draining", node=view.member.name))
+                yield from self._move_away(task, message("placement.drained", node=view.member.name))
 
     def _free_disk_space(self, view: NodeView, report: StatusReport) -> Iterator[Command]:
         """Move tasks away until the rest fit on the node's disk: the largest first, and those of unknown size last."""
@@ -373,7 +372,7 @@ class _Decision:
         on_main_disk = (task for task in tasks if not disk_for(task.spec.destination, report.disks))
         missing = [(_unwritten_bytes(task, report), task.id, task) for task in on_main_disk]
         spare = report.disk_free - self._state.settings.min_free - sum(size for size, *_ in missing)
-        why = message("unavailable.disk", node=view.member.name, size=format_size(report.disk_free))
+        why = message("placement.disk_full", node=view.member.name)
         for size, _, task in sorted(missing, reverse=True):
             if spare < 0 and (size or not task.size):
                 for move in self._move_away(_with_expected_size(task, report), why):
@@ -396,7 +395,7 @@ class _Decision:
                     task.id,
                     task.attempt + 1,
                     choice.node,
-                    message("placement.moved", choice=choice.reason, reason=why),
+                    message("placement.moved", node=self._state.name_of(choice.node), reason=why),
                     connections=task.connections,
                     transfer=self._can_hand_off(task.data_node, choice.node),
                     only_if_idle=idle,
@@ -481,7 +480,16 @@ class _Decision:
         for origin in origins:
             self._opened[origin] = self._opened.get(origin, 0) + (connections or wanted_connections(task.spec))
         transfer = task.data_node != choice.node and self._can_hand_off(task.data_node, choice.node)
-        return Assign(task.id, task.attempt + 1, choice.node, choice.reason, connections=connections, transfer=transfer)
+        reason = self._reason_for(task, choice)
+        return Assign(task.id, task.attempt + 1, choice.node, reason, connections=connections, transfer=transfer)
+
+    def _reason_for(self, task: Task, choice: Choice) -> str:
+        """Return why the task goes to the chosen node. If that takes over from a lost one, this matters more than its merits."""
+        last = task.failures[-1] if task.failures else None
+        if last and last.kind is FailureKind.LOST and last.attempt == task.attempt and last.node != choice.node:
+            why = message("placement.lost", node=self._state.name_of(last.node))
+            return message("placement.moved", node=self._state.name_of(choice.node), reason=why)
+        return choice.reason
 
     def _choose(self, task: Task, origins: Origins, nodes: Collection[Candidate]) -> Choice | None:
         """Return the best node that can reach the task's servers. If none is known to, return one that may test them."""
@@ -656,6 +664,9 @@ class _LocalDecision(_Decision):
     The limits per server count only this node's connections, because it would never learn that the downloads of other nodes
     end.
     """
+
+    def _reason_for(self, task: Task, choice: Choice) -> str:
+        return message("placement.chosen", node=self._state.name_of(choice.node), reasons=["placement.alone"])
 
     def _connections_to(self, origin: str) -> int:
         own = (task for node in self._nodes for task in self._state.assigned_to(node))

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from ariacluster.domain.causes import Cause, blames_older_files, cause_of, causes_in, quoted_error
-from ariacluster.domain.member import UNKNOWN_FREE, Member
+from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings, RememberedLogin, Strategy
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
 from ariacluster.domain.url_parser import is_encrypted_scheme
@@ -354,8 +354,9 @@ def choose(task: Task, candidates: Iterable[Candidate], strategy: Strategy = Str
     ]
     if not available:
         return None
-    best = min(available, key=lambda candidate: _rank(task, candidate, strategy))
-    return Choice(best.id, _placement_reason(task, best, strategy))
+    best, *others = sorted(available, key=lambda candidate: _rank(task, candidate, strategy))
+    why = _why_chosen(task, best, others[0] if others else None, strategy)
+    return Choice(best.id, message("placement.chosen", node=best.view.member.name, reasons=[why]))
 
 
 def reserved_for(state: ClusterState, task: Task, candidates: Iterable[Candidate]) -> Candidate | None:
@@ -402,34 +403,48 @@ def _distance(task: Task, candidate: Candidate) -> int:
     return 0 if copy.arrived_at else 1
 
 
-def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object, ...]:
-    """Return the key by which nodes are compared for a task. The node with the lowest key gets it.
+class _Rank(NamedTuple):
+    """The key by which nodes are compared for a task, the most important field first. The lowest key gets the task."""
 
-    In this order, it prefers a node that the server serves, few penalties, a path to the partial data, a free slot, and a
-    machine that is always on. Then the strategy decides. The default one prefers the node with partial data, then a follower,
-    then the least work, and then much more free space.
-    """
-    starts_over = task.data_node in candidate.view.no_path_to
-    first = (
-        _may_be_refused(task, candidate),
-        *penalties(task, candidate),
-        starts_over,
-        candidate.is_full,
-        candidate.sleeps,
-    )
+    may_be_refused: bool
+    failures: int
+    missing_tags: int
+    distance: int
+    starts_over: bool
+    is_full: bool
+    sleeps: bool
+    turn: tuple[int, str] | bytes
+    """The node's place for the strategies round-robin and random; empty for the others."""
+    is_new_to_task: bool
+    place_among_followers: int
+    weight: float
+    lack_of_space: int
+    """The negative order of magnitude of the free space, so that only much more space counts."""
+    node: str
+
+
+def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> _Rank:
+    turn: tuple[int, str] | bytes = b""
     match strategy:
         case Strategy.ROUND_ROBIN:
-            return (*first, candidate.last_assignment, candidate.id)
+            turn = (candidate.last_assignment, candidate.id)
         case Strategy.RANDOM:
-            jitter = hashlib.blake2b(f"{task.id}/{task.attempt}/{candidate.id}".encode(), digest_size=8).digest()
-            return (*first, jitter)
-    return (
-        *first,
-        (task.data_node or task.node) != candidate.id,
-        _place_among_followers(task, candidate),
-        _weight(task, candidate),
-        -max(0, candidate.free_for(task.spec.destination)).bit_length(),
-        candidate.id,
+            turn = hashlib.blake2b(f"{task.id}/{task.attempt}/{candidate.id}".encode(), digest_size=8).digest()
+    failures, missing_tags, distance = penalties(task, candidate)
+    return _Rank(
+        may_be_refused=_may_be_refused(task, candidate),
+        failures=failures,
+        missing_tags=missing_tags,
+        distance=distance,
+        starts_over=task.data_node in candidate.view.no_path_to,
+        is_full=candidate.is_full,
+        sleeps=candidate.sleeps,
+        turn=turn,
+        is_new_to_task=(task.data_node or task.node) != candidate.id,
+        place_among_followers=_place_among_followers(task, candidate),
+        weight=_weight(task, candidate),
+        lack_of_space=-max(0, candidate.free_for(task.spec.destination)).bit_length(),
+        node=candidate.id,
     )
 
 
@@ -454,31 +469,58 @@ def _weight(task: Task, candidate: Candidate) -> float:
     return (candidate.remaining_bytes + estimated_size(task)) / (candidate.slots * candidate.speed * cpu)
 
 
-def _placement_reason(task: Task, candidate: Candidate, strategy: Strategy) -> str:
-    member = candidate.view.member
-    free = max(0, candidate.slots - candidate.load)
-    parts = [message("placement.slots", free=free, n=candidate.slots) if free else "placement.next"]
-    match strategy:
-        case Strategy.ROUND_ROBIN:
-            parts.append("placement.rotation")
-        case Strategy.RANDOM:
-            parts.append("placement.random")
-    if task.data_node == candidate.id or member.folder in task.following_folders:
-        parts.append("placement.data")
-    elif task.node == candidate.id and task.attempt:
-        parts.append("placement.before")
-    if report := candidate.view.report:
-        if report.peak_speed:
-            parts.append(message("placement.speed", speed=f"{format_size(report.peak_speed)}/s"))
-        if (disk_free := report.free_for(task.spec.destination)) != UNKNOWN_FREE:
-            parts.append(message("placement.disk", size=format_size(disk_free)))
-    wanted = task.spec.tags | task.spec.prefer_tags
-    has = [f"{key}={value}" for key, value in sorted(wanted.items()) if member.tags.get(key) == value]
-    if has:
-        parts.append(message("placement.tags", tags=has))
-    elif strategy is Strategy.TAGS and task.spec.prefer_tags:
-        parts.append("placement.no_tags")
-    return message("placement.chosen", node=member.name, reasons=parts)
+def _why_chosen(task: Task, best: Candidate, second: Candidate | None, strategy: Strategy) -> str:
+    """Return the phrase that says why `best` gets the task. `second` is the next best node that could take it, if any."""
+    if task.spec.node:
+        return "placement.pinned"
+    if task.spec.tags:
+        return _tags_phrase(task.spec.tags, best)
+    if task.data_node == best.id:
+        return "placement.data"
+    if second is not None:
+        return _advantage(task, best, second, strategy)
+    return "placement.target" if best.awaits_away_from_home(task) else "placement.only"
+
+
+def _advantage(task: Task, best: Candidate, second: Candidate, strategy: Strategy) -> str:
+    """Return the phrase for the first field of `_Rank` in which `best` beats `second`."""
+    ranks = zip(_Rank._fields, _rank(task, best, strategy), _rank(task, second, strategy), strict=True)
+    deciding_field = next(field for field, own, others in ranks if own != others)
+    other = second.view.member.name
+    match deciding_field:
+        case "failures":
+            return message("placement.failed", other=other)
+        case "missing_tags":
+            return _tags_phrase(task.spec.prefer_tags, best)
+        case "is_full":
+            return message("placement.slots", other=other)
+        case "sleeps":
+            return message("placement.always_on", other=other)
+        case "turn":
+            return "placement.random" if strategy is Strategy.RANDOM else "placement.rotation"
+        case "weight" if best.remaining_bytes < second.remaining_bytes:
+            return message("placement.load", other=other)
+        case "weight":
+            return message("placement.capacity", other=other)
+        case "lack_of_space":
+            return message("placement.disk", other=other)
+    return _PLAIN_ADVANTAGES[deciding_field]
+
+
+_PLAIN_ADVANTAGES = {
+    "may_be_refused": "placement.data",
+    "distance": "placement.target",
+    "starts_over": "placement.path",
+    "is_new_to_task": "placement.before",
+    "place_among_followers": "placement.data",
+    "node": "placement.equal",
+}
+"""The phrases for the fields of `_Rank` that need no values."""
+
+
+def _tags_phrase(wanted: Mapping[str, str], candidate: Candidate) -> str:
+    has = [f"{key}={value}" for key, value in sorted(wanted.items() & candidate.view.member.tags.items())]
+    return message("placement.tags", n=len(has), tags=has)
 
 
 def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:

@@ -176,7 +176,15 @@ class TaskResources:
             return stall_reason(60 * progress.stalled_for, progress.connections)
         if (node := task.assigned_to) and (problem := next((c.problem for c in self._candidates if c.id == node), "")):
             return message("waiting.node", problem=problem)
-        return placement.server_wait_reason(self._state, task, self.now) or task.reason
+        return placement.server_wait_reason(self._state, task, self.now) or self._slot_reason(task) or task.reason
+
+    def _slot_reason(self, task: Task) -> str:
+        """Return the message that a queued task waits because running ones have all slots of its node; otherwise empty."""
+        state = self._state
+        if task.state is not TaskState.QUEUED or (member := state.members.get(task.node or "")) is None:
+            return ""
+        running = state.load_of(member.id) - state.idle_count(member.id)
+        return message("waiting.slot", node=member.name) if running >= state.settings.slots_of(member) else ""
 
     def _takeover_reason(self, task: Task, node: str | None) -> str:
         """Return the message that says when the task goes on without this node; empty unless the node is offline."""

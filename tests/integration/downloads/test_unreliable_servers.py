@@ -254,7 +254,7 @@ async def test_dead_magnets_and_trickling_servers_make_room(tmp_path: Path) -> N
         assert (await node.call("PATCH", "/settings", {"stall_timeout": 3}))[0] == 200
         dead = await submit(node, f"magnet:?xt=urn:btih:{40 * 'a'}&dn=nobody has this")
         slow = await submit(node, origin.url("/bytes/1000000/slow.bin", rate=50, ranges=0))
-        await wait_for_reason(node, dead, "slots free")
+        await wait_for_reason(node, dead, "was chosen")
         ids = [await submit(node, origin.url(f"/bytes/1000/{number}.bin")) for number in range(3)]
         done = await cluster.finished(ids)
         assert {task["status"] for task in done} == {"completed"}, done

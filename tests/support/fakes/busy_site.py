@@ -179,7 +179,7 @@ class BusySite:
             url = f"magnet:?xt=urn:btih:{(task[::-1] * 3)[:40]}&dn={name}"
         me = self._random.choice([node.me for node in self.nodes if kind in ("", node.me.tags["kind"])])
         submit = Submit(task, TaskSpec(urls=(url,), tags={"kind": kind} if kind else {}))
-        assign = Assign(task, 1, me.id, message("placement.chosen", node=me.name, reasons=["placement.next"]))
+        assign = Assign(task, 1, me.id, message("placement.chosen", node=me.name, reasons=["placement.only"]))
         ends: dict[str, list[Command]] = {
             "completed": [assign, _complete(task, 1, name, size)],
             "failed": [assign, Fail(task, 1, FailureKind.LINK, 3, "failure.not_found", 0.0)],

@@ -222,7 +222,7 @@ class ServedSite(FakeSite):
         if row.assigned_to:
             return row.attempt, []
         member = self.nodes[node].me
-        reason = message("placement.chosen", node=member.name, reasons=["placement.next"])
+        reason = message("placement.chosen", node=member.name, reasons=["placement.only"])
         return row.attempt + 1, [Assign(task, row.attempt + 1, member.id, reason)]
 
 

@@ -546,7 +546,7 @@ async def test_show_prints_all_details_of_a_task(site: ServedSite, run: Run) -> 
     )
     ran = await run("show", "00000001")
     for words in (
-        "chosen for     the fewest downloads",
+        "reason         the fewest downloads",
         "attempt 1 on beta  The disk was full. (error code 9)  just now",
         "mirrors        http://b/x",
         "disk=big",

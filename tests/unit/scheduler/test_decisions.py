@@ -74,15 +74,11 @@ def drained(member: Member, until: int) -> Member:
 
 PLAIN = TaskSpec(urls=("http://one/f",))
 
-FREE = message(
-    "placement.chosen",
-    node="ann",
-    reasons=[message("placement.slots", free=2, n=2), message("placement.disk", size="1.00 TB")],
-)
+ONLY_NODE = message("placement.chosen", node="ann", reasons=["placement.only"])
 
 
 def test_next_attempt_is_assigned_with_a_reason() -> None:
-    assert decide(state_with(PLAIN), [view(ANN)], 1, node_timeout=20) == [Assign("t0", 1, "a", FREE)]
+    assert decide(state_with(PLAIN), [view(ANN)], 1, node_timeout=20) == [Assign("t0", 1, "a", ONLY_NODE)]
 
 
 def test_assignments_within_one_decision_are_counted() -> None:
@@ -103,7 +99,7 @@ def test_tasks_of_lost_nodes_are_released_before_new_assignments() -> None:
     made = state_with(PLAIN, PLAIN)
     apply(made, Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
     release = Release("t0", 1, message("released.silent", node="bob", seconds=20), silent_ms=20_100)
-    assign = Assign("t1", 1, "a", FREE)
+    assign = Assign("t1", 1, "a", ONLY_NODE)
     assert decide(made, [view(ANN), view(BOB, 20.1, online=False)], 1, node_timeout=20) == [release]
     assert decide(made, [view(ANN), view(BOB, 20.0, online=False)], 1, node_timeout=20) == [assign]
 
@@ -203,7 +199,7 @@ def test_data_is_handed_off_only_if_reachable() -> None:
     [move] = settle(made, [view(drained(ANN, 0)), view(BOB)])
     assert isinstance(move, Move)
     assert (move.transfer, move.only_if_idle, move.attempt) == (True, False, 2)
-    assert to_text(move.reason) == "bob: 2 of 2 slots free, 1.00 TB free; ann is draining"
+    assert to_text(move.reason) == "bob took over because ann was being drained."
     assert made.tasks["t0"].holder == "a"
     # The new node is drained too while ann, which has the data, is silent. The data is kept until ann is lost.
     crew = [view(ANN, 9.0, online=False), view(drained(BOB, 0)), view(CAT)]
@@ -246,7 +242,7 @@ def test_only_a_lasting_problem_evacuates_a_node() -> None:
     text = settle(made, [view(ANN, problem="aria2 is gone.", evacuate=True), view(BOB)])
     assert moves(text) == [("t0", "b"), ("t1", "b")]
     assert isinstance(text[0], Move)
-    assert to_text(text[0].reason).endswith("; ann takes no downloads: aria2 is gone")
+    assert to_text(text[0].reason).endswith("ann had a problem: aria2 is gone.")
 
 
 # -- origins ------------------------------------------------------------------------------------------------------

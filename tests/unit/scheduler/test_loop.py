@@ -251,7 +251,7 @@ async def test_move_is_logged_once(site: FakeSite) -> None:
     [line] = [line for line in lines if line["event"] == "moved"]
     assert (line["task"], line["attempt"], line["source"], line["to"]) == (A, 2, "b", "a")
     assert line["why"] == to_text(leader.task(A).reason)
-    assert "b is draining" in line["why"]
+    assert "b was being drained" in line["why"]
 
 
 async def test_release_is_logged_once(site: FakeSite) -> None:

@@ -232,7 +232,7 @@ def test_no_node_has_the_preferred_tags() -> None:
     choice = choose(task(prefer=GPU), crew, Strategy.TAGS)
     assert choice
     assert choice is not None
-    assert to_text(choice.reason) == "name-b: 2 of 2 slots free, 100 GB free, no node has the preferred tags"
+    assert to_text(choice.reason) == "name-b was chosen because it had a lower load than name-a."
 
 
 def picks(wanted: Task, crew: list[Candidate], strategy: Strategy) -> str | None:
@@ -293,29 +293,26 @@ def test_failures_penalize_a_node() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "there", "reason"),
+    ("wanted", "crew", "why"),
     [
-        (task(), node("a"), "name-a: 2 of 2 slots free, 100 GB free"),
-        (task(), node("a", 1), "name-a: 1 of 2 slots free, 100 GB free"),
-        (task(), node("a", 3), "name-a: next in queue, 100 GB free"),
-        (task(last="a"), node("a"), "name-a: 2 of 2 slots free, ran this download before, 100 GB free"),
-        (task(last="b", data_node="a"), node("a"), "name-a: 2 of 2 slots free, has partial data, 100 GB free"),
-        (
-            task(size=GB),
-            node("a", 2, slots=5, speed=41_000_000, disk_free=1_200_000_000_000),
-            "name-a: 3 of 5 slots free, 41.0 MB/s recently, 1.20 TB free",
-        ),
-        (
-            task(tags=GPU, prefer={"disk": "ssd", "site": "attic"}),
-            node("a", tags=GPU | {"disk": "ssd", "os": "linux"}),
-            "name-a: 2 of 2 slots free, 100 GB free, has disk=ssd and gpu=yes",
-        ),
+        (task(), [node("a"), node("b", online=False)], "no other node was available"),
+        (task(pin="name-a"), [node("a", 1), node("b")], "the download is pinned to it"),
+        (task(tags=GPU), [node("a", 1, tags=GPU), node("b")], "it has the tag gpu=yes"),
+        (task(prefer=GPU | {"disk": "ssd"}), [node("a", 1, tags=GPU), node("b")], "it has the tag gpu=yes"),
+        (task(failed_on="bb"), [node("a", 1), node("b")], "the download had failed on name-b"),
+        (task(last="b", data_node="a"), [node("a", 1), node("b")], "it had a part of the download already"),
+        (task(last="a"), [node("a", 1), node("b")], "it had this download before"),
+        (task(), [node("a", 1), node("b", 2)], "it had a free slot, and name-b had none"),
+        (task(), [node("a"), node("b", 1), node("c", 2)], "it had a lower load than name-b"),
+        (task(), [node("a", slots=4), node("b")], "it had more capacity than name-b, by slots, speed and CPU"),
+        (task(), [node("a", disk_free=10**12), node("b")], "it had more free disk space than name-b"),
+        (task(), [node("a"), node("b")], "it was the first of several equally good nodes"),
     ],
 )
-def test_choice_has_a_reason(wanted: Task, there: Candidate, reason: str) -> None:
-    choice = choose(wanted, [there])
+def test_choice_names_what_has_decided_it(wanted: Task, crew: list[Candidate], why: str) -> None:
+    choice = choose(wanted, crew)
     assert choice
-    assert to_text(choice.reason) == reason
+    assert to_text(choice.reason) == f"name-a was chosen because {why}."
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ import pytest
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.messages import message
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS
 from ariacluster_node.scheduler.placement import PREFETCH_TASKS
@@ -35,11 +36,9 @@ def test_every_command_has_a_handler_and_a_unique_tag() -> None:
 
 def test_full_decision_fits_one_log_entry() -> None:
     assert PREFETCH_TASKS < MAX_COMMANDS
-    reason = (
-        "a-rather-long-hostname.example: 128 of 128 slots free, ran this download before,"
-        " 12.0 TB free, has gpu=yes, disk=ssd"
-    )
-    why = f"{reason}; a-rather-long-hostname.example has only 123 MB free"
+    node = "a-rather-long-hostname.example"
+    reason = message("placement.chosen", node=node, reasons=[message("placement.capacity", other=node)])
+    why = message("placement.moved", node=node, reason=message("placement.disk_full", node=node))
     ids = [f"{n:016x}" for n in range(MAX_COMMANDS)]
     assigns = tuple(Assign(task, 12, "0123456789abcdef", reason, 16, True) for task in ids)
     moves = tuple(Move(task, 12, "0123456789abcdef", why, 16, True, True) for task in ids)

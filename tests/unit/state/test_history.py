@@ -70,8 +70,8 @@ class Recorder:
 def test_task_lifecycle_is_recorded() -> None:
     known = Recorder(Register(ANN), Register(BOB))
     assert known(Submit("t", SPEC)) == ["file.iso was added."]
-    assert known(SetFileInfo("t", 700), Assign("t", 1, "a", "ann: 2 of 2 slots free"), HandoffDone("t", 1)) == [
-        "file.iso was assigned to ann: 2 of 2 slots free."
+    assert known(SetFileInfo("t", 700), Assign("t", 1, "a", "ann was chosen by a user."), HandoffDone("t", 1)) == [
+        "file.iso was assigned: ann was chosen by a user."
     ]
     assert known(Start("t", 1), Start("t", 1, 900)) == ["ann started downloading file.iso."]
     assert known(Fail("t", 1, FailureKind.ORIGIN, 2, "Too slow.", 0.5)) == [

@@ -180,6 +180,15 @@ async def test_waiting_task_has_reason(site: FakeSite, node: SiteNode) -> None:
     assert node.task_actions.show(A).reason == "Waiting to be assigned to a node."
 
 
+async def test_queued_task_says_when_it_waits_for_a_slot(site: FakeSite, node: SiteNode) -> None:
+    b = site.nodes["b"].me
+    await site.commit(Submit(A, SPEC), Assign(A, 1, b.id, "why"))
+    assert node.task_actions.show(A).reason == "why"
+    for other in map(str, range(b.slots)):
+        await site.commit(Submit(other, SPEC), Assign(other, 1, b.id, "why"), Start(other, 1))
+    assert node.task_actions.show(A).reason == "Waiting for a free slot on b."
+
+
 # -- cluster status ---------------------------------------------------------------------------------------------
 
 
@@ -261,7 +270,7 @@ async def test_task_moves_with_its_bytes(site: FakeSite, node: SiteNode) -> None
     await site.commit(Submit(A, SPEC), Assign(A, 1, a.id, "", connections=3), Start(A, 1))
     moved = await node.task_actions.move(A, b)
     assert (moved.status, moved.node_name, moved.attempt, moved.data_node) == ("queued", "b", 2, "a")
-    assert moved.reason == "b: moved by a user"
+    assert moved.reason == "b was chosen by a user."
     assert node.task(A).connections == 3
     with pytest.raises(Conflict, match="already on b"):
         await node.task_actions.move(A, b)

@@ -16,7 +16,7 @@ async def site_with_download(repeat_s: float | None = None, *, is_pinned: bool =
     site = await FakeSite.with_nodes("abc")
     b = site.nodes["b"].me.id
     spec = TaskSpec(urls=(LINK,), node=b if is_pinned else None)
-    await site.commit(Submit("t", spec), Assign("t", 1, b, "placement.next"), Start("t", 1))
+    await site.commit(Submit("t", spec), Assign("t", 1, b, "placement.only"), Start("t", 1))
     for node in site.nodes.values():
         node.node_status.update(StatusReport(node=b, tasks={"t": Progress(attempt=1, repeat_s=repeat_s)}))
     site.clock.advance(6)
@@ -55,13 +55,13 @@ async def test_no_time_is_promised_if_the_free_slots_are_not_enough_for_all() ->
     site = await site_with_download()
     b = site.nodes["b"].me
     for name in map(str, range(2 * b.slots)):
-        await site.commit(Submit(name, TaskSpec(urls=(f"{LINK}{name}",))), Assign(name, 1, b.id, "placement.next"))
+        await site.commit(Submit(name, TaskSpec(urls=(f"{LINK}{name}",))), Assign(name, 1, b.id, "placement.only"))
     site.report_from("a", "c")
     assert seen_at(site, "a").reason_code == "waiting.successor"
 
 
 async def test_node_without_recent_reports_calls_nobody_offline() -> None:
-    assert seen_at(await site_with_download(), "c").reason_code == "placement.next"
+    assert seen_at(await site_with_download(), "c").reason_code == "placement.only"
 
 
 async def test_live_updates_count_down_and_end_when_the_node_is_back() -> None:
@@ -81,4 +81,4 @@ async def test_live_updates_count_down_and_end_when_the_node_is_back() -> None:
 
     assert b"13 s" in update()
     assert b"12 s" in update()
-    assert b"placement.next" in update("b")
+    assert b"placement.only" in update("b")

@@ -231,17 +231,17 @@ class TestMessages:
         assert to_text(message("request.path", path=Path("/a\udcff"))) == "Unknown path /a?."
 
     def test_messages_may_contain_others(self) -> None:
-        reasons = [message("placement.slots", free=2, n=4), message("placement.disk", size="1.2 TB")]
-        chosen = message("placement.chosen", node="nas", reasons=reasons)
-        assert to_text(chosen) == "nas: 2 of 4 slots free, 1.2 TB free"
-        assert to_text(chosen, "de") == "nas: 2 von 4 Slots frei, 1,2 TB frei"
+        nodes = [message("waiting.available", node=node, size="1.2 TB") for node in ("nas", "pi")]
+        waiting = message("waiting.disk", size="2 TB", nodes=nodes)
+        assert ": nas has 1.2 TB available; pi has 1.2 TB available." in to_text(waiting)
+        assert to_text(waiting, "de").count("1,2 TB") == 2
 
     def test_api_has_nested_messages_as_objects(self) -> None:
-        chosen = message("placement.chosen", node="copy.last", reasons=[message("placement.disk", size="1.2 TB"), "x"])
+        chosen = message("placement.chosen", node="copy.last", reasons=[message("placement.disk", other="pi"), "x"])
         code, values = split(chosen)
         assert values == {
             "node": "copy.last",
-            "reasons": [{"code": "placement.disk", "values": {"size": "1.2 TB"}}, "x"],
+            "reasons": [{"code": "placement.disk", "values": {"other": "pi"}}, "x"],
         }
         assert to_text(message_or_text(code, values, ""), "de") == to_text(chosen, "de")
 

@@ -35,7 +35,7 @@ class TestRows:
     def test_row_has_the_reason_or_the_error(self) -> None:
         assert list_row(task(1, status="queued", reason="The disk is full."))["reason"] == "The disk is full."
         chosen = task(1, status="downloading", reason="next in queue", reason_code="placement.chosen")
-        assert list_row(chosen)["reason"] == ""
+        assert (list_row(chosen)["reason"], list_row(chosen)["node_reason"]) == ("", "placement.chosen")
         assert list_row(task(1, status="pending", reason="no free slot"))["reason"] == "no free slot"
         assert list_row(task(1, **failed("The server says 404.")))["reason"] == "The server says 404."
         assert (

@@ -57,9 +57,9 @@ class TestRows:
     def test_reason_is_a_message_for_the_browser_to_translate(self) -> None:
         assert detail_row(task(1, reason="All are busy.", reason_code="waiting.busy"))["reason"] == "waiting.busy"
 
-    def test_choice_of_the_node_is_not_explained(self) -> None:
-        row = detail_row(task(1, **running(1, 2) | {"reason": "next in queue", "reason_code": "placement.chosen"}))
-        assert row["reason"] == ""
+    def test_choice_of_the_node_is_explained(self) -> None:
+        row = detail_row(task(1, **running(1, 2) | {"reason_code": "placement.chosen"}))
+        assert row["reason"] == "placement.chosen"
 
     def test_unknown_message_of_a_newer_node_is_shown_in_english(self) -> None:
         row = detail_row(task(1, reason="Wait for the moon.", reason_code="waiting.moon"))

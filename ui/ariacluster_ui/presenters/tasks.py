@@ -126,6 +126,7 @@ def list_row(task: TaskResource) -> dict[str, Any]:
         "connections": task.connections,
         "priority": task.priority,
         "reason": reason,
+        "node_reason": _node_reason(task),
         "attention": task.attention,
         "delivery": _delivery_row(task),
         "unsynced": task.unsynced,
@@ -154,7 +155,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "tags": _tags(task),
         "only_node": task.pinned_node_name,
         "unsynced": task.unsynced,
-        "reason": _reason(task),
+        "reason": _reason(task) or _node_reason(task),
         "delivery": _delivery_row(task),
         "copies": copy_rows(task),
         "wanted_copies": task.copies,
@@ -388,11 +389,15 @@ def _delivery_row(task: TaskResource) -> dict[str, Any] | None:
     return {"targets": targets, "waits": waits_for_delivery(task)}
 
 
-def _reason(task: TaskResource) -> str:
-    """Return the message that says why the task waits or what went wrong, or an empty string.
+def _node_reason(task: TaskResource) -> str:
+    """Return the message that says why the task's node was chosen, or an empty string if the task has another reason."""
+    if cause_of(task.reason_code) is not Cause.NODE_CHOSEN:
+        return ""
+    return message_or_text(task.reason_code, task.reason_values, task.reason)
 
-    The reason why the scheduler chose its node is left out, because it is of no use to most people.
-    """
+
+def _reason(task: TaskResource) -> str:
+    """Return the message that says why the task waits or what went wrong, or an empty string."""
     cause = cause_of(task.reason_code)
     if cause in (Cause.NODE_CHOSEN, Cause.COPYING):
         return ""

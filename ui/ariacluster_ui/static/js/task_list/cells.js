@@ -93,6 +93,7 @@ export const TaskRow = {
       if (isDimmed && !task.attention && !isStranded(task)) return "";
       return [task.delivery?.waits && deliveryText(task), translate(task.reason)].filter(Boolean).join(" ");
     },
+    nodeReason: ({ task, reason }) => translate(task.node_reason) || reason || null,
     // Whether to show a pill for each copy. For a single stored copy, the column "Node" is enough.
     showCopies({ task }) {
       if (task.delivery?.waits || isLost(task)) return false; // The row's reason already names the node.

@@ -67,7 +67,7 @@
       </span>
     </span>
     <ProgressCells :task="task" :tone="pill.tone" :minute="minute" :shows-age="showsAge" />
-    <span role="cell" class="ac-td-node"><NodeChip v-if="task.node" :id="task.node" link /></span>
+    <span role="cell" class="ac-td-node" :title="nodeReason"><NodeChip v-if="task.node" :id="task.node" link /></span>
     <span role="cell" class="ac-td-size ac-right ac-num">{{ task.total ? totalSize(task) : '—' }}</span>
     <span role="cell" class="ac-td-actions">
       <a
