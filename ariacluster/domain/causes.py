@@ -82,6 +82,8 @@ class Cause(Enum):
     """The node doesn't pass a user's token to the Hugging Face mirror in the cluster's settings."""
 
     # The reasons of tasks
+    AWAITS_TURN = auto()
+    """Other downloads have all slots or connections, so the place in the queue decides when this one starts."""
     NODE_CHOSEN = auto()
     """Nothing is wrong: the message only says why the task has its node."""
     TAKEN_FROM_HOME = auto()
@@ -203,6 +205,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NODE_CHOSEN: ("placement.chosen", "placement.moved", "placement.by_user", "released.completed"),
     Cause.SERVER_UNREACHABLE: ("waiting.unknown_host", "waiting.no_connection", _SUSPECT_WAIT),
     Cause.TAKEN_FROM_HOME: ("home.taken",),
+    Cause.AWAITS_TURN: ("waiting.busy", "waiting.slot", "waiting.max_downloads", "waiting.limit"),
     Cause.AWAITS_NODE: ("waiting.data", "waiting.takeover", "waiting.successor"),
     Cause.BACKING_OFF: ("waiting.retry", "waiting.throttled", "waiting.cause", "cluster.more_throttled"),
     Cause.NEEDS_REVIEW: ("auth.paused_for_review",),

@@ -79,6 +79,7 @@ class TaskPatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     headers: list[str] | msgspec.UnsetType = msgspec.UNSET
     checksum: str | msgspec.UnsetType | None = msgspec.UNSET
     priority: str | msgspec.UnsetType = msgspec.UNSET
+    """If you set `urgent` for a single waiting download, it moves to the front of the queue, and gets the next free slot."""
     tags: dict[str, str | None] | msgspec.UnsetType = msgspec.UNSET
     prefer_tags: dict[str, str | None] | msgspec.UnsetType = msgspec.UNSET
     node: str | msgspec.UnsetType | None = msgspec.UNSET

@@ -111,7 +111,8 @@ def add_to(app: typer.Typer) -> None:
     ]
     command(app, "rm", examples=rm_examples)(rm)
     edit_examples = [
-        "ariacluster edit debian.iso --priority urgent --deliver-to nas",
+        "ariacluster edit debian.iso --priority urgent  # download it first",
+        "ariacluster edit debian.iso --deliver-to nas",
         "ariacluster edit debian.iso --option max-download-limit=1M  # limit its speed",
         "ariacluster edit photos --every 1d --replace  # keep a folder up to date",
         "ariacluster edit --status unfinished --set-node any --not-before now",

@@ -90,6 +90,7 @@ def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate
     can_download_at_home = any(not (view.member.away or unavailable_reason(view, state.settings)) for view in views)
     paths = DeliveryPaths(views, can_download_at_home=can_download_at_home)
     fastest = max((view.report.peak_speed for view in views if view.report), default=0)
+    put_first = [state.tasks[task_id].spec for task_id in state.put_first]
     return [
         build_candidate(
             view,
@@ -101,6 +102,7 @@ def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate
             unsized=state.unsized_count(view.member.id),
             paths=paths,
             unwritten_by_disk=_unwritten_by_disk(state, view),
+            makes_way=any(view.member.may_run(spec.node, spec.tags.items()) for spec in put_first),
         )
         for view in views
     ]
@@ -182,6 +184,7 @@ class _Decision:
             self._use_spares(),
             self._release_blocked(),
             self._enforce_max_downloads(),
+            self._make_way(),
             self._evacuate(),
             self.assign(self._state.queue),
             self._release_early(),
@@ -344,6 +347,16 @@ class _Decision:
         for task in nlargest(int(-self._downloads_left), idle, key=queue_key):
             yield Release(task.id, task.attempt, reason, only_if_idle=True)
 
+    def _make_way(self) -> Iterator[Command]:
+        """Take back the tasks that wait for a slot on the nodes that could run a task which a user has put first.
+
+        Nobody knows which node frees a slot next. So all these tasks wait in the cluster's queue, whose order then decides.
+        """
+        for candidate in self._nodes.values():
+            if candidate.makes_way and candidate.view.online:
+                for task in islice(self._state.idle_at(candidate.id), max(0, candidate.load - candidate.slots)):
+                    yield Release(task.id, task.attempt, "released.reordered", only_if_idle=True)
+
     def _evacuate(self) -> Iterator[Command]:
         """Move tasks with their partial data from nodes that are draining, failing or running out of disk space."""
         for node, view in self._views.items():
@@ -430,7 +443,7 @@ class _Decision:
                 nodes = [
                     candidate._replace(open_slots=1)
                     for candidate in self._nodes.values()
-                    if self._may_overtake(task, candidate)
+                    if not candidate.makes_way and self._may_overtake(task, candidate)
                 ]
                 if choice := self._choose(task, queued.origins, nodes):
                     yield self._assignment(task, queued.origins, choice, connections)

@@ -99,6 +99,8 @@ class Candidate(NamedTuple):
     """The same as `free` for each further disk, by its path below the download folder."""
     logins: Mapping[str, RememberedLogin] = {}
     """The cluster's setting of that name."""
+    makes_way: bool = False
+    """Whether the node gets no tasks beyond its slots, because its next free slot is for a task that a user has put first."""
 
     @property
     def id(self) -> str:
@@ -239,6 +241,7 @@ def build_candidate(
     unsized: int = 0,
     paths: DeliveryPaths | None = None,
     unwritten_by_disk: Mapping[str, int] | None = None,
+    makes_way: bool = False,
 ) -> Candidate:
     """Describe a node for placement, from its latest report and the tasks that are assigned to it.
 
@@ -266,8 +269,8 @@ def build_candidate(
     unavailable = unavailable_reason(view, settings)
     slots = settings.slots_of(view.member)
     open_slots = open_bytes = 0
-    if settings.max_downloads > 0 and not unavailable:
-        # The node gets no tasks beyond its slots, because they would count towards `max_downloads` without running.
+    if (settings.max_downloads > 0 or makes_way) and not unavailable:
+        # Tasks beyond the node's slots would count towards `max_downloads` without running, or start out of turn.
         open_slots = max(0, slots - load)
     elif report and not unavailable:
         open_slots = max(0, slots + PREFETCH_TASKS + _completions_within(view, PREFETCH_S) - load)
@@ -290,6 +293,7 @@ def build_candidate(
         min_free=settings.min_free,
         further_free=further_free,
         logins=settings.logins,
+        makes_way=makes_way,
     )
 
 

@@ -30,7 +30,7 @@ from ariacluster_node.state.duplicates import active_torrent, identities
 from ariacluster_node.state.finished_tasks import FinishedTasks
 from ariacluster_node.state.history import History, Note
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, Outage, access, origins_of, wanted_connections
-from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requirements_of
+from ariacluster_node.state.queue import PendingQueue, QueueKey, is_put_first, queue_key, requirements_of
 
 MAX_REMOVED_IDS = 262_144
 """The number of removed task ids that are remembered at least.
@@ -167,6 +167,8 @@ class ClusterState:
         """The ids of the tasks that are groups, as an ordered set."""
         self.scheduled: dict[str, None] = {}
         """The ids of the groups that have a `sync_schedule`, as an ordered set."""
+        self.put_first: set[str] = set()
+        """The ids of the tasks for which `is_put_first` is true."""
         self._assigned: dict[str, set[str]] = {}
         self._idle: dict[str, SortedDict[QueueKey, str]] = {}
         self._expected: dict[str, int] = {}
@@ -335,6 +337,8 @@ class ClusterState:
             self.hidden.add(task.id)
         if task.metadata:
             self.followed.add(task.id)
+        if is_put_first(task):
+            self.put_first.add(task.id)
         if is_watched(task):
             self.watched[task.id] = None
         if task.seeding:
@@ -506,6 +510,7 @@ class ClusterState:
             if not self.torrents[info_hash]:
                 del self.torrents[info_hash]
         self.watched.pop(task.id, None)
+        self.put_first.discard(task.id)
         self.hidden.discard(task.id)
         self.followed.discard(task.id)
         self.seeding.pop(task.id, None)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from sortedcontainers import SortedDict, SortedList
 
-from ariacluster.domain.task import Task
+from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_spec import Priority
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.retry import awaited_login, counts_tries
@@ -41,6 +41,17 @@ _MIN_STEP = 4 * 1024 * 1024
 def queue_position(now: int, priority: Priority) -> int:
     """Return the queue position of a task submitted at `now` (ms); lower is earlier."""
     return now - priority * AGE_MS
+
+
+def urgent_position(task: Task) -> int:
+    """Return the queue position that the task would have if it had been submitted as urgent."""
+    return queue_position(task.created_at, Priority.URGENT)
+
+
+def is_put_first(task: Task) -> bool:
+    """Return whether the task waits at the front of the queue, where a user has put it: further ahead than priorities reach."""
+    is_waiting = task.state in (TaskState.PENDING, TaskState.QUEUED)
+    return task.spec.priority is Priority.URGENT and is_waiting and task.queue_position < urgent_position(task)
 
 
 def overtakes(task: Task, idle: Task) -> bool:
@@ -255,6 +266,12 @@ class PendingQueue:
     def ready(self) -> bool:
         """Whether any task is ready to start, as opposed to waiting for its `not_before`."""
         return bool(self.buckets)
+
+    def first_positions(self) -> Iterator[int]:
+        """Yield the queue position of the first ready task of each bucket."""
+        for bucket in self.buckets.values():
+            position, _, _ = next(iter(bucket.heads))
+            yield position
 
     def has_above(self, priority: Priority) -> bool:
         """Return whether any pending task, delayed or not, has a higher priority than this."""

@@ -20,7 +20,7 @@ from ariacluster.domain.errors import (
 )
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import DOWNLOADED, FINAL, CopyJob, CopyState, Task, TaskState, name_of
-from ariacluster.domain.task_spec import spec_hash
+from ariacluster.domain.task_spec import Priority, spec_hash
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.task_resources import TaskResource
@@ -39,6 +39,7 @@ from ariacluster_node.state.commands import (
     Remove,
     Resume,
     Retry,
+    SetQueuePosition,
     StopSeeding,
     Verify,
     WantCopy,
@@ -51,6 +52,7 @@ from ariacluster_node.state.file_locations import (
     target_folders,
 )
 from ariacluster_node.state.origin_servers import allowed_connections
+from ariacluster_node.state.queue import urgent_position
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
@@ -108,6 +110,9 @@ class TaskActions:
             await self.drop_moved_files(task)
         await self.submissions.edit(task.id, patch, login=login)
         edited = self.find(task.id)
+        is_waiting = edited.state in (TaskState.PENDING, TaskState.QUEUED)
+        if patch.priority and edited.spec.priority is Priority.URGENT and is_waiting:
+            await self._put_first(edited)
         if patch.deliver_to and edited.spec.deliver_to == task.spec.deliver_to and edited.state is TaskState.COMPLETED:
             # Naming the same target again changes nothing in the spec, but asks for a copy that was removed from there.
             folders = folders_of(self.replica.state.members)
@@ -315,6 +320,13 @@ class TaskActions:
         return TaskResources(self.replica, self.node_status, self.attention, self.clock.now(), self.why_unlinked)
 
     # -- inside -------------------------------------------------------------------------------------------------
+
+    async def _put_first(self, task: Task) -> None:
+        """Move a waiting task to the front of the queue. Its priority alone would leave it behind old and other urgent ones."""
+        state = self.replica.state
+        idle = (other.queue_position for node in state.busy_nodes() for other in state.idle_at(node))
+        front = min([urgent_position(task), *state.queue.first_positions(), *idle])
+        await self.replica.change(SetQueuePosition(task.id, front - 1))
 
     def _groups_named(self, name: str) -> list[Task]:
         """Return the groups with this name. If this node keeps any of them, return only those."""

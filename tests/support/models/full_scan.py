@@ -10,7 +10,7 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.state import keepers
 from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState, is_watched
 from ariacluster_node.state.duplicates import identities
-from ariacluster_node.state.queue import Requirements, queue_key, requirements_of
+from ariacluster_node.state.queue import Requirements, is_put_first, queue_key, requirements_of
 from ariacluster_node.state.state_machine import MAX_REMEMBERED_PROPOSALS
 
 DAY_MS = 24 * 60 * 60 * 1000
@@ -29,6 +29,7 @@ def check(state: ClusterState) -> None:
         expected = {row.seq: row.id for row in rows.values() if row.state is task_state}
         assert state.by_state[task_state] == SortedDict(expected), f"by_state[{task_state}]"
     assert state.watched.keys() == {row.id for row in rows.values() if is_watched(row)}
+    assert state.put_first == {row.id for row in rows.values() if is_put_first(row)}
     assert state.seeding.keys() == {row.id for row in rows.values() if row.seeding and row.state in DOWNLOADED}
     seeders = {task_id: node for node, task_ids in state.seeders.items() for task_id in task_ids}
     assert seeders == {row.id: row.seeder for row in rows.values() if row.seeder}

@@ -17,6 +17,7 @@ from ariacluster_node.scheduler.placement import explain, origin_wait_reason
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
+    Cancel,
     Command,
     Drain,
     Fail,
@@ -25,6 +26,7 @@ from ariacluster_node.state.commands import (
     Register,
     Release,
     SetFileInfo,
+    SetQueuePosition,
     Start,
     Submit,
     UpdateSettings,
@@ -523,6 +525,26 @@ def test_urgent_task_starts_before_idle_ones_of_lower_priority() -> None:
     assert order[0] == "u"
     assert [task.attempt for task in made.idle_at(ANN.id)] == [1] * (idle + 1), "aria2 may be starting the others"
     assert decide(made, crew, 1, node_timeout=20) == [], "nothing moves back and forth"
+
+
+@pytest.mark.parametrize("frees_a_slot", [ANN, BOB], ids=["ann", "bob"])
+def test_task_that_is_put_first_gets_the_next_free_slot_of_any_node(frees_a_slot: Member) -> None:
+    made, crew = state_with(*[PLAIN] * 10), [view(ANN), view(BOB)]
+    settle(made, crew)
+    running = {member.id: [task.id for task in made.assigned_to(member.id)][: member.slots] for member in (ANN, BOB)}
+    commit(made, *(Start(task_id, 1) for task_ids in running.values() for task_id in task_ids))
+    commit(made, Submit("first", TaskSpec(urls=PLAIN.urls, priority=Priority.URGENT)))
+    settle(made, crew)
+    commit(made, SetQueuePosition("first", made.tasks["first"].queue_position - 1))
+    settle(made, crew)
+
+    commit(made, Cancel(running[frees_a_slot.id][0]))
+    settle(made, crew)
+    assert [task.id for task in made.idle_at(frees_a_slot.id)] == ["first"]
+
+    commit(made, Start("first", made.tasks["first"].attempt))
+    settle(made, crew)
+    assert made.idle_count(ANN.id) == made.idle_count(BOB.id) > 0, "the nodes prefetch again"
 
 
 def test_node_gets_a_limited_number_of_urgent_tasks() -> None:

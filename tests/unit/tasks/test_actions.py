@@ -8,7 +8,7 @@ from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition,
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, CopyRole, FailureKind, FileEntry, Result
-from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.protocol.requests import BulkRequest, RelinkRequest, TaskCreate, TaskFilter
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.standalone import mode_switch
@@ -187,6 +187,16 @@ async def test_queued_task_says_when_it_waits_for_a_slot(site: FakeSite, node: S
     for other in map(str, range(b.slots)):
         await site.commit(Submit(other, SPEC), Assign(other, 1, b.id, "why"), Start(other, 1))
     assert node.task_actions.show(A).reason == "Waiting for a free slot on b."
+
+
+async def test_task_that_was_last_made_urgent_is_first_in_the_queue(site: FakeSite, node: SiteNode) -> None:
+    await site.commit(Submit("old", TaskSpec(urls=SPEC.urls, priority=Priority.URGENT)))
+    site.clock.advance(1)
+    await site.commit(Submit(A, SPEC), Submit(B, SPEC))
+    for task_id in (A, B, A):
+        await node.task_actions.edit(task_id, TaskPatch(priority="urgent"))
+        assert next(iter(node.replica.state.queue.walk(0))).task_id == task_id
+    assert node.replica.state.put_first == {A, B}
 
 
 # -- cluster status ---------------------------------------------------------------------------------------------

@@ -92,6 +92,10 @@ class TaskDialogs(TaskActions):
             done = t("task.done.keep_here", name=task.name, node=holder)
             with self._layout.showing_errors():
                 await self._finish(keep_here(self._layout.store.client, task), done)
+        elif action == "download_first":
+            with self._layout.showing_errors():
+                editing = self._layout.store.client.edit(task.id, TaskPatch(priority="urgent"))
+                await self._finish(editing, t("task.done.download_first", name=task.name))
         elif action == "accept_skipped":
             self.accept_skipped(task)
         elif action == "exclude_failed":

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import InvalidTransition
 from ariacluster.domain.task import ATTENTION, INTACT
 from ariacluster.protocol.error_documents import error_from
@@ -35,6 +36,7 @@ class Action(NamedTuple):
 
 
 ACTIONS: dict[str, Action] = {
+    "download_first": Action("zap", bulk=False),
     "resume": Action("play", next_status="pending", undo="pause"),
     "pause": Action("pause", next_status="paused", undo="resume"),
     "retry": Action("rotate-ccw", next_status="pending"),
@@ -86,6 +88,7 @@ LIST_ACTIONS = ALLOWED_ACTIONS | {ATTENTION: ("retry", "remove"), INTACT: ALLOWE
 
 GROUP_ACTIONS = (
     "accept_key",
+    "download_first",
     "pause",
     "resume",
     "redownload",
@@ -128,6 +131,8 @@ def waits_for_delivery(task: TaskResource) -> bool:
 def _task_actions(task: TaskResource) -> list[str]:
     """Return the actions for the task's status, adjusted for its failure, its copies and its seeding."""
     actions = list(ALLOWED_ACTIONS.get(task.status, ("remove",)))
+    if cause_of(task.reason_code) is Cause.AWAITS_TURN:
+        actions.insert(0, "download_first")
     if task.is_folder_link:
         actions.insert(0, "add_folder")
     if task.needs_login or task.awaited_login:

@@ -45,6 +45,7 @@ const MAX_MENU_ITEMS = 7;
 // The actions that are dropped, in this order, from a menu with more than `MAX_MENU_ITEMS`.
 // A download's page has them all.
 const RARE_ACTIONS = [
+  "download_first", // The row has a button for it.
   "verify",
   "edit_schedule",
   "move",
@@ -224,9 +225,7 @@ export default {
       return this.icons[task.status] || ["info", "plain"];
     },
     mainAction(task) {
-      return ["add_folder", "log_in", "pause", "resume", "retry", "redownload"].find((action) =>
-        task.actions.includes(action),
-      );
+      return ["pause", "resume", "retry", "redownload"].find((action) => task.actions.includes(action));
     },
     // Return the actions of a row. If the list is filtered by a node, they include the removal of that node's copy.
     actionsOf(task) {

@@ -59,6 +59,15 @@
           </span>
         </small>
       </span>
+      <button
+        v-if="nextStep"
+        type="button"
+        class="ac-button ac-next-step"
+        :aria-label="actionText(nextStep, task) + ': ' + task.name"
+        @click.stop="$emit('action', nextStep)"
+      >
+        {{ actionText(nextStep, task) }}
+      </button>
     </span>
     <span role="cell" class="ac-td-status">
       <span :class="'ac-pill ac-tone-' + pill.tone" :title="pill.text">
