@@ -27,6 +27,7 @@ from ariacluster_ui.layout import Layout
 from ariacluster_ui.live_updates import Publisher, Tab
 from ariacluster_ui.login_check import LoginMiddleware, Logins
 from ariacluster_ui.login_forms import LoginForms
+from ariacluster_ui.pages.nodes import wait_for_nodes
 from ariacluster_ui.pages.task_list import add_preview
 from ariacluster_ui.store import Store
 from ariacluster_ui.uploads import Uploads, too_large
@@ -89,6 +90,7 @@ class WebApp:
         ui.add_body_html(f'<p class="ac-loading">{t("header.loading")}</p>')
         layout = Layout(self.store, tab, open_join_dialog)
         await add_preview(layout, prefix)
+        await wait_for_nodes(layout)
         layout.build()
         AddDialog(layout, self.uploads)
         with ui.element("div").classes("ac-page").props("id=ac-content"):

@@ -135,6 +135,8 @@ class Store:
         self.stale = False
         """Whether the node's copy of the state may be outdated, because no leader has confirmed it."""
         self.nodes: dict[str, NodeResource] = {}
+        self.has_nodes = asyncio.Event()
+        """Set once the first `nodes` have arrived. The visitor for whom the web app has started may be earlier."""
         self.tasks: dict[str, TaskResource] = {}
         """The tasks that any page watches, by id; see `watch`."""
         self.fastest: list[TaskResource] = []
@@ -331,6 +333,7 @@ class Store:
             self.nodes.pop(node_id, None)
         for node in sorted(self.nodes.values(), key=lambda node: (node.name, node.id)):
             self.colors.setdefault(node.id, len(self.colors))
+        self.has_nodes.set()
 
     def _update_tasks(self, frame: events.Tasks) -> None:
         """Merge the changed fields into the watched tasks. A frame may still contain tasks that no page watches any more."""

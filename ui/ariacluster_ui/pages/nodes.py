@@ -1,6 +1,8 @@
 """`/nodes`: all nodes; `/nodes/{id or name}`: one node with its speed, events and running downloads."""
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -18,6 +20,16 @@ MAX_TASKS = 10
 
 REFRESH_S = 5.0
 """How often to ask which downloads run on the node. Their progress is updated every second."""
+
+NODES_TIMEOUT_S = 5.0
+"""How long the first page of a web app that has just started waits for the list of nodes."""
+
+
+async def wait_for_nodes(layout: Layout) -> None:
+    """Wait until the store knows the nodes if a new tab opens the page of one, because that needs its name and id."""
+    if layout.client.request.url.path.startswith("/nodes/"):
+        with suppress(TimeoutError):
+            await asyncio.wait_for(layout.store.has_nodes.wait(), NODES_TIMEOUT_S)
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:

@@ -19,10 +19,10 @@ export const absenceOf = (id) => `absence.${state.nodes[id]?.shown_status}`;
 // because that node can't tell.
 export const isMissing = (node) => node.shown_status === "offline" && !state.summary.alone;
 
-// Return the color of the dot that sums up the cluster's health. It is green only if nothing needs the user.
+// Return the color of the dot that sums up the cluster's health. Failed downloads don't count.
 export function clusterTone() {
-  const { needs_attention: stuck, problems = [], alone, private: isPrivate, leader } = state.summary;
-  if (stuck || problems.some((problem) => problem.tone !== "plain")) return "warn";
+  const { problems = [], alone, private: isPrivate, leader } = state.summary;
+  if (problems.some((problem) => problem.tone !== "plain")) return "warn";
   if (alone || isPrivate) return "plain";
   return leader === null || Object.values(state.nodes).some(isMissing) ? "warn" : "ok";
 }

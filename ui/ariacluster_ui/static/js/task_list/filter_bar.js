@@ -48,8 +48,10 @@ export const TaskToolbar = {
       const names = Object.values(state.nodes).map((node) => node.name);
       return [...new Set(this.node ? [...names, this.node] : names)].sort((a, b) => a.localeCompare(b));
     },
+    // A download's tags ask for nodes that have them. So the nodes' tags cover the downloads on other pages, too.
     tags() {
-      return [...new Set(this.tag ? [...this.knownTags, this.tag] : this.knownTags)].sort((a, b) => a.localeCompare(b));
+      const ofNodes = Object.values(state.nodes).flatMap((node) => node.tags.filter((tag) => tag.includes("=")));
+      return [...new Set([...ofNodes, ...this.knownTags, this.tag])].filter(Boolean).sort((a, b) => a.localeCompare(b));
     },
   },
   watch: {
