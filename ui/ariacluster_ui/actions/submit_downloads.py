@@ -121,7 +121,7 @@ class AddDialog:
         if (login := self._folder_logins.get(request.url or "")) is None:
             return request
         protocol = "http" if server_of(request.url or "").startswith("http") else "ftp"
-        options = {f"{protocol}-user": login.user, f"{protocol}-passwd": login.password} if login.user else {}
+        options = _login_options(login.user, login.password, [protocol])
         defaults = msgspec.structs.replace(
             request.defaults,
             options=request.defaults.options | options,
@@ -323,6 +323,12 @@ def _login_problem(error: AriaClusterError) -> dict[str, str]:
     return {"login": "needed"} if Cause.LOGIN_NEEDED in causes and Cause.REDIRECT_FAILED not in causes else {}
 
 
+def _login_options(user: str, password: str, protocols: list[str]) -> dict[str, str]:
+    """Return aria2's options for a login with these protocols, `http` or `ftp`; none if there is no user."""
+    login = {"user": user, "passwd": password} if user else {}
+    return {f"{protocol}-{name}": value for protocol in protocols for name, value in login.items()}
+
+
 def _lines(text: object) -> list[str]:
     return [line.strip() for line in str(text).split("\n") if line.strip()]
 
@@ -358,6 +364,10 @@ def parse_group(form: dict[str, Any]) -> GroupCreate:
 def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
     """Turn the form's fields into the options that all its new downloads share. Raises `InvalidInput` with the wrong field."""
     hosts = str(values.get("trusted_hosts", "")).replace(",", " ").split()
+    user, password = str(values.get("user", "")).strip(), str(values.get("password", ""))
+    if password and not user:
+        raise InvalidInput("add.no_user", field="user")
+    login = _login_options(user, password, ["http", "ftp"])
     options: dict[str, Any] = {
         "out": str(values.get("out", "")).strip() or None,
         "dir": str(values.get("dir", "")).strip(),
@@ -371,7 +381,7 @@ def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
         "checksum": str(values.get("checksum", "")).strip() or None,
         "not_before": values.get("not_before") or None,
         "paused": bool(values.get("paused")),
-        "options": parse_limits(values, {}) | ({TRUSTED_HOSTS: ",".join(hosts)} if hosts else {}),
+        "options": parse_limits(values, {}) | login | ({TRUSTED_HOSTS: ",".join(hosts)} if hosts else {}),
         "force": force,
     }
     try:

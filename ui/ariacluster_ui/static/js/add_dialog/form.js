@@ -26,6 +26,8 @@ const DEFAULTS = {
   prefer_tags: "",
   dir: "",
   priority: "normal",
+  user: "",
+  password: "",
   headers: "",
   trusted_hosts: "",
   checksum: "",
@@ -155,7 +157,8 @@ export default {
         nodes: nodes.length > 1,
         tags: this.defaults?.has_rules || nodes.some((node) => node.tags.length),
         seeding: isTorrent,
-        trusted_hosts: !!this.values.headers || /:\/\/[^/\s]*@/.test(this.text),
+        login: !this.isFolder, // The preview of a folder asks for a login if it needs one.
+        trusted_hosts: !!(this.values.headers || this.values.user) || /:\/\/[^/\s]*@/.test(this.text),
       };
     },
     // The label for where the files go if the user chooses nothing.
@@ -233,9 +236,9 @@ export default {
       this.pendingSubmit = null;
       if (pending?.request === this.request) this.submit(pending.force);
     },
-    // -- the draft survives a reload, except for headers, which may contain passwords
+    // -- the draft survives a reload, except for the password, and for headers, which may contain one
     saveDraft() {
-      const { headers, ...values } = this.values;
+      const { password, headers, ...values } = this.values;
       const changed = Object.entries(values).some(([name, value]) => value !== DEFAULTS[name]);
       try {
         if (this.text || changed)
@@ -251,7 +254,7 @@ export default {
         const draft = JSON.parse(localStorage.getItem(DRAFT_KEY) || "null");
         if (!draft) return;
         this.text = draft.text || "";
-        this.values = { ...DEFAULTS, ...draft.values, headers: this.values.headers };
+        this.values = { ...DEFAULTS, ...draft.values, password: this.values.password, headers: this.values.headers };
         const isChanged = (name) => (this.values[name] ?? "") !== (DEFAULTS[name] ?? "");
         this.moreOptions ||= Object.keys(this.values).some((name) => !ALWAYS_VISIBLE.includes(name) && isChanged(name));
       } catch {
@@ -355,6 +358,7 @@ export default {
       this.clearResult();
       const values = { ...this.values };
       for (const name of ["name", "out", "checksum"]) if (!this.offered[name]) values[name] = "";
+      if (!this.offered.login) values.user = values.password = "";
       if (values.not_before) values.not_before = new Date(values.not_before).toISOString();
       if (force) this.key = newKey();
       this.$emit("submit", {

@@ -17,6 +17,17 @@
       <span>{{ t('add.checksum') }}</span>
       <input v-model="values.checksum" v-bind="attributes('checksum')" placeholder="sha-256=…">
     </label>
+    <template v-if="offered.login">
+      <label class="ac-field ac-new-row">
+        <span>{{ t('task.trust.user') }}</span>
+        <input v-model="values.user" v-bind="attributes('user')">
+        <small v-if="values.user">{{ t('add.login_help') }}</small>
+      </label>
+      <label class="ac-field">
+        <span>{{ t('task.trust.password') }}</span>
+        <input v-model="values.password" name="password" type="password" autocomplete="new-password">
+      </label>
+    </template>
     <label v-if="offered.nodes || values.node" class="ac-field">
       <span>{{ t('add.node') }}</span>
       <select v-model="values.node" v-bind="attributes('node')">
