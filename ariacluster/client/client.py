@@ -171,14 +171,15 @@ class NodeClient:
         """The token or session that this client sends, or an empty string."""
         return self._transport.token
 
-    def with_token(self, token: str) -> Self:
-        """Return a copy of this client that sends another token, or no token if `token` is empty.
+    def with_token(self, token: str, headers: Mapping[str, str] | None = None) -> Self:
+        """Return a copy of this client that sends another token, or no token if `token` is empty, and these `headers`.
 
         The copy may be used only inside the `async with` block of the original.
         """
         other = copy.copy(self)
         other._transport = copy.copy(self._transport)
         other._transport.token = token
+        other._transport.extra_headers = headers or {}
         return other
 
     # -- the lock

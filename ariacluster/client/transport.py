@@ -165,6 +165,8 @@ class Transport:
         self.url = url
         self.deadline = deadline
         self.token = token
+        self.extra_headers: Mapping[str, str] = {}
+        """Further headers for every request."""
         self.is_stale = False
         """Whether the last response came from a node that may be behind its cluster."""
         self.is_patient = False
@@ -361,7 +363,7 @@ class Transport:
             standard[routes.CLIENT] = self._client_name
         if body is not None:
             standard["Content-Length"] = str(len(body))
-        return list({**standard, **headers}.items())
+        return list({**standard, **self.extra_headers, **headers}.items())
 
     @asynccontextmanager
     async def _connect(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:

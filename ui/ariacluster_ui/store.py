@@ -22,6 +22,7 @@ from ariacluster.protocol.cluster_resources import HistoryEntry, NodeResource, S
 from ariacluster.protocol.lock import AccessChangeResource, AccessResource, SessionResource
 from ariacluster.protocol.routes import MAX_WATCHED, TASKS_BATCH, TASKS_BULK, TASKS_IMPORT
 from ariacluster.protocol.task_resources import TaskResource
+from ariacluster.protocol.visitor_header import visitor_header
 from ariacluster_ui import visitor_limits
 
 log = structlog.get_logger()
@@ -85,7 +86,7 @@ class Store:
     Args:
         url: The address of the node's API.
         token: The node's owner token. The store uses it only to read the state that all tabs share, and to tell the node
-            which visitor tries a password. No visitor's action is ever sent with it.
+            who a visitor is. No visitor's action is ever sent with it.
         on_exposed_secret: Called while a visitor's event is handled, after the visitor has stored a cookie, login or token
             in a cluster that has no password.
     """
@@ -105,8 +106,9 @@ class Store:
         self._visitor_client = NodeClient(
             url, client="web", quota=self._count_request, on_exposed_secret=on_exposed_secret
         )
-        # The client of each credential is cached, because a client retries for longer once it has reached its node.
-        self._with_token: Callable[[str], NodeClient] = lru_cache(self._visitor_client.with_token)
+        self._token = token
+        # The client of each visitor is cached, because a client retries for longer once it has reached its node.
+        self._client_for: Callable[[str, str], NodeClient] = lru_cache(self._new_client)
         self._own_client = NodeClient(url, client="web", token=token, quota=self._count_request)
         """The client with the node's owner token."""
         self._access_client = NodeClient(url)
@@ -197,7 +199,11 @@ class Store:
     @property
     def client(self) -> NodeClient:
         """The client for a visitor's actions. It sends that visitor's `credential`, never the web app's own token."""
-        return self._with_token(credential.get())
+        return self._client_for(credential.get(), visitor_limits.visitor.get())
+
+    def _new_client(self, token: str, address: str) -> NodeClient:
+        """Return a client that sends this credential, and has the node's history name the visitor's address."""
+        return self._visitor_client.with_token(token, visitor_header(address, self._token) if address else None)
 
     async def access(self, given: str) -> AccessResource:
         """Ask the node for the rights of a credential. Raises an `AriaClusterError` if the node doesn't answer."""
@@ -235,7 +241,8 @@ class Store:
         async with self._login_limit.slot_for(visitor):
             # We need the owner token to name the visitor. The visitor gains no rights by that: the request needs the old
             # password, which is enough to log in anyway.
-            return await self._own_client.change_password(password, old_password=old_password, visitor=visitor)
+            client = self._own_client.with_token(self._token, visitor_header(visitor, self._token))
+            return await client.change_password(password, old_password=old_password, visitor=visitor)
 
     @property
     def age(self) -> float | None:

@@ -6,6 +6,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.visitor_header import VISITOR
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.route_declarations import scope_of
 from ariacluster_node.api.server.client_limits import abort_connection, set_authorized
@@ -106,7 +107,8 @@ def _requested_by(request: web.Request, token_name: str) -> str:
 
     A client chooses its own name, so brackets are removed from it. Otherwise, it could pretend to have a token.
     """
-    address = (request.remote or "").removeprefix("::ffff:")
+    visitor = request.app[SERVICES].authenticator.visitor_in(request.headers.get(VISITOR, ""))
+    address = (visitor or request.remote or "").removeprefix("::ffff:")
     header = request.headers.get(paths.CLIENT, "")
     client = "".join(char for char in header if char.isprintable() and char.isascii() and char not in "[]").strip()
     sender = f"{client[: proposals.MAX_CLIENT_CHARS - len(address) - 1]} {address}" if client else address

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from ariacluster.domain.errors import Forbidden, Unauthorized
 from ariacluster.domain.settings import DAY_S
 from ariacluster.protocol.lock import Scope, SessionResource
+from ariacluster.protocol.visitor_header import signed_address
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.peers.access import ANONYMOUS, Lock, accepts
@@ -144,6 +145,10 @@ class Authenticator:
     def is_owner_token(self, secret: str) -> bool:
         """Return whether the secret is this node's owner token. The comparison takes constant time."""
         return hmac.compare_digest(digest_of(secret), self._owner_digest)
+
+    def visitor_in(self, header: str) -> str:
+        """Return the browser's address in a `VISITOR` header; empty unless this node's web app has sent the header."""
+        return signed_address(header, self._owner_digest) if header else ""
 
     def identify(self, secret: str) -> Principal:
         """Return the holder of a token or session. `secret` is empty if the request has none."""
