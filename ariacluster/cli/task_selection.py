@@ -138,7 +138,9 @@ async def select(
         # All names are resolved before the command runs. After `rm` has removed one of two tasks with the same name,
         # that name would select the other task.
         refs = read_references(selection.names)
-        return {await resolve_name(client, ref, needs_files=needs_files): ref for ref in refs}
+        # Among several names, a wrong one must not keep the command from running on the others.
+        suggests = selection.is_single
+        return {await resolve_name(client, ref, needs_files=needs_files, suggests=suggests): ref for ref in refs}
     found = {task.id: task.name async for task in client.each_matching(selection.matching) if applies(task)}
     description = describe_filter(selection.matching)
     if not found:
@@ -207,11 +209,11 @@ def read_references(arguments: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(refs))
 
 
-async def resolve_name(client: NodeClient, ref: str, *, needs_files: bool = False) -> str:
+async def resolve_name(client: NodeClient, ref: str, *, needs_files: bool = False, suggests: bool = True) -> str:
     """Return the id of the task named `ref`, or `ref` itself if no task has that name: it may be an id.
 
     Raises `Conflict` if `ref` could mean several tasks. With `needs_files`, tasks that have files or will get them are
-    preferred.
+    preferred. With `suggests`, it raises `TaskNotFound` if `ref` is only a part of some names, and lists those.
     """
     name = ref.removesuffix("/")
     # A complete id is never looked up as a name. A download server could name its file after the id of a removed task.
@@ -220,6 +222,8 @@ async def resolve_name(client: NodeClient, ref: str, *, needs_files: bool = Fals
     page = await client.page(name=name, limit=MAX_CANDIDATES)
     found, count = page.tasks, page.total
     if not found:
+        if suggests and not re.fullmatch("[0-9a-fA-F]{4,}", ref):
+            await _suggest_names(client, name)
         return ref
     if needs_files and count == len(found):
         found = [task for task in found if not (task.has_lost_files or task.status in ("failed", "canceled"))] or found
@@ -232,6 +236,14 @@ async def resolve_name(client: NodeClient, ref: str, *, needs_files: bool = Fals
         candidates = ", ".join([*map(describe_task, found), *(["…"] if count > len(found) else [])])
         raise Conflict(f"{ref!r} matches {count:,} downloads. Use an id instead: {candidates}")
     return found[0].id
+
+
+async def _suggest_names(client: NodeClient, part: str) -> None:
+    """Raise `TaskNotFound` with the newest names that contain `part`, if there are any."""
+    page = await client.page(q=part, sort="-created", limit=MAX_CANDIDATES)
+    # The search also looks at links and folders.
+    if names := dict.fromkeys(task.name for task in page.tasks if part.casefold() in task.name.casefold()):
+        raise TaskNotFound(f"No download is named {part!r}. Did you mean {', or '.join(names)}?")
 
 
 async def find_task(client: NodeClient, ref: str, *, needs_files: bool = False) -> TaskResource:

@@ -254,6 +254,7 @@ async def test_name_never_selects_a_group_by_chance(site: Site) -> None:
         assert (await site.node.post("/groups", body))[0] == 200
     assert "matches 2 downloads" in (await site.run("rm", "twin", code=1)).err
     await site.run("show", "a" * 16, code=1)
+    assert "Did you mean twin?" in (await site.run("show", "twi", code=1)).err
 
 
 async def test_links_of_files_get_the_saved_token(site: Site, tmp_path: Path) -> None:
