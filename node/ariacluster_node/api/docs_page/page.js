@@ -11,6 +11,16 @@ const make = (tag, text, ...children) => {
   return element;
 };
 
+// Create an element for a description. Descriptions have only this much Markdown: paragraphs, `code` and *emphasis*.
+const prose = (tag, markdown = "") => {
+  const text = markdown.replace(/(?<!\n)\n(?!\n) */g, " ");
+  const parts = text.split(/(`[^`]+`|\*\w[\w ]*\*)/).map((part, index) => {
+    if (index % 2 === 0) return part;
+    return make(part.startsWith("`") ? "code" : "em", part.slice(1, -1));
+  });
+  return make(tag, "", ...parts);
+};
+
 // Describe the type of a JSON Schema in words, such as "list of TaskResource" or "integer from 1 to 1000".
 const typeText = (schema) => {
   if (!schema) return "";
@@ -31,7 +41,7 @@ const typeText = (schema) => {
 const row = (name, type, description, isRequired) => {
   const nameCell = make("td", "", make("code", name));
   if (isRequired) nameCell.append(make("span.star", " *"));
-  return make("tr", "", nameCell, make("td.kind", type), make("td", description || ""));
+  return make("tr", "", nameCell, make("td.kind", type), prose("td", description));
 };
 
 // Return the description of a field, followed by its default.
@@ -75,7 +85,7 @@ const operationEntry = (path, method, operation) => {
     if (media.example) body.append(make("pre", curlCommand(path, method, media.example)));
   }
   addPart("Answers", make("table", "", ...Object.entries(operation.responses).map(responseRow)));
-  const summary = make("span.summary", operation.summary);
+  const summary = prose("span.summary", operation.summary);
   const entry = make(
     "details",
     "",
@@ -88,7 +98,7 @@ const operationEntry = (path, method, operation) => {
 
 // Create the collapsible entry of one request or response type.
 const schemaEntry = ([name, schema]) => {
-  const body = make("div", "", make("p.about", schema.description || ""), fieldTable(schema));
+  const body = make("div", "", prose("p.about", schema.description), fieldTable(schema));
   const entry = make("details", "", make("summary", "", make("code", name)), body);
   entry.id = name;
   entry.dataset.words = name.toLowerCase();
@@ -106,7 +116,7 @@ const applyFilter = (main, text) => {
 const show = (api) => {
   const main = document.getElementById("main");
   document.getElementById("version").textContent = api.info.version;
-  main.replaceChildren(make("p.about", api.info.description));
+  main.replaceChildren(prose("p.about", api.info.description));
   const sectionsByTag = new Map();
   for (const [path, methods] of Object.entries(api.paths)) {
     for (const [method, operation] of Object.entries(methods)) {
