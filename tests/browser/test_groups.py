@@ -218,7 +218,7 @@ async def test_named_list_is_one_row_with_pages_of_files(watched: Watched, serve
     page = await watched.open("/downloads?add=")
     await page.locator("[name=text]").fill("\n".join(f"{server.url}part-{number}" for number in range(52)))
     await page.get_by_role("button", name="More options").click()
-    await page.get_by_label("Folder name").fill("parts")
+    await page.get_by_label("Name of the download").fill("parts")
     await page.get_by_label("Add as paused").check()
     await button(page, "Add 52").click()
     await page.locator(".ac-status-paused", has_text="0 of 52 files").get_by_role("link", name="parts").click()

@@ -339,3 +339,41 @@ async def test_full_disk_leads_to_its_files_and_to_the_minimum(watched: Watched,
     await page.get_by_label("Minimum free disk space").fill("1 MB")
     await save(page)
     await expect(page.get_by_role("region", name="Problems")).to_be_hidden()
+
+
+async def test_download_with_a_login_is_added_and_put_first(tmp_path: Path) -> None:
+    def protected(request: Request) -> Response:
+        return file(request, b"secret") if request.headers.get("Authorization") == AUTHORIZATION else Response(401)
+
+    async with (
+        nodes.cluster(tmp_path, names=["nas"], slots=1, web_apps=True, arguments=["--tag", "vpn=yes"]) as cluster,
+        serving() as origin,
+        scripted(protected) as server,
+        chromium() as browser,
+        visiting(browser, f"http://127.0.0.1:{cluster.nodes[0].ui_port}") as watched,
+    ):
+        [node] = cluster.nodes
+        links = [origin.url(f"/bytes/90000000/{number}.iso", rate=10_000) for number in range(3)]
+        running, *_ = [(await node.post("/tasks", {"url": link}))[1] for link in links]
+        page = await watched.open("/nodes/nas")  # This starts the web app, which doesn't know the nodes yet.
+        await expect(page.locator(".ac-node-header")).to_contain_text("nas")
+
+        await watched.open(f"/downloads?add={server.url}/secret.bin")
+        await page.get_by_role("button", name="More options").click()
+        await page.get_by_label("User name").fill(USER)
+        await page.get_by_label("Password").fill(PASSWORD)
+        assert PASSWORD not in await page.evaluate("JSON.stringify(localStorage)")
+        await page.locator("dialog button[type=submit]").click()
+        await expect(page.get_by_role("option", name="vpn=yes")).to_be_attached()
+        await expect(page.get_by_title("nas was chosen because")).to_have_count(1)
+        for name in ("2.iso", "secret.bin"):
+            await page.get_by_role("button", name=f"Download first: {name}").click()
+            await expect(page.get_by_text(f"{name} starts next")).to_be_visible()
+        await expect(page.locator(".ac-status-pending")).to_have_count(3)
+        await node.post(f"/tasks/{running['id']}/cancel")
+        await expect(page.locator(".ac-status-completed")).to_contain_text("secret.bin")
+        await expect(page.locator(".ac-status-downloading")).to_contain_text("2.iso")
+
+        await page.goto(f"http://{node.address}/docs")
+        await expect(page.locator("main > .about code").first).to_be_visible()
+        assert "`" not in (await page.locator("main").text_content() or "")

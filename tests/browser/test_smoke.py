@@ -121,7 +121,7 @@ async def test_pages_update_live(watched: Watched, cluster: BusySite) -> None:
     await page.locator(".ac-sidebar").get_by_role("link", name="Dashboard").click()
     await cluster.site.start(cluster.nodes[3].me.name)
     await expect(page.locator(".ac-problem")).to_have_count(0)
-    await expect(page.locator(".ac-dot-ok")).to_have_count(0)  # some downloads have failed
+    await expect(page.locator(".ac-cluster-status .ac-dot-ok")).to_be_visible()  # although some downloads have failed
 
     await page.keyboard.press("g")
     await page.keyboard.press("n")

@@ -497,7 +497,7 @@ class _Decision:
         return Assign(task.id, task.attempt + 1, choice.node, reason, connections=connections, transfer=transfer)
 
     def _reason_for(self, task: Task, choice: Choice) -> str:
-        """Return why the task goes to the chosen node. If that takes over from a lost one, this matters more than its merits."""
+        """Return why the task goes to the chosen node. Taking over from a lost node matters more than its merits."""
         last = task.failures[-1] if task.failures else None
         if last and last.kind is FailureKind.LOST and last.attempt == task.attempt and last.node != choice.node:
             why = message("placement.lost", node=self._state.name_of(last.node))

@@ -323,6 +323,8 @@ class ClusterState:
 
     def _index(self, task: Task) -> None:
         self.tasks[task.id] = task
+        if is_put_first(task):
+            self.put_first.add(task.id)
         if task.is_group:
             self.groups[task.id] = None
         if task.spec.sync_schedule:
@@ -337,8 +339,6 @@ class ClusterState:
             self.hidden.add(task.id)
         if task.metadata:
             self.followed.add(task.id)
-        if is_put_first(task):
-            self.put_first.add(task.id)
         if is_watched(task):
             self.watched[task.id] = None
         if task.seeding:
@@ -346,13 +346,16 @@ class ClusterState:
             if task.seeder:
                 self.seeders.setdefault(task.seeder, set()).add(task.id)
         if (node := task.assigned_to) is not None:
-            self._assigned.setdefault(node, set()).add(task.id)
-            if task.state is TaskState.QUEUED:
-                self._idle.setdefault(node, SortedDict())[queue_key(task)] = task.id
-            _count(self._expected, node, task.lacking_bytes)
-            _count(self._unsized, node, 0 if task.size else 1)
-            for origin in origins_of(task.spec):
-                _count(self._connections, origin, task.connections or wanted_connections(task.spec))
+            self._index_assignment(task, node)
+
+    def _index_assignment(self, task: Task, node: str) -> None:
+        self._assigned.setdefault(node, set()).add(task.id)
+        if task.state is TaskState.QUEUED:
+            self._idle.setdefault(node, SortedDict())[queue_key(task)] = task.id
+        _count(self._expected, node, task.lacking_bytes)
+        _count(self._unsized, node, 0 if task.size else 1)
+        for origin in origins_of(task.spec):
+            _count(self._connections, origin, task.connections or wanted_connections(task.spec))
 
     def drop(self, task: Task, *, with_data: bool = False) -> None:
         """Delete a task and remember its id. With `with_data`, the nodes must delete its files, too."""

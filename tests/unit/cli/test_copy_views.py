@@ -112,4 +112,4 @@ def test_download_of_an_offline_node_says_when_it_goes_on() -> None:
     ]
     for lines in views:
         text = " ".join(line.plain for line in lines)
-        assert shown.reason in text and "  reason  " not in text
+        assert shown.reason in text

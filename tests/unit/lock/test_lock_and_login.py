@@ -16,6 +16,7 @@ from ariacluster.client.events import Disconnected, check_refusal
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import Conflict, Forbidden, TooManyGuesses, Unauthorized, UnknownOutcome
 from ariacluster.protocol.requests import SettingsPatch, ShareRequest, TaskCreate
+from ariacluster.protocol.visitor_header import visitor_header
 from ariacluster_node.lock import lock_and_login
 from ariacluster_node.lock.authentication import MEMBER, SESSION_LIFETIME_S, STRANGER
 from ariacluster_node.lock.guess_limit import FREE_GUESSES
@@ -268,6 +269,14 @@ async def test_history_names_the_token_and_no_client_can(owner: NodeClient) -> N
     kinds = "cluster_locked token_created task_submitted token_revoked password_changed cluster_unlocked"
     assert [entry.kind for entry in entries] == kinds.split()
     assert entries[2].requested_by == "web radarr 127.0.0.1 [sonarr]"
+
+
+async def test_history_believes_a_visitors_address_only_from_the_web_app(owner: NodeClient, api: ServedApi) -> None:
+    for key, recorded in ((api.node.services.owner_token, "192.0.2.7"), ("a guess", "127.0.0.1")):
+        task = await owner.with_token("", visitor_header("192.0.2.7", key)).submit(TASK)
+        await owner.remove(task.id)
+        _removed, added = await owner.history(limit=2)
+        assert added.requested_by.endswith(recorded)
 
 
 async def test_commands_manage_the_lock(

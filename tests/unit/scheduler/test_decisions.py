@@ -12,7 +12,7 @@ from ariacluster.domain.task import FailureKind, TaskState
 from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.messages import message, to_text
 from ariacluster_node.peers.status_report import NodeView, Progress, StatusReport
-from ariacluster_node.scheduler.decisions import MAX_COMMANDS, candidates, decide
+from ariacluster_node.scheduler.decisions import MAX_COMMANDS, candidates, decide, decide_alone
 from ariacluster_node.scheduler.placement import explain, origin_wait_reason
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
@@ -81,6 +81,12 @@ ONLY_NODE = message("placement.chosen", node="ann", reasons=["placement.only"])
 
 def test_next_attempt_is_assigned_with_a_reason() -> None:
     assert decide(state_with(PLAIN), [view(ANN)], 1, node_timeout=20) == [Assign("t0", 1, "a", ONLY_NODE)]
+
+
+def test_standalone_node_says_that_it_works_on_its_own() -> None:
+    made = state_with(PLAIN)
+    [assign] = decide_alone(made, made.queue, view(ANN), 1)
+    assert isinstance(assign, Assign) and "on its own" in to_text(assign.reason)
 
 
 def test_assignments_within_one_decision_are_counted() -> None:

@@ -9,7 +9,7 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, CopyRole, FailureKind, FileEntry, Result
 from ariacluster.domain.task_spec import Priority, TaskSpec
-from ariacluster.protocol.requests import BulkRequest, RelinkRequest, TaskCreate, TaskFilter
+from ariacluster.protocol.requests import BulkRequest, RelinkRequest, TaskCreate, TaskFilter, TaskPatch
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.standalone import mode_switch
 from ariacluster_node.state.commands import (

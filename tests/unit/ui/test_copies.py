@@ -96,6 +96,7 @@ def test_lost_files_can_be_downloaded_again_from_their_page() -> None:
     lost = finished(locations=[], damaged=[DAMAGED], can_retry_copies=True)
     assert detail_row(lost)["advice"]["actions"] == ["redownload", "remove"]
     assert list_row(lost)["percent"] == 0
+    assert list_row(lost)["lost"] and detail_row(lost)["lost"]
 
 
 def test_files_that_are_lost_with_their_node_are_on_no_node() -> None:

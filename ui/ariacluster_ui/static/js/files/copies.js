@@ -32,7 +32,7 @@ export const isOnline = ({ node }) => state.nodes[node]?.status !== "offline";
 const isReadable = (copy) => copy.intact && isOnline(copy);
 
 // Whether the task was completed, but no node has its files any more.
-export const isLost = (task) => task.actions.includes("redownload");
+export const isLost = (task) => task.lost;
 
 // Return the URL of a task's file, or of a zip archive if it has several. It is empty if no node can send them.
 export function downloadUrl({ id, copies, group, file_count: count }) {

@@ -9,8 +9,8 @@ import progressCellsTemplate from "ariacluster/task_list/progress_cells.vue";
 import taskRowTemplate from "ariacluster/task_list/task_row.vue";
 
 const KIND_ICONS = { magnet: "magnet", torrent: "magnet", metalink: "link", group: "folder" };
-// The actions that get a waiting or failed download going. A row shows the first one that it has as a labeled button.
-const NEXT_STEPS = ["accept_key", "add_folder", "log_in", "download_first"];
+// The actions that repair a download. A row always shows the first one that it allows, as a button with a label.
+const REPAIRS = ["accept_key", "add_folder", "log_in"];
 
 // Return a group's progress, such as "12 of 40 files". It counts failed files at once, because the group itself fails
 // only when nothing else is left to do.
@@ -95,7 +95,7 @@ export const TaskRow = {
       if (isDimmed && !task.attention && !isStranded(task)) return "";
       return [task.delivery?.waits && deliveryText(task), translate(task.reason)].filter(Boolean).join(" ");
     },
-    nextStep: ({ task }) => NEXT_STEPS.find((action) => task.actions.includes(action)),
+    repair: ({ task }) => REPAIRS.find((action) => task.actions.includes(action)),
     nodeReason: ({ task, reason }) => translate(task.node_reason) || reason || null,
     // Whether to show a pill for each copy. For a single stored copy, the column "Node" is enough.
     showCopies({ task }) {

@@ -41,6 +41,8 @@ const FILE_ACTIONS = {
   download: { icon: "download", run: (tasks) => saveFiles(...tasks.map(downloadUrl)) },
   open: { icon: "eye", run: ([task]) => window.open(viewUrl(task), "_blank", "noopener") },
 };
+// A row has a button with an icon for the first of these actions that it allows.
+const MAIN_ACTIONS = ["download_first", "pause", "resume", "retry", "redownload"];
 const MAX_MENU_ITEMS = 7;
 // The actions that are dropped, in this order, from a menu with more than `MAX_MENU_ITEMS`.
 // A download's page has them all.
@@ -225,7 +227,7 @@ export default {
       return this.icons[task.status] || ["info", "plain"];
     },
     mainAction(task) {
-      return ["pause", "resume", "retry", "redownload"].find((action) => task.actions.includes(action));
+      return MAIN_ACTIONS.find((action) => task.actions.includes(action));
     },
     // Return the actions of a row. If the list is filtered by a node, they include the removal of that node's copy.
     actionsOf(task) {

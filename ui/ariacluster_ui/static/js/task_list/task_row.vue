@@ -60,13 +60,13 @@
         </small>
       </span>
       <button
-        v-if="nextStep"
+        v-if="repair"
         type="button"
-        class="ac-button ac-next-step"
-        :aria-label="actionText(nextStep, task) + ': ' + task.name"
-        @click.stop="$emit('action', nextStep)"
+        class="ac-button ac-repair"
+        :aria-label="actionText(repair, task) + ': ' + task.name"
+        @click.stop="$emit('action', repair)"
       >
-        {{ actionText(nextStep, task) }}
+        {{ actionText(repair, task) }}
       </button>
     </span>
     <span role="cell" class="ac-td-status">
