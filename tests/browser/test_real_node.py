@@ -361,7 +361,7 @@ async def test_download_with_a_login_is_added_and_put_first(tmp_path: Path) -> N
         await watched.open(f"/downloads?add={server.url}/secret.bin")
         await page.get_by_role("button", name="More options").click()
         await page.get_by_label("User name").fill(USER)
-        await page.get_by_label("Password").fill(PASSWORD)
+        await page.get_by_label("Password", exact=True).fill(PASSWORD)
         assert PASSWORD not in await page.evaluate("JSON.stringify(localStorage)")
         await page.locator("dialog button[type=submit]").click()
         await expect(page.get_by_role("option", name="vpn=yes")).to_be_attached()

@@ -68,7 +68,7 @@ async def test_drained_node_hands_off_partial_downloads() -> None:
         task = (await tasks(first))[task_id]
         assert task["attempt"] == 2
         assert task["failures"] == []
-        assert "is draining" in task["reason"]
+        assert "was being drained" in task["reason"]
         node = await first.get(f"/nodes/{source.name}")
         assert (node["status"], node["used_slots"]) == ("draining", 0)
         await tidy(lab, lab.hosts)

@@ -30,7 +30,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.origin_servers import OriginAccess, origins_of, wanted_connections
-from ariacluster_node.state.queue import overtakes
+from ariacluster_node.state.queue import is_put_first, overtakes
 from ariacluster_node.state.retry import counts_tries
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import apply
@@ -124,6 +124,8 @@ class Situation:
             return False
         if report.problem or report.evacuate or report.disk_free < self.state.settings.min_free or self.slots(node) < 1:
             return False
+        if self.makes_way(node):
+            return self.has_slot(node)
         quick = (
             2 * report.completion_rate
             if 0 < report.completion_rate < 1000
@@ -140,6 +142,9 @@ class Situation:
         if task is None or not task.size or load >= self.slots(node) + MAX_PREFETCH_TASKS:
             return False
         return task.size + self.promised(node) <= 2 * max(5_000_000, report.peak_speed)
+
+    def makes_way(self, node: str) -> bool:
+        return any(is_put_first(task) and self.suits(node, task) for task in self.state.tasks.values())
 
     def has_slot(self, node: str) -> bool:
         return self.state.load_of(node) < self.slots(node)
@@ -253,7 +258,10 @@ class Situation:
         if not self.lost(task.assigned_to):
             holds = [self.state.holds[origin] for origin in origins_of(task.spec) if origin in self.state.holds]
             assert task.state is TaskState.QUEUED, "taken from a node that is not lost"
-            assert any(hold.until > self.now + LONG_HOLD_MS for hold in holds), "released without a reason"
+            node = task.assigned_to
+            is_in_the_way = self.makes_way(node) and self.state.load_of(node) > self.slots(node)
+            is_held = any(hold.until > self.now + LONG_HOLD_MS for hold in holds)
+            assert is_in_the_way or is_held, "released without a reason"
 
     def _judge_assign(self, one: Assign, task: Task) -> None:
         assert task.not_before <= self.now, "before its time"

@@ -196,7 +196,7 @@ async def test_download_moves_off_a_filling_disk(tmp_path: Path) -> None:
         await asyncio.to_thread(fill, filler, 60_000_000)
         [now] = await cluster.finished([task["id"]])
         assert (now["status"], now["node_name"], now["failures"]) == ("completed", roomy.name, []), now
-        assert f"{tight.name} has only" in now["reason"], now["reason"]
+        assert f"{tight.name} was running out of disk space" in now["reason"], now["reason"]
         assert await web.bytes_sent("/slow/large.bin") < SIZE + 10_000_000, "the download resumed"
         filler.unlink()
 

@@ -72,7 +72,7 @@ class TestActions:
             "exclude_failed",
             "accept_skipped",
         }
-        assert by_status == ACTIONS.keys() - others - repairs - {"remove_copy"}
+        assert by_status == ACTIONS.keys() - others - repairs - {"remove_copy", "download_first"}
 
     def test_seeding_adds_its_actions(self) -> None:
         active, paused = (allowed_actions(task(1, status="completed", seeding=one)) for one in ("active", "paused"))
