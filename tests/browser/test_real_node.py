@@ -355,10 +355,7 @@ async def test_download_with_a_login_is_added_and_put_first(tmp_path: Path) -> N
         [node] = cluster.nodes
         links = [origin.url(f"/bytes/90000000/{number}.iso", rate=10_000) for number in range(3)]
         running, *_ = [(await node.post("/tasks", {"url": link}))[1] for link in links]
-        page = await watched.open("/nodes/nas")  # This starts the web app, which doesn't know the nodes yet.
-        await expect(page.locator(".ac-node-header")).to_contain_text("nas")
-
-        await watched.open(f"/downloads?add={server.url}/secret.bin")
+        page = await watched.open(f"/downloads?add={server.url}/secret.bin")
         await page.get_by_role("button", name="More options").click()
         await page.get_by_label("User name").fill(USER)
         await page.get_by_label("Password", exact=True).fill(PASSWORD)

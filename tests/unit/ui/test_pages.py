@@ -48,6 +48,22 @@ async def visitor(cluster: BusySite) -> AsyncIterator[Visitor]:
 async def test_every_page_has_a_title(visitor: Visitor, path: str) -> None:
     await visitor.open(path)
     assert visitor.one(PageHeader).props["title"]
+
+
+async def test_page_of_a_node_waits_for_the_first_list_of_nodes(
+    visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = visitor.store
+    await store.has_nodes.wait()
+    known, node = store.nodes, next(iter(store.nodes.values()))
+
+    async def arrive() -> None:
+        store.nodes = known
+
+    store.nodes = {}
+    monkeypatch.setattr(store.has_nodes, "wait", arrive)
+    await visitor.user.open(f"/nodes/{node.name}")
+    assert visitor.one(NodeHeader).props["node"] == node.id
     assert visitor.one(AppFrame)
 
 
