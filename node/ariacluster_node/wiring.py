@@ -128,7 +128,7 @@ from ariacluster_node.worker.relays import RelayClient, RelayServer
 from ariacluster_node.worker.reuse import ContentSearch
 from ariacluster_node.worker.seeder import Seeder
 from ariacluster_node.worker.staging_index import StagingIndex
-from ariacluster_node.worker.status_reporting import OwnReport, StatusReporter
+from ariacluster_node.worker.status_reporting import OwnReport, OwnSpeeds, StatusReporter
 from ariacluster_node.worker.usage_meter import UsageMeter
 from ariacluster_node.worker.worker import Worker
 
@@ -561,9 +561,7 @@ class Wiring:
             node_status=self.node_status,
             clock=self.clock,
             machine=self.adapters.create_machine(self.settings.download_folder),
-            downloader=self.group_downloads,
-            traffic_meter=self.traffic_meter,
-            bandwidth=self.bandwidth,
+            speeds=OwnSpeeds(self.replica, self.group_downloads, self.worker, self.traffic_meter, self.bandwidth),
             worker=self.worker,
             reconciler=self.folder_reconciler,
             reserve=self.reserve,

@@ -79,6 +79,7 @@ class BusyNode:
             peak_speed=5 * 10**7,
             completion_rate=0.2,
             tasks=dict(self._tasks),
+            download_tasks={task_id: progress.speed for task_id, progress in self._tasks.items()},
         )
 
 

@@ -88,7 +88,11 @@ def _invent_past_speeds(node_status: "NodeStatuses") -> None:
         shape = rng.uniform(9, 40), rng.uniform(0, 7), rng.uniform(0.1, 0.4)
         for age in range(300):
             factor = _wave(age, *shape) * rng.uniform(0.94, 1.06)
-            speeds = int(report.download_speed * factor), int(report.upload_speed * factor)
+            speeds = (
+                int(report.download_speed * factor),
+                int(report.upload_speed * factor),
+                int(report.lan_speed * factor),
+            )
             history.merge({history.end - age: {node: speeds}})
 
 

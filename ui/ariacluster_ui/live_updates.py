@@ -217,13 +217,14 @@ class Publisher:
         The result's `time` is that of the last point. Both times are in seconds since the epoch.
         """
         if (speeds := self.store.speeds) is None:
-            return {"time": 0, "down": [], "up": [], "nodes": {}}
+            return {"time": 0, "down": [], "up": [], "lan": [], "nodes": {}}
         time = round(speeds.until.timestamp())
         count = abs(time - after) + RESENT_POINTS
         return {
             "time": time,
             "down": _rounded(speeds.download_speeds[-count:]),
             "up": _rounded(speeds.upload_speeds[-count:]),
+            "lan": _rounded(speeds.lan_speeds[-count:]),
             "nodes": {node: _rounded(row[-count:]) for node, row in speeds.nodes.items()},
         }
 
@@ -257,7 +258,10 @@ class Publisher:
         return {node.id: nodes.stats_row(node) for node in self.store.nodes.values()}
 
     def _node_speeds(self) -> dict[str, list[int]]:
-        return {node.id: [node.download_speed, node.upload_speed] for node in self.store.nodes.values()}
+        return {
+            node.id: [node.download_speed, node.upload_speed, node.lan_receive_speed, node.lan_send_speed]
+            for node in self.store.nodes.values()
+        }
 
     def _flows(self) -> dict[str, dict[str, Any]]:
         store = self.store

@@ -14,6 +14,7 @@ from ariacluster.cli.tables_and_bars import (
     UNKNOWN_ICON,
     Cell,
     Column,
+    Row,
     bar,
     flow,
     format_pairs,
@@ -36,6 +37,8 @@ _OVERVIEW_COLUMNS = [
     Column("SLOTS"),
     Column("DOWN", right=True, priority=5),
     Column("UP", right=True, priority=2),
+    Column("LAN IN", right=True, priority=5),
+    Column("LAN OUT", right=True, priority=2),
     Column("DISK FREE", right=True, priority=4),
     Column("CPU", right=True, priority=3),
 ]
@@ -48,6 +51,8 @@ _LIST_COLUMNS = [
     Column("LIMITS", priority=3),
     Column("DOWN", right=True, priority=10),
     Column("UP", right=True, priority=4),
+    Column("LAN IN", right=True, priority=8),
+    Column("LAN OUT", right=True, priority=7),
     Column("STORED", right=True, priority=9),
     Column("DISK FREE", right=True, priority=8),
     Column("CPU", right=True, priority=3),
@@ -84,7 +89,7 @@ def overview(status: StatusResource, nodes: Sequence[NodeResource], width: int) 
         ]
         for node in nodes
     ]
-    lines.extend(table(_OVERVIEW_COLUMNS, rows, width))
+    lines.extend(_table(_OVERVIEW_COLUMNS, rows, nodes, width))
     lines.extend(drain_lines(nodes, width))
     lines.extend(cluster_problem_lines(status, nodes, width))
     lines.extend([Text(), *task_count_lines(status, width)])
@@ -111,10 +116,19 @@ def node_table(nodes: Sequence[NodeResource], width: int, now: datetime) -> list
         ]
         for node in nodes
     ]
-    is_needed = {"LIMITS": any(map(_limits, nodes)), "TAGS": any(node.tags for node in nodes)}
-    shown = [i for i, column in enumerate(_LIST_COLUMNS) if is_needed.get(column.title, True)]
-    lines = table([_LIST_COLUMNS[i] for i in shown], [[row[i] for i in shown] for row in rows], width)
-    return [*lines, *drain_lines(nodes, width), *node_problem_lines(nodes, width)]
+    return [*_table(_LIST_COLUMNS, rows, nodes, width), *drain_lines(nodes, width), *node_problem_lines(nodes, width)]
+
+
+def _table(columns: Sequence[Column], rows: Sequence[Row], nodes: Sequence[NodeResource], width: int) -> list[Text]:
+    """Return a table of the nodes, without the optional columns that would be empty."""
+    is_needed = {
+        "LIMITS": any(map(_limits, nodes)),
+        "TAGS": any(node.tags for node in nodes),
+        "LAN IN": any(node.lan_receive_speed for node in nodes),
+        "LAN OUT": any(node.lan_send_speed for node in nodes),
+    }
+    shown = [i for i, column in enumerate(columns) if is_needed.get(column.title, True)]
+    return table([columns[i] for i in shown], [[row[i] for i in shown] for row in rows], width)
 
 
 def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
@@ -134,7 +148,8 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("location", Text("away from home" if node.away else "")),
         *(("" if row else "reached", _route(route)) for row, route in enumerate(node.reached_by)),
         ("slots", _slots(node)),
-        ("speed", Text(f"↓ {units.format_size(node.download_speed)}/s   ↑ {units.format_size(node.upload_speed)}/s")),
+        ("internet", _down_and_up(node.download_speed, node.upload_speed)),
+        ("LAN", _down_and_up(node.lan_receive_speed, node.lan_send_speed)),
         ("limits", Text(_limits(node))),
         ("peak speed", Text(f"{units.format_size(node.peak_speed)}/s" if node.peak_speed else "")),
         ("disk", _disk(node.disk_free, node.disk_total)),
@@ -175,6 +190,7 @@ def header_lines(status: StatusResource, nodes: Sequence[NodeResource], width: i
     name = Text.assemble((plain(cluster.name), "bold"), "  ", units.plural(cluster.members, "node"))
     down = Text(f"↓ {units.format_size(status.download_speed)}/s", style="cyan")
     up = Text(f"↑ {units.format_size(status.upload_speed)}/s", style="cyan")
+    lan = [Text(f"LAN {units.format_size(status.lan_speed)}/s", style="cyan")] if cluster.members > 1 else []
     slots_used = Text(f"{units.format_percent(status.system_load)} of slots in use")
     if cluster.leader:
         leader = Text.assemble((f"{LEADER} ", "yellow"), plain(cluster.leader.name), " (leader)")
@@ -183,7 +199,7 @@ def header_lines(status: StatusResource, nodes: Sequence[NodeResource], width: i
     else:
         leader = Text("electing a leader" if cluster.id else "not in a cluster yet", style="yellow")
     leadership = flow([leader, *(Text(phrase, style="dim") for phrase in _absences(nodes))], width, indent=2)
-    return [*flow([name, down, up, slots_used], width, indent=2), *leadership]
+    return [*flow([name, down, up, *lan, slots_used], width, indent=2), *leadership]
 
 
 def _absences(nodes: Sequence[NodeResource]) -> list[str]:
@@ -220,6 +236,8 @@ def status_line(status: StatusResource) -> Text:
     else:
         line.append("  on its own" if cluster.works_alone else "  no leader")
     line.append(f"  ↓ {units.format_size(status.download_speed)}/s", style="cyan")
+    if status.lan_speed:
+        line.append(f"  LAN {units.format_size(status.lan_speed)}/s", style="cyan")
     for state, number in _shown_counts(status).items():
         if number:
             line.append(f"  {units.format_count(number)} {plain(state)}")
@@ -327,7 +345,12 @@ def _leader_mark(node: NodeResource) -> Cell:
 
 
 def _speeds(node: NodeResource) -> list[Cell | Text]:
-    return [Cell(units.format_speed(speed), "cyan") for speed in (node.download_speed, node.upload_speed)]
+    speeds = (node.download_speed, node.upload_speed, node.lan_receive_speed, node.lan_send_speed)
+    return [Cell(units.format_speed(speed), "cyan") for speed in speeds]
+
+
+def _down_and_up(down: int, up: int) -> Text:
+    return Text(f"↓ {units.format_size(down)}/s   ↑ {units.format_size(up)}/s")
 
 
 def _load(node: NodeResource) -> list[Cell | Text]:

@@ -422,10 +422,10 @@ async def _stream(
     await response.prepare(request)
     if request.method == "HEAD":
         return response
-    write = counting_writer(request, response, task.id)
+    write = counting_writer(request, response)
     try:
         async for block in blocks:
-            await write(block)
+            await write(block, task.id)
         await response.write_eof()
     except (AriaClusterError, ConnectionError) as error:
         log.info("file not sent completely", path=request.path, reason=str(error))

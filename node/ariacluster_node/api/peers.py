@@ -215,10 +215,10 @@ async def send_data(request: web.Request) -> web.StreamResponse:
     # A receiver hangs up if it no longer needs the piece.
     with suppress(ConnectionError):
         await response.prepare(request)
-        write = counting_writer(request, response, ref.task_id)
+        write = counting_writer(request, response)
         # Slices stay in the CPU's cache while they are encrypted, and don't pile up in the transport's buffer.
         for start in range(0, len(data), SLICE_BYTES):
-            await write(memoryview(data)[start : start + SLICE_BYTES])
+            await write(memoryview(data)[start : start + SLICE_BYTES], ref.task_id)
     return response
 
 
@@ -265,7 +265,8 @@ async def relay_range(request: web.Request) -> web.StreamResponse:
     async def begin(length: int) -> Write:
         response.content_length = length
         await response.prepare(request)
-        return counting_writer(request, response, request.match_info["id"])
+        write = counting_writer(request, response)
+        return lambda data: write(data, request.match_info["id"])
 
     try:
         await request.app[RELAY].serve(member_of(request) or "", request.match_info["id"], body, begin)
@@ -312,17 +313,16 @@ def _parse_int(request: web.Request, name: str) -> int:
 
 
 def counting_writer(
-    request: web.Request, response: web.StreamResponse, task_id: str
-) -> Callable[[bytes | memoryview], Awaitable[None]]:
-    """Return a function that writes bytes of a task's files to the response, and counts those that leave this machine."""
-    member = member_of(request)
-    if member is None and is_this_machine(request.remote or ""):
-        return response.write
-    traffic_meter = request.app[SERVICES].traffic_meter
+    request: web.Request, response: web.StreamResponse
+) -> Callable[[bytes | memoryview, str], Awaitable[None]]:
+    """Return a function that writes bytes of a task's files to the response, and counts them if they leave this machine."""
+    traffic_meter, member = request.app[SERVICES].traffic_meter, member_of(request)
+    is_counted = member is not None or not is_this_machine(request.remote or "")
 
-    async def write(data: bytes | memoryview) -> None:
+    async def write(data: bytes | memoryview, task_id: str) -> None:
         await response.write(data)
-        traffic_meter.count(member or CLIENTS, task_id, len(data))
+        if is_counted:
+            traffic_meter.count(member or CLIENTS, task_id, len(data))
 
     return write
 

@@ -256,6 +256,12 @@ class NodeStatuses:
         # When an attempt has ended, use its last report until its checkpoint arrives in the state.
         ended = None if task.state is TaskState.DOWNLOADING else self.progress(node, task.id)
         known = [progress for progress in (current, ended) if progress]
+        member = self._replica.state.members.get(node)
+        is_with_follower = task.assigned_to and member and member.folder in task.following_folders
+        if is_with_follower and (task.holder or not (current and current.completed)):
+            # A follower has nearly all bytes of a node that has died, and the checkpoint may be a minute older.
+            reported = (latest.report.progress_of(task.id, task.attempt - 1) for latest in self._reports.values())
+            known.extend(progress for progress in reported if progress)
         completed = max(
             [task.checkpoint.completed if task.checkpoint else 0, *(progress.completed for progress in known)]
         )

@@ -44,7 +44,7 @@ from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
 from ariacluster_node.system.concurrency import run_all
-from ariacluster_node.system.speed_meter import SpeedMeter
+from ariacluster_node.system.speed_meter import TransferMeter
 
 T = TypeVar("T")
 
@@ -185,7 +185,7 @@ class GroupTransfer:
         self._context = context
         self._group = group
         self._check_wanted = check_wanted
-        self._received = SpeedMeter()
+        self._received = TransferMeter()
 
     @property
     def completed(self) -> int:

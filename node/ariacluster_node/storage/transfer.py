@@ -50,7 +50,7 @@ from ariacluster_node.storage.safe_paths import open_regular, remove
 from ariacluster_node.system.byte_ranges import Ranges, byte_count, covers, merged, without
 from ariacluster_node.system.check_meter import checking, count_checked
 from ariacluster_node.system.concurrency import Throttle, cancel_and_wait
-from ariacluster_node.system.speed_meter import SpeedMeter
+from ariacluster_node.system.speed_meter import TransferMeter
 
 log = structlog.get_logger()
 
@@ -229,7 +229,7 @@ class Transfer:
         throttles: Sequence[Throttle] = (),
         slots: asyncio.Semaphore | None = None,
         may_lack_files: bool = False,
-        meter: SpeedMeter | None = None,
+        meter: TransferMeter | None = None,
     ) -> None:
         self.total = 0
         """The bytes of all wanted files."""
@@ -245,7 +245,7 @@ class Transfer:
         self._files: dict[int, _Arriving] = {}
         self._written = asyncio.Condition()
         self._requests = asyncio.Semaphore(REQUESTS_IN_FLIGHT)
-        self._received = meter or SpeedMeter()
+        self._received = meter or TransferMeter()
 
     @property
     def speed(self) -> int:

@@ -9,7 +9,7 @@ import contextlib
 import math
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import msgspec
 import structlog
@@ -112,61 +112,19 @@ class PeakSpeed:
         return round(self._peak)
 
 
-@dataclass(kw_only=True)
-class OwnReport:
-    """Asks the services of this node for the fields of its `StatusReport`."""
+@dataclass(frozen=True)
+class OwnSpeeds:
+    """Combines the speeds that aria2 and the traffic meter have measured on this node."""
 
     replica: Replica
-    node_status: NodeStatuses
-    clock: ClusterClock
-    machine: Machine
     downloader: Downloader
+    worker: Worker
     traffic_meter: TrafficMeter
     bandwidth: Bandwidth
-    worker: Worker
-    reconciler: FolderReconciler
-    reserve: ReserveKeeper
-    member_links: MemberLinks
-    cache_problem: Callable[[], str]
+    _peak: PeakSpeed = field(default_factory=PeakSpeed, init=False)
 
-    def __post_init__(self) -> None:
-        self._started_at = self.clock.monotonic()
-        self._stats: SystemStats | None = None
-        self._stats_index = 0
-        """The index of the last applied log entry at the time of the previous report."""
-        self._idle_reports = 0
-        self._peak = PeakSpeed()
-
-    async def create(self, last: StatusReport | None) -> StatusReport:
-        """Return a new report without the clocks, which are read when it is sent. `last` is the previous report."""
-        stats = await self._machine_stats(last)
-        now = self.clock.monotonic()
-        files = self.reconciler.fetcher.context.files
-        report = StatusReport(
-            node=self.replica.node_id,
-            disk_free=stats.disk_free,
-            disk_total=stats.disk_total,
-            disk_reserved=await files.account.reserved_besides_tasks(),
-            disks=files.disks,
-            evictable=files.account.evictable,
-            cpu=stats.cpu,
-            memory=stats.memory,
-            uptime=now - self._started_at,
-            aria2_version=self.downloader.version,
-            problem=self.reserve.problem or self.worker.problem,
-            evacuate=self.worker.evacuate,
-            completion_rate=self.worker.completion_rate,
-            tasks=self.worker.progress(),
-            spares=self.worker.spares,
-            copies=self.reconciler.fetcher.progress(),
-            undeleted=next(iter(self.reconciler.removals.undeleted.values()), ""),
-            cache_problem=self.cache_problem(),
-            routes=self.member_links.routes(),
-        )
-        return self._with_speeds(report, now)
-
-    def _with_speeds(self, report: StatusReport, now: float) -> StatusReport:
-        """Add the speeds that aria2 and the traffic meter have measured to a report."""
+    def add_to(self, report: StatusReport, now: float) -> StatusReport:
+        """Add the speeds to a report. `now` is the monotonic time in seconds."""
         totals, sent = self.downloader.totals(), self.traffic_meter.speeds(self._may_pause)
         besides_aria2 = Counter(sent.pop(INTERNET, {}))
         # aria2 can't tell the bytes of relays from those of the server. The relays report them as their download.
@@ -190,6 +148,57 @@ class OwnReport:
         task = state.tasks.get(task_id)
         is_running = task is not None and task.state in (TaskState.DOWNLOADING, TaskState.DELIVERING)
         return is_running and place in state.members
+
+
+@dataclass(kw_only=True)
+class OwnReport:
+    """Asks the services of this node for the fields of its `StatusReport`."""
+
+    replica: Replica
+    node_status: NodeStatuses
+    clock: ClusterClock
+    machine: Machine
+    speeds: OwnSpeeds
+    worker: Worker
+    reconciler: FolderReconciler
+    reserve: ReserveKeeper
+    member_links: MemberLinks
+    cache_problem: Callable[[], str]
+
+    def __post_init__(self) -> None:
+        self._started_at = self.clock.monotonic()
+        self._stats: SystemStats | None = None
+        self._stats_index = 0
+        """The index of the last applied log entry at the time of the previous report."""
+        self._idle_reports = 0
+
+    async def create(self, last: StatusReport | None) -> StatusReport:
+        """Return a new report without the clocks, which are read when it is sent. `last` is the previous report."""
+        stats = await self._machine_stats(last)
+        now = self.clock.monotonic()
+        files = self.reconciler.fetcher.context.files
+        report = StatusReport(
+            node=self.replica.node_id,
+            disk_free=stats.disk_free,
+            disk_total=stats.disk_total,
+            disk_reserved=await files.account.reserved_besides_tasks(),
+            disks=files.disks,
+            evictable=files.account.evictable,
+            cpu=stats.cpu,
+            memory=stats.memory,
+            uptime=now - self._started_at,
+            aria2_version=self.speeds.downloader.version,
+            problem=self.reserve.problem or self.worker.problem,
+            evacuate=self.worker.evacuate,
+            completion_rate=self.worker.completion_rate,
+            tasks=self.worker.progress(),
+            spares=self.worker.spares,
+            copies=self.reconciler.fetcher.progress(),
+            undeleted=next(iter(self.reconciler.removals.undeleted.values()), ""),
+            cache_problem=self.cache_problem(),
+            routes=self.member_links.routes(),
+        )
+        return self.speeds.add_to(report, now)
 
     async def _machine_stats(self, last: StatusReport | None) -> SystemStats:
         """Return the machine's load and disk space.

@@ -21,7 +21,7 @@ from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.protocol.cluster_resources import ClusterResource, NodeResource, OtherClusterResource
 from ariacluster.protocol.error_documents import Problem
 from ariacluster.protocol.task_resources import TaskResource
-from ariacluster_node.peers.status_report import StatusReport
+from ariacluster_node.peers.status_report import Flow, StatusReport
 from ariacluster_node.state.commands import (
     Assign,
     Fail,
@@ -73,6 +73,16 @@ async def test_status_shows_cluster_nodes_and_tasks(site: ServedSite, run: Run) 
     assert "gamma takes no downloads: The disk is full." in ran.out
     for words in ("○ offline", "3 downloads   ↓ 1 downloading   ✓ 1 completed   ✗ 1 failed"):
         assert words in ran.out
+
+
+async def test_lan_speed_is_shown_apart_from_the_internet(site: ServedSite, run: Run) -> None:
+    await add_offline(site, "pi")
+    leader = site.leader()
+    leader.node_status.update(StatusReport(node=site.nodes["pi"].me.id, sent={leader.me.id: Flow(12_300_000)}))
+    status = (await run("status")).out
+    assert "↓ 0 B/s   ↑ 0 B/s   LAN 12.3 MB/s" in status
+    assert "LAN IN" in status and "LAN OUT" in status
+    assert "LAN ↓ 0 B/s ↑ 12.3 MB/s" in " ".join((await run("node", "status", "pi")).out.split())
 
 
 async def test_status_shows_missing_leader(site: ServedSite, run: Run) -> None:

@@ -1,11 +1,13 @@
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict
+from ariacluster.domain.task import Copy, CopyJob, Task, TaskState
 from ariacluster_node.cluster.node_liveness import WATCH_S
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport
 from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, Progress, StatusReport
 from ariacluster_node.state.commands import Register
-from tests.support.fakes.site import FakeSite, SiteNode
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 
 
 @pytest.fixture
@@ -223,3 +225,18 @@ async def test_new_leader_knows_whether_a_report_is_a_nodes_last(
     node.node_status.set_leading(True)
     site.clock.advance(10)
     assert node.node_status.view(b.me.id).is_report_outdated is is_outdated
+
+
+async def test_follower_shows_the_progress_of_the_dead_node_until_it_has_its_own(
+    site: FakeSite, node: SiteNode
+) -> None:
+    follower, dead = node.me, site.nodes["b"].me
+    copies = (Copy(folder=follower.folder, job=CopyJob.DELIVERY),)
+    task = Task(
+        id="t", spec=SPEC, seq=1, created_at=0, updated_at=0, state=TaskState.DOWNLOADING, attempt=2, copies=copies
+    )
+    task = replace(task, node=follower.id, data_node=follower.id)
+    node.node_status.update(StatusReport(node=dead.id, tasks={"t": Progress(attempt=1, completed=60)}))
+    for own, shown in ((0, 60), (55, 55)):
+        node.node_status.update(StatusReport(node=follower.id, tasks={"t": Progress(attempt=2, completed=own)}))
+        assert node.node_status.last_progress(task) == Progress(attempt=2, completed=shown)

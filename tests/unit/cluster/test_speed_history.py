@@ -2,8 +2,9 @@
 
 import pytest
 
+from ariacluster.protocol.cluster_resources import CLIENTS
 from ariacluster_node.cluster.speed_history import DELAY_S, SPAN_S, SpeedHistory
-from ariacluster_node.peers.status_report import StatusReport
+from ariacluster_node.peers.status_report import Flow, StatusReport
 from tests.support.fakes.clock import FakeClock
 
 
@@ -25,7 +26,16 @@ def test_reports_become_one_speed_per_second(delays_and_speeds: list[tuple[int, 
     assert history.resource().nodes["a"][-4:] == expected
 
 
+def test_copy_counts_only_for_the_lan() -> None:
+    clock = FakeClock()
+    history = SpeedHistory(clock)
+    history.record(StatusReport(node="a", sent={"b": Flow(7), CLIENTS: Flow(2)}))
+    clock.advance(DELAY_S)
+    speeds = history.resource()
+    assert (speeds.download_speeds[-1], speeds.upload_speeds[-1], speeds.lan_speeds[-1], speeds.nodes) == (0, 0, 7, {})
+
+
 def test_old_samples_are_forgotten() -> None:
     history = SpeedHistory(FakeClock())
-    history.merge({history.end - age: {"a": (1, 0)} for age in range(2 * SPAN_S)})
+    history.merge({history.end - age: {"a": (1, 0, 0)} for age in range(2 * SPAN_S)})
     assert len(history.after(0)) == SPAN_S

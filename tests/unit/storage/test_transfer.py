@@ -14,7 +14,7 @@ from ariacluster_node.storage import transfer
 from ariacluster_node.storage.disk_account import DiskAccount, NoRoom, Reservation
 from ariacluster_node.storage.interface import BLOCK_BYTES, Generation, Inventory, InventoryFile
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
-from ariacluster_node.system.speed_meter import SpeedMeter
+from ariacluster_node.system.speed_meter import TransferMeter
 from tests.support.fakes.download_storage import MemoryIncoming, MemorySource
 from tests.support.folders import files_in
 from tests.support.waiting import until
@@ -79,7 +79,7 @@ async def test_transfer_resumes_from_another_source(tmp_path: Path) -> None:
 
 
 async def test_pieces_follow_the_speed_of_the_link_and_never_span_blocks() -> None:
-    now, lengths, meter = [0.0], [], SpeedMeter(clock=lambda: now[0])
+    now, lengths, meter = [0.0], [], TransferMeter(clock=lambda: now[0])
 
     class Link(MemorySource):
         """Becomes slow after 42 MiB."""

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ariacluster.domain.settings import DAY_S, ClusterSettings
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.protocol.cluster_resources import DayUsage
+from ariacluster.protocol.cluster_resources import INTERNET, DayUsage
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.commands import RecordUsage, Register, Submit, UpdateSettings
@@ -92,12 +92,15 @@ async def test_relayed_bytes_are_not_counted_although_aria2_writes_them_later() 
 
 
 @pytest.mark.parametrize("total", [0, 1000])
-@pytest.mark.parametrize("seen_while_active", [0, 400, 1000])
-async def test_download_between_two_reports_has_a_speed(total: int, seen_while_active: int) -> None:
-    [node] = await FakeSite().up("m")
-    node.usage.take_counted_speed()
+@pytest.mark.parametrize("seen_while_active", [0, 400])
+async def test_bytes_after_the_last_speed_of_aria2_have_a_speed(total: int, seen_while_active: int) -> None:
+    site = FakeSite()
+    [node] = await site.up("m")
     node.usage.start(Task(id="t", spec=SPEC, seq=1, created_at=0, updated_at=0), resumes=False)
     node.usage.observe({"t": Download(gid="t", status="active", total=total, completed=seen_while_active)})
-    for speed in (1000, 0):
+    shown_bytes = 0.0
+    for _ in range(20):
         node.usage.observe({"t": Download(gid="t", status="complete", total=1000, completed=1000)})
-        assert node.usage.take_counted_speed() == speed
+        site.clock.advance(0.25)
+        shown_bytes += 0.25 * node.traffic_meter.speeds(lambda *_: False).get(INTERNET, {}).get("t", 0)
+    assert shown_bytes == pytest.approx(1000 - seen_while_active, rel=0.05)

@@ -26,8 +26,13 @@ class Traffic:
             for source, target, flow in _flows_of(state, node, report):
                 is_target_present = target in reports or target in (INTERNET, CLIENTS)
                 if flow.speed > 0 and is_target_present and source != target:
-                    tasks = [task_id for task_id in flow.tasks if task_id in state.tasks][:MAX_FLOW_TASKS]
-                    self._add(FlowResource(source=source, target=target, speed=flow.speed, tasks=tasks))
+                    tasks = [task_id for task_id in flow.tasks if task_id in state.tasks]
+                    # A node that asks for a file by its checksum doesn't tell the sender its task.
+                    if not tasks and source in reports and target in reports:
+                        tasks = _copying_tasks(reports[target])
+                    self._add(
+                        FlowResource(source=source, target=target, speed=flow.speed, tasks=tasks[:MAX_FLOW_TASKS])
+                    )
 
     def _add(self, flow: FlowResource) -> None:
         self.flows.append(flow)
@@ -55,6 +60,13 @@ def _flows_of(state: ClusterState, node: str, report: StatusReport) -> Iterator[
     for target, flow in report.sent.items():
         if target != INTERNET:
             yield node, target, flow
+
+
+def _copying_tasks(report: StatusReport) -> list[str]:
+    """Return the ids of a node's tasks that get their bytes from elsewhere than the internet."""
+    return [
+        task_id for task_id, progress in report.tasks.items() if progress.speed and task_id not in report.download_tasks
+    ]
 
 
 def _is_stopped(state: ClusterState, task_id: str) -> bool:

@@ -66,8 +66,11 @@ PROBE_TIMEOUT_S = 3.0
 _COMING = ASSIGNED | {TaskState.PENDING}
 """The states in which a download goes on by itself."""
 
-Write = Callable[[bytes], Awaitable[None]]
-"""Sends bytes of the response to the client, and the headers before the first ones. Empty bytes send only the headers."""
+Write = Callable[[bytes, str], Awaitable[None]]
+"""Sends bytes of the response to the client, and the headers before the first ones. Empty bytes send only the headers.
+
+It also gets the id of the task that has the file; empty if there is none.
+"""
 
 
 class WrongContent(Unavailable):
@@ -168,6 +171,8 @@ class _Output:
 
     def __init__(self, write: Write) -> None:
         self.has_begun = False
+        self.task_id = ""
+        """The id of the task whose file was last read; empty if there is none."""
         self._write = write
         self._held = b""
         self._is_idle = True
@@ -180,7 +185,7 @@ class _Output:
         else:
             pending = self._held + block
             due, self._held = pending[:-HELD_BYTES], pending[-HELD_BYTES:]
-        await self._write(due)
+        await self._write(due, self.task_id)
 
     async def keep_alive(self) -> None:
         """Send one of the held bytes if no block has arrived since the last call. The last byte is never sent this way."""
@@ -188,10 +193,10 @@ class _Output:
         if was_idle:
             count = 1 if len(self._held) > 1 else 0
             due, self._held = self._held[:count], self._held[count:]
-            await self._write(due)
+            await self._write(due, self.task_id)
 
     async def finish(self) -> None:
-        await self._write(self._held)
+        await self._write(self._held, self.task_id)
 
 
 class _Reading:
@@ -364,7 +369,7 @@ class _Reading:
             source = hub_mirror.task_files.read(group, holding.number, holding.changed_at, node, self._rest)
         else:
             source = hub_mirror.content_lookup.read(holder, self._rest)
-        self._is_intact = True
+        self._is_intact, self._output.task_id = True, group.id if group else ""
         if self._rest:
             await race(self._copy(source, self._offset, is_checked=True), self._until_unreachable(node))
 
@@ -418,7 +423,7 @@ class _Reading:
         may_have_bytes = is_wanted_file if has_intact_file else node == place.group.assigned_to
         if not may_have_bytes:
             return
-        self._is_intact = has_intact_file
+        self._is_intact, self._output.task_id = has_intact_file, place.group.id
         if not (rest := self._rest):
             return
         source = self._hub_mirror.task_files.read(place.group, place.number, place.entry.changed_at, node, rest)

@@ -365,11 +365,11 @@ async def _resolve(request: web.Request, name: HubFolder, caller: Caller) -> web
 
 async def send_file(request: web.Request, response: web.StreamResponse, reading: Request) -> AriaClusterError | None:
     """Send the file. After an error in its middle, break the connection, so that the client notices, and return the error."""
-    write_counted = counting_writer(request, response, "")
+    write_counted = counting_writer(request, response)
 
-    async def write(data: bytes) -> None:
+    async def write(data: bytes, task_id: str) -> None:
         await response.prepare(request)
-        await write_counted(data)
+        await write_counted(data, task_id)
 
     try:
         await request.app[HUB_MIRROR].send(reading, write)

@@ -17,12 +17,12 @@ export const state = reactive({
   summary: {},
   nodes: {}, // the facts about each node that rarely change, by id
   nodeStats: {}, // the load, used slots and disk space of each node, by id
-  nodeSpeeds: {}, // [download, upload] in bytes per second, by node id
+  nodeSpeeds: {}, // [from the internet, to it, from other nodes, to them] in bytes per second, by node id
   flows: {}, // the traffic from one place to another, which the map draws as arrows
   fastest: [],
   taskSpeeds: {}, // last speeds of the fastest downloads, by id
   history: [], // the rows of the latest history entries, the newest first
-  speedHistory: { time: 0, down: [], up: [], nodes: {} }, // last five minutes, one point per second
+  speedHistory: { time: 0, down: [], up: [], lan: [], nodes: {} }, // last five minutes, one point per second
   backgroundSpeed: null, // the download speed while the tab is hidden and gets no summary; otherwise null
   socketConnected: true, // whether the WebSocket to the web app's server is open
   disconnectedAt: 0,
@@ -120,7 +120,7 @@ function mergeRows(rows, message) {
 
 // Add new points to the speed charts. The last new point is for `time`.
 // New points replace known ones for the same second.
-function addSpeeds({ time, down, up, nodes }) {
+function addSpeeds({ time, down, up, lan, nodes }) {
   const known = state.speedHistory;
   const elapsedSeconds = time - known.time;
   const join = (old, added) =>
@@ -129,6 +129,7 @@ function addSpeeds({ time, down, up, nodes }) {
     time,
     down: join(known.down, down),
     up: join(known.up, up),
+    lan: join(known.lan, lan),
     nodes: Object.fromEntries(Object.entries(nodes).map(([id, row]) => [id, join(known.nodes[id], row)])),
   });
 }

@@ -29,10 +29,11 @@
         </header>
         <p v-if="node.problem" class="ac-warning">{{ translate(node.problem) }}</p>
         <div class="ac-node-speeds">
-          <span class="ac-down"><Icon name="arrow-down" />{{ speed(node.down) }}</span>
-          <span class="ac-up"><Icon name="arrow-up" />{{ speed(node.up) }}</span>
+          <span class="ac-down" :title="t('kpi.down')"><Icon name="arrow-down" />{{ speed(node.down) }}</span>
+          <span class="ac-up" :title="t('kpi.up')"><Icon name="arrow-up" />{{ speed(node.up) }}</span>
           <Slots :node="node" :max-bars="5" />
         </div>
+        <small class="ac-muted ac-num">{{ node.lanText }}</small>
         <SpeedLine :id="node.id" :fill="node.fill" />
         <LoadBars :node="node" />
         <footer>

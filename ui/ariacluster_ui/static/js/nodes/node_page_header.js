@@ -21,12 +21,14 @@ export default {
     facts() {
       const node = this.view;
       const limit = (speed) => (speed ? format.speed(speed) : t("fact.unlimited"));
+      // The node's own peak is an average that fades, so it may be lower than the chart beside it.
+      const peak = Math.max(node.peak || 0, node.down, ...(state.speedHistory.nodes[node.id] || []));
       return [
         { name: t("fact.address"), text: node.address, mono: true },
         { name: t("fact.slots"), text: t("kpi.slots_used", { used: node.used, n: node.slots }) },
         { name: t("fact.down_limit"), text: limit(node.down_limit) },
         { name: t("fact.up_limit"), text: limit(node.up_limit) },
-        { name: t("fact.peak"), text: node.peak || node.down ? format.speed(Math.max(node.peak, node.down)) : "—" },
+        { name: t("fact.peak"), text: peak ? format.speed(peak) : "—" },
         { name: t("fact.version"), text: node.version },
         { name: t("fact.folder"), text: node.folder, mono: true, wide: true },
       ];

@@ -14,8 +14,9 @@
         <small class="ac-muted">{{ view.uptimeText }}</small>
       </div>
       <div class="ac-node-header-speeds">
-        <span class="ac-down"><Icon name="arrow-down" />{{ speed(view.down) }}</span>
-        <span class="ac-up"><Icon name="arrow-up" />{{ speed(view.up) }}</span>
+        <span class="ac-down" :title="t('kpi.down')"><Icon name="arrow-down" />{{ speed(view.down) }}</span>
+        <span class="ac-up" :title="t('kpi.up')"><Icon name="arrow-up" />{{ speed(view.up) }}</span>
+        <small class="ac-muted">{{ view.lanText }}</small>
         <Slots :node="view" />
       </div>
       <div class="ac-node-header-actions">

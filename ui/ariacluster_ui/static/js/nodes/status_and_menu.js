@@ -62,7 +62,7 @@ function uptimeText(node, stats) {
 export function nodeView(id) {
   const node = state.nodes[id];
   const stats = state.nodeStats[id] || {};
-  const [down, up] = state.nodeSpeeds[id] || [0, 0];
+  const [down, up, received = 0, sent = 0] = state.nodeSpeeds[id] || [0, 0];
   const offline = node.status === "offline";
   const capacity = (stats.disks || []).reduce((sum, disk) => sum + disk.total, stats.disk);
   return {
@@ -70,6 +70,7 @@ export function nodeView(id) {
     ...stats,
     down,
     up,
+    lanText: t("node.lan", { received: format.speed(received), sent: format.speed(sent) }),
     offline,
     used: Math.min(stats.used || 0, node.slots),
     cpu: offline ? 0 : stats.cpu || 0,
