@@ -83,16 +83,14 @@ async def webapp(work: Path, node: str, *, port: int = 0) -> AsyncIterator[tuple
 
 def _invent_past_speeds(node_status: "NodeStatuses") -> None:
     """Fill the last five minutes with waves around the current speeds."""
+    from ariacluster_node.cluster.peer_messages import Speeds
+
     rng, history = random.Random(3), node_status.speeds
     for node, (report, _) in node_status.reports().items():
         shape = rng.uniform(9, 40), rng.uniform(0, 7), rng.uniform(0.1, 0.4)
         for age in range(300):
             factor = _wave(age, *shape) * rng.uniform(0.94, 1.06)
-            speeds = (
-                int(report.download_speed * factor),
-                int(report.upload_speed * factor),
-                int(report.lan_speed * factor),
-            )
+            speeds = Speeds(int(report.download_speed * factor), int(report.upload_speed * factor))
             history.merge({history.end - age: {node: speeds}})
 
 

@@ -3,7 +3,7 @@
 Status reports, the leader's overview and the inventory of a transfer are MessagePack.
 """
 
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -27,8 +27,17 @@ MAX_INVENTORY = 64 * 1024 * 1024
 STREAM_REFUSED = 4000
 """WebSocket close code (RFC 6455, section 7.4.2) when the leader closes a stream; the close reason is an error code."""
 
-SpeedSamples = dict[int, dict[str, tuple[int, int, int]]]
-"""The speeds from the internet, to it, and to other nodes in bytes/s, by second since the epoch and node id."""
+
+class Speeds(NamedTuple):
+    """The bytes per second that a node gets from the internet, sends to it, and sends to other nodes."""
+
+    download: int
+    upload: int
+    lan: int = 0
+
+
+SpeedSamples = dict[int, dict[str, Speeds]]
+"""The speeds by second since the epoch and node id."""
 
 
 class ReportFrame(msgspec.Struct, frozen=True, array_like=True):

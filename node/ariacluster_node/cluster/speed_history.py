@@ -6,7 +6,7 @@ only in memory, and a second without traffic has no sample.
 
 from ariacluster.protocol.cluster_resources import SpeedHistoryResource
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.cluster.peer_messages import SpeedSamples
+from ariacluster_node.cluster.peer_messages import Speeds, SpeedSamples
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.system.clock import Clock
 
@@ -37,7 +37,7 @@ class SpeedHistory:
     def record(self, report: StatusReport) -> None:
         """Add a report that has just arrived. If it is late, it also counts for the seconds that it has missed."""
         previous = self._busy_at.pop(report.node, None)
-        speeds = (report.download_speed, report.upload_speed, report.lan_speed)
+        speeds = Speeds(report.download_speed, report.upload_speed, report.lan_speed)
         if any(speeds):
             now = self._busy_at[report.node] = self.end + DELAY_S
             first = now if previous is None else min(now, max(previous + 1, now - DELAY_S))
@@ -60,11 +60,11 @@ class SpeedHistory:
         """Return the history for the API: one value per second, the oldest first, and 0 where there is no sample."""
         end = self.end
         seconds = [self._samples.get(second, {}) for second in range(end - SPAN_S + 1, end + 1)]
-        nodes = sorted({node for speeds in seconds for node, (down, _, _) in speeds.items() if down})
+        nodes = sorted({node for speeds in seconds for node in speeds if speeds[node].download})
         return SpeedHistoryResource(
             until=to_datetime(end * 1000),
-            download_speeds=[sum(down for down, _, _ in speeds.values()) for speeds in seconds],
-            upload_speeds=[sum(up for _, up, _ in speeds.values()) for speeds in seconds],
-            lan_speeds=[sum(lan for _, _, lan in speeds.values()) for speeds in seconds],
-            nodes={node: [speeds.get(node, (0, 0, 0))[0] for speeds in seconds] for node in nodes},
+            download_speeds=[sum(one.download for one in speeds.values()) for speeds in seconds],
+            upload_speeds=[sum(one.upload for one in speeds.values()) for speeds in seconds],
+            lan_speeds=[sum(one.lan for one in speeds.values()) for speeds in seconds],
+            nodes={node: [speeds[node].download if node in speeds else 0 for speeds in seconds] for node in nodes},
         )

@@ -29,6 +29,7 @@ curl -s localhost:8000/status
   "total_tasks": 2,
   "system_load": 6.7,
   "download_speed": 395951,
+  "lan_speed": 0,
   …
 }
 ```

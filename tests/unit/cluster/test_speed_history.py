@@ -3,6 +3,7 @@
 import pytest
 
 from ariacluster.protocol.cluster_resources import CLIENTS
+from ariacluster_node.cluster.peer_messages import Speeds
 from ariacluster_node.cluster.speed_history import DELAY_S, SPAN_S, SpeedHistory
 from ariacluster_node.peers.status_report import Flow, StatusReport
 from tests.support.fakes.clock import FakeClock
@@ -37,5 +38,5 @@ def test_copy_counts_only_for_the_lan() -> None:
 
 def test_old_samples_are_forgotten() -> None:
     history = SpeedHistory(FakeClock())
-    history.merge({history.end - age: {"a": (1, 0, 0)} for age in range(2 * SPAN_S)})
+    history.merge({history.end - age: {"a": Speeds(1, 0)} for age in range(2 * SPAN_S)})
     assert len(history.after(0)) == SPAN_S
