@@ -28,6 +28,14 @@ async def test_total_of_a_node_follows_its_downloads(site: ServedSite, run: Run)
     assert [node.stored_bytes for node in site.leader().cluster_status.nodes()] == [1_000, 300]
 
 
+async def test_running_download_counts_once_on_its_node(site: ServedSite) -> None:
+    [task] = await site.put("downloading")
+    await site.download(task, 400, 1_000)
+    assert site.leader().cluster_status.node("alpha").stored_bytes == 400
+    await site.complete(task, 1_000)
+    assert site.leader().cluster_status.node("alpha").stored_bytes == 1_000
+
+
 @pytest.mark.parametrize(
     ("state", "arrived_at", "is_finished", "expected"),
     [

@@ -76,7 +76,7 @@ def stats_row(node: NodeResource) -> dict[str, Any]:
             }
             for disk in node.disks
         ],
-        "stored": node.stored_bytes,
+        "stored": round(node.stored_bytes, 3 - len(str(node.stored_bytes))),
         "tone": disk_tone(node.disk_free, node.disk_total),
         "cpu": round(node.cpu_usage),
         "mem": round(node.memory_usage),

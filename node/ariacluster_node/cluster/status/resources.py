@@ -43,6 +43,7 @@ from ariacluster_node.cluster.voter_selection import (
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.state.api_resources import node_resource
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.file_locations import HAS_FILES, folders_of, occupied_folders, size_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
 from ariacluster_node.state.replica import Replica
@@ -211,6 +212,18 @@ def _bytes_of(task: Task, copy: Copy) -> int:
         # During a group's first download, the other folders fetch the files as they appear.
         return task.checkpoint.completed if task.checkpoint and not task.result else 0
     return size_of(task) if copy.folder in occupied_folders(task) else 0
+
+
+def _arriving_bytes(state: ClusterState, view: NodeView) -> int:
+    """Return the bytes of the unfinished downloads and copies on a node, which `StoredBytes` can't know."""
+    if view.report is None:
+        return 0
+    arrived = 0
+    for task_id, progress in (view.report.tasks | view.report.copies).items():
+        task = state.tasks.get(task_id)
+        if task and not task.is_group and view.member.folder not in occupied_folders(task):
+            arrived += progress.completed
+    return arrived
 
 
 @dataclass(eq=False)
@@ -403,7 +416,7 @@ class ClusterStatus:
         resource = msgspec.structs.replace(
             resource,
             reached_by=routes.get(node, []),
-            stored_bytes=self._stored_bytes.in_folder(view.member.folder),
+            stored_bytes=self._stored_bytes.in_folder(view.member.folder) + _arriving_bytes(state, view),
             download_speed=traffic.download[node],
             lan_receive_speed=traffic.lan_received[node],
             lan_send_speed=traffic.lan_sent[node],

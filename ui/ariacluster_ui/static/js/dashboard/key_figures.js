@@ -15,7 +15,7 @@ export default {
     speeds() {
       return Object.entries(ICONS).map(([direction, icon]) => {
         const [value, unit] = format.speedParts(state.summary[direction] || 0);
-        const points = state.speedHistory[direction] ?? [];
+        const points = state.speedHistory[direction];
         const line = sparkline(points.slice(-SPARKLINE_POINTS), 200, 66, { top: 16 });
         return {
           direction,

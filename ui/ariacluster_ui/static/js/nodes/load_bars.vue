@@ -21,7 +21,7 @@
       </dd>
       <dd v-else>{{ disk.available ? '—' : t('node.disk_away') }}</dd>
     </template>
-    <dt>{{ t('node.stored') }}</dt>
+    <dt>{{ t('nav.tasks') }}</dt>
     <dd class="ac-bar"><i :style="{ width: 100 * node.storedShare + '%' }"></i></dd>
     <dd>
       <a class="ac-more-link" :href="largestFilesUrl(node.name)" :title="t('node.stored_title')">
