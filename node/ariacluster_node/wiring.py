@@ -83,7 +83,6 @@ from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
-from ariacluster_node.peers.traffic_meter import TrafficMeter
 from ariacluster_node.scheduler.attention import login_problems, setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
@@ -101,6 +100,7 @@ from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine
+from ariacluster_node.system.traffic_meter import TrafficMeter
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.bulk_actions import BulkActions

@@ -25,9 +25,9 @@ from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.peers.address_check import PeerAddresses
-from ariacluster_node.peers.traffic_meter import TrafficMeter
 from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.traffic_meter import TrafficMeter
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.bulk_actions import BulkActions

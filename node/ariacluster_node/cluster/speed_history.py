@@ -63,8 +63,8 @@ class SpeedHistory:
         nodes = sorted({node for speeds in seconds for node in speeds if speeds[node].download})
         return SpeedHistoryResource(
             until=to_datetime(end * 1000),
-            download_speeds=[sum(one.download for one in speeds.values()) for speeds in seconds],
-            upload_speeds=[sum(one.upload for one in speeds.values()) for speeds in seconds],
-            lan_speeds=[sum(one.lan for one in speeds.values()) for speeds in seconds],
+            download_speeds=[sum(sample.download for sample in speeds.values()) for speeds in seconds],
+            upload_speeds=[sum(sample.upload for sample in speeds.values()) for speeds in seconds],
+            lan_speeds=[sum(sample.lan for sample in speeds.values()) for speeds in seconds],
             nodes={node: [speeds[node].download if node in speeds else 0 for speeds in seconds] for node in nodes},
         )

@@ -1,5 +1,6 @@
 """Average the speed of a transfer over a sliding window of time: a fixed one, or one that suits its bursts."""
 
+import math
 from collections import Counter, deque
 from collections.abc import Callable
 from itertools import pairwise, takewhile
@@ -85,7 +86,8 @@ class TransferMeter:
         duration_s = now - self._first_at + pause_s / 2
         window_s = max(SPEED_WINDOW_S, min(PAUSES_PER_WINDOW * pause_s, duration_s))
         self._counts = Counter({at: length for at, length in self._counts.items() if self._last_at - at <= window_s})
-        return round(sum(length * _weight((now - at) / window_s) for at, length in self._counts.items()) / window_s)
+        weighted_bytes = sum(length * _weight((now - at) / window_s) for at, length in self._counts.items())
+        return math.ceil(weighted_bytes / window_s)
 
     def bytes_within(self, seconds: float) -> int:
         """Return the bytes of the last `seconds`, which must not be longer than `SPEED_WINDOW_S`."""

@@ -30,7 +30,6 @@ from ariacluster_node.cluster.report_stream import ReportStream
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.peers.status_report import Flow, StatusReport, fastest
-from ariacluster_node.peers.traffic_meter import TrafficMeter
 from ariacluster_node.scheduler.relay_choice import uses_relays
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.state.replica import Replica
@@ -38,6 +37,7 @@ from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next, with_jitter
 from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine, SystemStats
+from ariacluster_node.system.traffic_meter import TrafficMeter
 from ariacluster_node.worker.usage_meter import RECORD_INTERVAL_S
 from ariacluster_node.worker.worker import Worker
 

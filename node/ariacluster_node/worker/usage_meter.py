@@ -15,11 +15,11 @@ from ariacluster.protocol.cluster_resources import INTERNET, DayUsage, Statistic
 from ariacluster.time_zones import local_time
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
-from ariacluster_node.peers.traffic_meter import TrafficMeter
 from ariacluster_node.state.commands import RecordUsage
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.traffic_usage import add_counts, cap_of, uplink_of, used_since
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.traffic_meter import TrafficMeter
 
 RECORD_INTERVAL_S = 10.0
 """Seconds between the log entries that record a node's traffic. A node that stops loses at most this much of its count."""
