@@ -37,7 +37,15 @@ from ariacluster_node.aria2.linked_documents import Ended, Fault, Verdict, check
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.running_checksum import RunningChecksum
-from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold, member_files
+from ariacluster_node.aria2.status import (
+    Entry,
+    FirstSpeeds,
+    detail_of,
+    families,
+    fold,
+    list_entries,
+    member_files,
+)
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
 from ariacluster_node.gateway.connections import OriginNetwork
@@ -64,15 +72,6 @@ from ariacluster_node.system.clock import Clock, SystemClock
 from ariacluster_node.system.concurrency import Throttle
 
 log = structlog.get_logger()
-
-_ALL_DOWNLOADS = 1_000_000
-"""A count that makes aria2 list all downloads."""
-
-_LIST_CALLS = (
-    Call("aria2.tellActive", (KEYS,)),
-    Call("aria2.tellWaiting", (0, _ALL_DOWNLOADS, KEYS)),
-    Call("aria2.tellStopped", (0, _ALL_DOWNLOADS, KEYS)),
-)
 
 _ENDED = ("complete", "error", "removed")
 
@@ -188,6 +187,7 @@ class Aria2Downloader(Downloader):
         self._balancer = balancer or UplinkBalancer()
         self._program: Program | None = None
         self._totals = Aria2Totals()
+        self._first_speeds = FirstSpeeds()
         self._limits: Aria2Limits | None = None
         self._throttle = Throttle(lambda: self._limits.download_limit if self._limits else 0)
         self._running: dict[str, _Running] = {}
@@ -404,8 +404,8 @@ class Aria2Downloader(Downloader):
             # Relays may bring the small files of groups even while aria2c is stopped.
             self._totals = Aria2Totals(relayed_speed=self._balancer.relayed_speed)
             return {}
-        lists = await self._supervisor.rpc.multicall(_LIST_CALLS)
-        found = families(entries(map(_unless_refused, lists)), self._metalink_gids())
+        listed = self._first_speeds.hide(await list_entries(self._supervisor.rpc), time.monotonic())
+        found = families(listed, self._metalink_gids())
         # aria2's own total is an average that includes a stopped or finished download for ten more seconds.
         active = [entry for family in found.values() for entry in family if entry.status == "active"]
         self._totals = Aria2Totals(
@@ -631,7 +631,7 @@ class Aria2Downloader(Downloader):
         return {str(running.job.folder): gid for gid, running in self._running.items() if running.job.is_metalink}
 
     async def _listed(self, rpc: Rpc) -> list[Entry]:
-        return entries(map(_unless_refused, await rpc.multicall(_LIST_CALLS)))
+        return await list_entries(rpc)
 
     async def _checked(self, downloads: dict[str, Download], found: dict[str, list[Entry]]) -> dict[str, Download]:
         """Apply `check_completed` to the downloads that have just become complete."""
@@ -793,9 +793,3 @@ def _removal_call(entry: Entry, *, may_announce: bool = False) -> Call:
 
 def _removal_timed_out(gid: str) -> Unavailable:
     return Unavailable("engine.not_removed", gid=gid)
-
-
-def _unless_refused(answer: Any) -> Any:
-    if isinstance(answer, Refused):
-        raise Unavailable("engine.list_refused", reason=answer.message)
-    return answer

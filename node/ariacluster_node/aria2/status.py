@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from ariacluster.domain.errors import Unavailable
 from ariacluster.protocol.task_resources import LivePeer
 from ariacluster_node.aria2.interface import Detail, DetailFile, Download, Job
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
@@ -33,6 +34,18 @@ KEYS = [
     "verifyIntegrityPending",
 ]
 """The status keys that the node asks aria2 for. By default, aria2 would also send every file of every torrent."""
+
+_ALL_DOWNLOADS = 1_000_000
+"""A count that makes aria2 list all downloads."""
+
+_LIST_CALLS = (
+    Call("aria2.tellActive", (KEYS,)),
+    Call("aria2.tellWaiting", (0, _ALL_DOWNLOADS, KEYS)),
+    Call("aria2.tellStopped", (0, _ALL_DOWNLOADS, KEYS)),
+)
+
+FIRST_SPEED_S = 0.05
+"""Seconds after the start of a download in which aria2's speed is not believed."""
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
@@ -80,6 +93,32 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
 def entries(lists: Iterable[object]) -> list[Entry]:
     """Decode the answers of tellActive, tellWaiting and tellStopped."""
     return [entry for answer in lists for entry in msgspec.convert(answer, list[Entry], strict=False)]
+
+
+async def list_entries(rpc: Rpc) -> list[Entry]:
+    """Ask aria2 for all its downloads. Raises `Unavailable` if it refuses."""
+    lists = await rpc.multicall(_LIST_CALLS)
+    for answer in lists:
+        if isinstance(answer, Refused):
+            raise Unavailable("engine.list_refused", reason=answer.message)
+    return entries(lists)
+
+
+class FirstSpeeds:
+    """Hides the speed of downloads that have just started.
+
+    aria2 divides the first burst of bytes by the few milliseconds that have passed, and gets several times the true speed.
+    """
+
+    def __init__(self) -> None:
+        self._active_since: dict[str, float] = {}
+
+    def hide(self, listed: Sequence[Entry], now: float) -> list[Entry]:
+        """Return all of aria2's downloads, the new ones with a speed of 0. `now` is the monotonic time in seconds."""
+        active = (entry.gid for entry in listed if entry.status == "active")
+        self._active_since = {gid: self._active_since.get(gid, now) for gid in active}
+        new = {gid for gid, since in self._active_since.items() if now - since < FIRST_SPEED_S}
+        return [msgspec.structs.replace(entry, download_speed=0) if entry.gid in new else entry for entry in listed]
 
 
 def families(listed: Iterable[Entry], folders: Mapping[str, str] = MappingProxyType({})) -> dict[str, list[Entry]]:
