@@ -624,14 +624,11 @@ class Aria2Downloader(Downloader):
         return replace(download, total=total, completed=min(download.completed, total))
 
     async def _families(self) -> dict[str, list[Entry]]:
-        return families(await self._listed(self._supervisor.rpc), self._metalink_gids())
+        return families(await list_entries(self._supervisor.rpc), self._metalink_gids())
 
     def _metalink_gids(self) -> dict[str, str]:
         """Return the GID of each Metalink job by its folder. aria2 gives the downloads of a Metalink GIDs of its own."""
         return {str(running.job.folder): gid for gid, running in self._running.items() if running.job.is_metalink}
-
-    async def _listed(self, rpc: Rpc) -> list[Entry]:
-        return await list_entries(rpc)
 
     async def _checked(self, downloads: dict[str, Download], found: dict[str, list[Entry]]) -> dict[str, Download]:
         """Apply `check_completed` to the downloads that have just become complete."""

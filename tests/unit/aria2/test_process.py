@@ -26,6 +26,7 @@ from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
+from ariacluster_node.aria2.status import list_entries
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.state.retry import DISK_FULL
@@ -376,7 +377,7 @@ async def test_removing_a_download_removes_its_children(path: str, tmp_path: Pat
         await until(begun, "two files are under way")
         await remove(downloader, A)
         assert await downloader.poll() == {}
-        assert await downloader._listed(downloader._supervisor.rpc) == []
+        assert await list_entries(downloader._supervisor.rpc) == []
         origin.throttle("/bytes/9000000/0", None)
         for partial_file in folder.glob("0.bin*"):  # its version is recorded only for the Metalink
             partial_file.unlink()
@@ -454,7 +455,7 @@ async def test_torrent_and_magnet(downloader: Aria2Downloader, folder: Path, tmp
             assert (place / "payload" / "two").read_bytes() == (content / "two").read_bytes()
             assert set(await downloader.poll()) == {gid}
             await remove(downloader, gid)
-            assert await downloader._listed(downloader._supervisor.rpc) == []
+            assert await list_entries(downloader._supervisor.rpc) == []
 
 
 @pytest.mark.parametrize("how", ["upload", "url", "magnet"])
@@ -502,7 +503,7 @@ async def test_uploaded_metalink_is_one_download(path: str, tmp_path: Path, orig
         detail = await downloader.detail(A)
         assert detail and detail.files
         await remove(downloader, A)
-        assert await downloader._listed(downloader._supervisor.rpc) == []
+        assert await list_entries(downloader._supervisor.rpc) == []
         for n in range(3):
             origin.throttle(f"/bytes/900000/{n}", None)
         await add(downloader, job)
