@@ -79,7 +79,6 @@ class TaskPatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     headers: list[str] | msgspec.UnsetType = msgspec.UNSET
     checksum: str | msgspec.UnsetType | None = msgspec.UNSET
     priority: str | msgspec.UnsetType = msgspec.UNSET
-    """If you set `urgent` for a single waiting download, it moves to the front of the queue, and gets the next free slot."""
     tags: dict[str, str | None] | msgspec.UnsetType = msgspec.UNSET
     prefer_tags: dict[str, str | None] | msgspec.UnsetType = msgspec.UNSET
     node: str | msgspec.UnsetType | None = msgspec.UNSET
@@ -91,6 +90,8 @@ class TaskPatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """For a folder or model: the seconds between two syncs, at least 60. Null or 0 turns them off."""
     sync_replaces: bool | msgspec.UnsetType = msgspec.UNSET
     """Whether the regular syncs download changed files again."""
+    first: bool | msgspec.UnsetType = msgspec.UNSET
+    """True makes a single download `urgent`, and moves it to the front of the queue, so that it gets the next free slot."""
 
 
 class BatchRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -561,7 +561,7 @@ class Wiring:
             node_status=self.node_status,
             clock=self.clock,
             machine=self.adapters.create_machine(self.settings.download_folder),
-            speeds=OwnSpeeds(self.replica, self.group_downloads, self.worker, self.traffic_meter, self.bandwidth),
+            speeds=OwnSpeeds(self.replica, self.group_downloads, self.traffic_meter, self.bandwidth),
             worker=self.worker,
             reconciler=self.folder_reconciler,
             reserve=self.reserve,

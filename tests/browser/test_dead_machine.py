@@ -28,9 +28,14 @@ async def test_banner_leads_to_recovery_and_removal(tmp_path: Path) -> None:
         await ask(nas, "PATCH", "/settings", {"deliver_to": nas.name})
         lost = await download(nas, web.url("/bytes/10/holiday.mkv"))
         await task_when(laptop, lost, lambda task: task["status"] == "completed", "the laptop knows the download")
+        endless = await ask(
+            nas, "POST", "/tasks", {"url": web.url("/bytes/90000000/film.mkv", rate=1000), "node": nas.name}
+        )
+        await task_when(laptop, endless["id"], lambda task: task["status"] == "downloading", "another one runs")
         await nas.kill()
         async with visiting(browser, f"http://127.0.0.1:{laptop.ui_port}") as watched:
             page = await watched.open("/")
+            await expect(page.locator(".ac-download-note")).to_contain_text(f"{nas.name} can’t be reached")
             dialog = page.get_by_role("dialog")
             await choose_removal(page, nas)
             await expect(dialog).to_contain_text("This needs the owner")
@@ -41,7 +46,7 @@ async def test_banner_leads_to_recovery_and_removal(tmp_path: Path) -> None:
             await expect(dialog).to_contain_text("has to be recovered first")
             await dialog.get_by_role("radio", name="Leave them where they are downloaded").check()
             await dialog.get_by_role("button", name="Recover and remove").click()
-            await expect(page.locator("[data-task]")).to_contain_text("holiday.mkv")
-            await expect(page.locator("[data-task] .ac-td-node")).to_have_text(nas.name)
+            row = page.locator("[data-task]", has_text="holiday.mkv")
+            await expect(row.locator(".ac-td-node")).to_have_text(nas.name)
         assert [node["name"] for node in await ask(laptop, "GET", "/nodes")] == [laptop.name]
         assert (await ask(laptop, "GET", "/settings"))["deliver_to"] is None

@@ -55,7 +55,7 @@ async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
             notice = f"{own.name} ist offline. Du bist jetzt auf node"
             await expect(page.locator(".ac-toast")).to_contain_text(notice)
             await expect(page.locator("html[data-theme=dark]")).to_be_attached()
-            await expect(page.locator(".ac-problem")).to_contain_text("anderen Knoten gewechselt")
+            await expect(page.locator(".ac-problem")).to_contain_text("Andere Knoten haben übernommen")
             _, [event, *_] = await leader.get("/history?kind=task_restarted")
             assert event["node_name"] == own.name
             await expect(editing.locator(".ac-connection a").first).to_be_visible()

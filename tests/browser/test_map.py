@@ -35,7 +35,7 @@ SHOW_LINKS = """([flows, blocked]) => {
   const idOf = (name) => Object.values(state.nodes).find((node) => node.name === name)?.id ?? name;
   ariacluster.push = () => {};
   state.flows = flows.map(([from, to]) => ({ source: idOf(from), target: idOf(to), speed: 888e6, tasks: [] }));
-  for (const [first, second] of [blocked, blocked.toReversed()]) state.nodes[idOf(first)].no_path_to = [idOf(second)];
+  for (const [first, second] of [blocked, blocked.toReversed()]) state.nodes[idOf(first)].no_path_to.push(idOf(second));
 }"""
 
 OVERLAPPING_LABELS = """() => {
@@ -83,7 +83,7 @@ async def test_delivery_lights_exactly_its_two_arrows(tmp_path: Path, browser: B
             await downloader.kill()
             await expect(page.locator(".ac-map-offline b")).to_have_text(downloader.name)
             await expect(arrows).to_have_count(0)
-            await expect(page.locator(".ac-map .ac-card-head")).to_contain_text("No further voter may fail")
+            await expect(page.locator(".ac-map .ac-card-head")).to_contain_text("Another failure may leave no leader")
             watched.clean()
 
 
@@ -99,10 +99,15 @@ async def test_many_links_touch_their_nodes_and_keep_their_labels_apart(tmp_path
         flows += [(first, name) for name in others] + [(name, others[4]) for name in others[:4]] + [(others[0], first)]
         page = await watched.open("/nodes")
         await page.evaluate(SHOW_LINKS, [flows, others[5:7]])
+        await expect(page.locator(".ac-map .ac-card-head")).to_contain_text("Any 2 nodes may fail")
         for size in (DESK, PHONE):
             await page.set_viewport_size(size)
             expected = [*(f"{source} > {target}" for source, target in flows), " x ".join(others[5:7])]
             assert await drawn_links(page) == sorted(expected)
             assert await page.evaluate(OVERLAPPING_LABELS) == 0
             assert await watched.violations() == []
+        # If the other two voters fail, the first one reaches neither of those that remain.
+        for other in others[:2]:
+            await page.evaluate(SHOW_LINKS, [[], [first, other]])
+        await expect(page.locator(".ac-map .ac-card-head")).to_contain_text("Any one node may fail")
         watched.clean()

@@ -299,19 +299,15 @@ async def test_aria2c_restarts_empty_after_a_crash(bench: Bench) -> None:
     await in_status(bench.downloader, A, "complete")
 
 
-async def test_total_speed_comes_from_the_last_poll(bench: Bench) -> None:
-    assert bench.downloader.totals().download_speed == 0
+async def test_running_download_has_a_speed(bench: Bench) -> None:
     await add(bench.downloader, bench.endless(A))
     if isinstance(bench, FakeBench):
         bench.downloader.progress(A, 1000, 100_000_000, speed=50_000)
 
     async def some() -> bool:
-        await bench.downloader.poll()
-        return bench.downloader.totals().download_speed > 0
+        return (await bench.downloader.poll())[A].speed > 0
 
     await until(some, "bytes flow")
-    await remove(bench.downloader, A)
-    assert bench.downloader.totals().download_speed > 0
 
 
 async def test_stop_is_idempotent_and_later_calls_fail(bench: Bench) -> None:

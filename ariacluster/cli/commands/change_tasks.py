@@ -111,7 +111,7 @@ def add_to(app: typer.Typer) -> None:
     ]
     command(app, "rm", examples=rm_examples)(rm)
     edit_examples = [
-        "ariacluster edit debian.iso --priority urgent  # download it first",
+        "ariacluster edit debian.iso --first  # download it next",
         "ariacluster edit debian.iso --deliver-to nas",
         "ariacluster edit debian.iso --option max-download-limit=1M  # limit its speed",
         "ariacluster edit photos --every 1d --replace  # keep a folder up to date",
@@ -276,6 +276,9 @@ async def edit(
         ),
     ] = None,
     priority: Annotated[str | None, priority_option()] = None,
+    first: Annotated[
+        bool, typer.Option("--first", help="Give it the next free slot, before all others.", rich_help_panel=TIMING)
+    ] = False,
     not_before: Annotated[
         str | None,
         typer.Option(
@@ -314,6 +317,7 @@ async def edit(
         ("tags", set_tag, partial(parse_changed_pairs, hint="--set-tag")),
         ("prefer_tags", prefer_tag, partial(parse_changed_pairs, hint="--prefer-tag")),
         ("priority", priority, str.lower),
+        ("first", first or None, bool),
         ("max_attempts", max_attempts, int),
         ("not_before", not_before, lambda text: None if text == "now" else parse_start_time(text, "--not-before")),
         ("deliver_to", deliver_to, lambda node: node or None),
@@ -330,6 +334,9 @@ async def edit(
         raise typer.BadParameter(
             "It belongs to one file. Name the download.", param_hint="--out" if out else "--checksum"
         )
+
+    if first and not selection.is_single:
+        raise typer.BadParameter("Only one download can be first. For several, use --priority.", param_hint="--first")
 
     if deliver_to == HERE:
         async with invocation.client() as client:

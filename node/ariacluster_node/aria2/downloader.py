@@ -409,7 +409,6 @@ class Aria2Downloader(Downloader):
         # aria2's own total is an average that includes a stopped or finished download for ten more seconds.
         active = [entry for family in found.values() for entry in family if entry.status == "active"]
         self._totals = Aria2Totals(
-            download_speed=sum(entry.download_speed for entry in active if not entry.seeder),
             upload_speed=sum(entry.upload_speed for entry in active),
             relayed_speed=self._balancer.relayed_speed,
         )

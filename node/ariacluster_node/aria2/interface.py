@@ -43,8 +43,6 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     checked: int | None = None
     """While the download only waits for a check of its files: the bytes of `total` that have been checked. Else None."""
     speed: int = 0
-    copy_speed: int = 0
-    """For a group: the part of `speed` that comes from the disks of nodes."""
     upload_speed: int = 0
     connections: int = 0
     is_repeatable: bool = False
@@ -155,10 +153,9 @@ class Aria2Limits(msgspec.Struct, frozen=True, kw_only=True):
 class Aria2Totals(msgspec.Struct, frozen=True, kw_only=True):
     """The speeds of all downloads of a node together, in bytes per second."""
 
-    download_speed: int = 0
     upload_speed: int = 0
     relayed_speed: int = 0
-    """The part of the download speed that other nodes bring as relays."""
+    """The speed at which other nodes bring bytes as relays."""
 
 
 class DetailFile(msgspec.Struct, frozen=True):

@@ -56,6 +56,8 @@ def wait_reason(
 ) -> str:
     """Return the message that says when the task goes on without the offline `node`."""
     name, status = node.member.name, f"absence.{node.absence}"
+    if task.spec.node:
+        return message("waiting.pinned_absent", node=name, status=status)
     if (seconds := seconds_left(state, task, node, candidates, timeout)) is None:
         return message("waiting.successor", node=name, status=status)
     return message("waiting.takeover", node=name, status=status, time=format_wait(seconds))

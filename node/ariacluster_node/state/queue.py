@@ -50,8 +50,9 @@ def urgent_position(task: Task) -> int:
 
 def is_put_first(task: Task) -> bool:
     """Return whether the task waits at the front of the queue, where a user has put it: further ahead than priorities reach."""
-    is_waiting = task.state in (TaskState.PENDING, TaskState.QUEUED)
-    return task.spec.priority is Priority.URGENT and is_waiting and task.queue_position < urgent_position(task)
+    # Nodes must not keep their slots ready for a task that was delayed when it last changed.
+    is_ready = task.state in (TaskState.PENDING, TaskState.QUEUED) and task.not_before <= task.updated_at
+    return task.spec.priority is Priority.URGENT and is_ready and task.queue_position < urgent_position(task)
 
 
 def overtakes(task: Task, idle: Task) -> bool:

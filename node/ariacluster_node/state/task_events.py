@@ -84,6 +84,8 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
         return None  # Only a copy or a move was canceled.
     if isinstance(command, Assign | Move) and before and before.data_node and not after.data_node:
         return Kind.TASK_RESTARTED
+    if isinstance(command, Withdraw) and command.discard:
+        return Kind.TASK_ATTEMPT_FAILED  # The download loses its bytes, which is more than a step of the scheduler.
     return KIND_BY_COMMAND.get(type(command)) or _kind_by_outcome(command, before, after)
 
 

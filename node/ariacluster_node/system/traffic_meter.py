@@ -10,9 +10,9 @@ from ariacluster_node.system.speed_meter import MAX_PAUSE_S, SPEED_WINDOW_S, Tra
 
 
 class TrafficMeter:
-    """Measures the bytes that this node sends to other nodes and to `CLIENTS`, and some that it gets from the `INTERNET`.
+    """Measures the bytes that this node sends to other nodes and to `CLIENTS`, and those that it gets from the `INTERNET`.
 
-    aria2 measures its downloads and uploads itself.
+    Only the uploads of torrents are left to aria2. Its download speeds would be far off for files that take a second or two.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:

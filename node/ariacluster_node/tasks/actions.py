@@ -20,7 +20,7 @@ from ariacluster.domain.errors import (
 )
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import DOWNLOADED, FINAL, CopyJob, CopyState, Task, TaskState, name_of
-from ariacluster.domain.task_spec import Priority, spec_hash
+from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.task_resources import TaskResource
@@ -106,12 +106,13 @@ class TaskActions:
         `login` is a new `user:password` for the link of a group.
         """
         task = self.find(task_id)
+        if patch.first:
+            patch = msgspec.structs.replace(patch, priority="urgent")
         if patch.deliver_to and patch.deliver_to != task.spec.deliver_to:
             await self.drop_moved_files(task)
         await self.submissions.edit(task.id, patch, login=login)
         edited = self.find(task.id)
-        is_waiting = edited.state in (TaskState.PENDING, TaskState.QUEUED)
-        if patch.priority and edited.spec.priority is Priority.URGENT and is_waiting:
+        if patch.first and edited.state in (TaskState.PENDING, TaskState.QUEUED):
             await self._put_first(edited)
         if patch.deliver_to and edited.spec.deliver_to == task.spec.deliver_to and edited.state is TaskState.COMPLETED:
             # Naming the same target again changes nothing in the spec, but asks for a copy that was removed from there.

@@ -260,6 +260,8 @@ class BulkActions:
         else:
             if request.changes in (None, TaskPatch()):
                 raise InvalidInput("request.no_changes", field="changes")
+            if request.changes and request.changes.first:
+                raise InvalidInput("request.first_of_many", field="changes")
             change = partial(self.task_actions.edit, patch=request.changes)
         return partial(_change_each, change)
 

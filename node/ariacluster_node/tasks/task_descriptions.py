@@ -189,7 +189,12 @@ class TaskResources:
     def _takeover_reason(self, task: Task, node: str | None) -> str:
         """Return the message that says when the task goes on without this node; empty unless the node is offline."""
         view = self._views.get(node or "")
-        if view is None or view.online or (view.silent_for or 0.0) < RECONNECT_S:
+        if view is None or view.online:
+            return ""
+        if self.replica.standalone:
+            is_reachable = self.node_status.is_reachable(view.member.id)
+            return "" if is_reachable else message("waiting.unreached", node=view.member.name)
+        if (view.silent_for or 0.0) < RECONNECT_S:
             return ""
         timeout = self._node_timeout()
         return "" if timeout is None else takeover.wait_reason(self._state, task, view, self._candidates, timeout)

@@ -208,9 +208,7 @@ class GroupDownloads(Downloader):
         return self._aria2.read(gid, path, start, stop)
 
     def totals(self) -> Aria2Totals:
-        totals = self._aria2.totals()
-        small = sum(run.origin.received.speed for run in self._runs.values())
-        return replace(totals, download_speed=totals.download_speed + small)
+        return self._aria2.totals()
 
     def on_change(self, callback: Callable[[], None]) -> None:
         self._callbacks.append(callback)

@@ -153,8 +153,7 @@ class GroupRun:
         # Some sizes are unknown, so the total is estimated from the average size of the files that have arrived.
         if self._listing.unsized_count:
             total = max(total, completed, arrived_bytes * self._listing.file_count // files if files else 0)
-        copy_speed = self._transfer.speed
-        speed = copy_speed + self.origin.speed
+        speed = self._transfer.speed + self.origin.speed
         checked = None if speed else self._checked(completed)
         return replace(
             self._outcome,
@@ -163,7 +162,6 @@ class GroupRun:
             completed=min(completed, total),
             relayed_bytes=known_bytes + self.origin.uncounted_bytes,
             speed=speed,
-            copy_speed=copy_speed,
             connections=self.origin.connections,
             is_repeatable=self.origin.is_repeatable,
             completed_files=min(files, self._listing.file_count),

@@ -241,13 +241,13 @@ class ActionRunner:
     def _report_takeovers(self) -> list[Command]:
         """Return the events that say where the downloads of lost nodes have gone on.
 
-        That is known only once aria2 reports bytes, because the server may refuse this node, or have another file by now.
+        That is known only once new bytes arrive, because the server may refuse ranges or this node, or have another file.
         """
         commands: list[Command] = []
         for task, adopted_bytes in list(self._takeovers.values()):
             download = self._aria2.downloads.get(task.id)
             is_current = self._aria2.attempts.get(task.id) == task.attempt
-            if is_current and download and download.completed and download.status in ("active", "complete"):
+            if is_current and download and (download.speed or download.status == "complete"):
                 del self._takeovers[task.id]
                 commands.append(takeover_event(self._replica.state, task, adopted_bytes, download))
         # The history belongs to the cluster, so a node without a leader can't add to it.

@@ -7,7 +7,6 @@ others asks the leader for them, and gets them as an `Overview`.
 import asyncio
 import contextlib
 import math
-from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
@@ -118,7 +117,6 @@ class OwnSpeeds:
 
     replica: Replica
     downloader: Downloader
-    worker: Worker
     traffic_meter: TrafficMeter
     bandwidth: Bandwidth
     _peak: PeakSpeed = field(default_factory=PeakSpeed, init=False)
@@ -126,18 +124,16 @@ class OwnSpeeds:
     def add_to(self, report: StatusReport, now: float) -> StatusReport:
         """Add the speeds to a report. `now` is the monotonic time in seconds."""
         totals, sent = self.downloader.totals(), self.traffic_meter.speeds(self._may_pause)
-        besides_aria2 = Counter(sent.pop(INTERNET, {}))
-        # aria2 can't tell the bytes of relays from those of the server. The relays report them as their download.
-        relayed_speed = min(totals.relayed_speed, totals.download_speed)
-        download_speed = totals.download_speed - relayed_speed + besides_aria2.total()
+        downloaded = sent.pop(INTERNET, {})
+        download_speed = sum(downloaded.values())
         # The hub mirror's ranges, which have no task, share the bandwidth with the copies, but come from the internet.
-        copy_speed = max(0, self.bandwidth.speed - besides_aria2[""])
+        copy_speed = max(0, self.bandwidth.speed - downloaded.get("", 0))
         return msgspec.structs.replace(
             report,
             download_speed=download_speed,
-            download_tasks=fastest(besides_aria2 + Counter(self.worker.origin_speeds()), MAX_DOWNLOAD_TASKS),
+            download_tasks=fastest(downloaded, MAX_DOWNLOAD_TASKS),
             upload_speed=totals.upload_speed,
-            fetched_speed=relayed_speed + copy_speed,
+            fetched_speed=totals.relayed_speed + copy_speed,
             peak_speed=self._peak.update(download_speed, now),
             sent={target: Flow.of(speeds) for target, speeds in sent.items()},
         )

@@ -82,25 +82,16 @@ class UsageMeter:
             seen[gid] = (
                 replace(download, relayed_bytes=before.relayed_bytes + relayed) if download.relayed_bytes else download
             )
-            # aria2 has no speed for a finished download, so it would miss those that take less than a second.
-            if download.status == "complete" or download.seeding:
-                self.count(task, count - relayed)
-            else:
-                self._add(task, count - relayed)
-            self.count(task, max(0, download.extra_bytes - before.extra_bytes))
+            self.count(task, count - relayed + max(0, download.extra_bytes - before.extra_bytes))
         self._seen, self._seen_at = seen, now
         if self._downloaded or self._uploaded:
             self._has_traffic.set()
 
     def count(self, task: Task | None, downloaded: int) -> None:
-        """Count bytes that aria2's speed doesn't include. Their task may run on another node, or they may have none."""
-        if downloaded:
-            self._traffic_meter.count(INTERNET, task.id if task else "", downloaded)
-        self._add(task, downloaded)
-
-    def _add(self, task: Task | None, downloaded: int) -> None:
+        """Count bytes that this node has fetched for a task, which may run on another node, or for none."""
         if not downloaded:
             return
+        self._traffic_meter.count(INTERNET, task.id if task else "", downloaded)
         self._downloaded += downloaded
         self._has_traffic.set()
         if task:

@@ -164,10 +164,6 @@ class Worker:
             )
         return progress
 
-    def origin_speeds(self) -> dict[str, int]:
-        """Return the speed at which each download gets bytes from its servers or torrent peers, by task id."""
-        return {gid: download.speed - download.copy_speed for gid, download in self._aria2.downloads.items()}
-
     def arriving(self, checksums: Collection[str]) -> Iterator[Arriving]:
         """Yield this node's single downloads with these checksums, unless they wait for a slot."""
         for task in self._replica.state.assigned_to(self._replica.node_id):

@@ -81,7 +81,6 @@ class FakeDownloader:
     async def poll(self) -> dict[str, Download]:
         self._check_up()
         self._totals = Aria2Totals(
-            download_speed=sum(download.speed for download in self._downloads.values()),
             upload_speed=sum(download.upload_speed for download in self._downloads.values()),
         )
         return dict(self._downloads)

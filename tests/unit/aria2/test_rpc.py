@@ -10,6 +10,7 @@ from aiohttp import WSMsgType, web
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
+from tests.support.ports import free_port
 from tests.support.servers.serving import port_of, served
 from tests.support.waiting import guard, until
 
@@ -51,7 +52,8 @@ async def server(request: pytest.FixtureRequest) -> AsyncIterator[Server]:
     server = Server()
     app = web.Application()
     app.router.add_get("/jsonrpc", server.serve)
-    async with served(app, request.param) as runner:
+    # The client tries both addresses, so the port must be free on both.
+    async with served(app, request.param, free_port()) as runner:
         server.port = port_of(runner)
         yield server
 

@@ -61,11 +61,14 @@ async def lose_majority(site: ServedSite) -> None:
 # -- status and nodes
 
 
-async def test_status_shows_cluster_nodes_and_tasks(site: ServedSite, run: Run) -> None:
+async def test_status_shows_cluster_nodes_and_tasks(
+    site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await add_offline(site, "beta")
     await add_troubled(site, "gamma", "The disk is full.")
     one, *_ = await site.put("pending", "completed", "failed")
-    await site.download(one, 1, 2, speed=12_300_000)
+    monkeypatch.setattr(site.leader().traffic_meter, "speeds", lambda _: {"internet": {one: 12_300_000}})
+    await site.download(one, 1, 2)
     ran = await run("status")
     assert (ran.code, ran.err) == (0, "")
     for words in ("default  3 nodes", "★ alpha (leader)", "beta is offline", "open:", "▰▱ 1/2", "12.3 MB/s"):

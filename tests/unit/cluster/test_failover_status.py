@@ -38,7 +38,7 @@ def problems(site: FakeSite, name: str = "c") -> list[str]:
     [
         ((1, 1), False, "2 downloads go on elsewhere in 2 s."),
         ((1, 9), False, "2 downloads go on elsewhere within 8 s."),
-        ((1,), True, "1 download waits for a node that can take it over."),
+        ((1,), True, "1 download waits, because no other node can take it over."),
     ],
 )
 async def test_every_node_counts_down_at_once(repeat_s: tuple[float, ...], is_pinned: bool, outlook: str) -> None:

@@ -295,7 +295,7 @@ def test_failures_penalize_a_node() -> None:
 @pytest.mark.parametrize(
     ("wanted", "crew", "why"),
     [
-        (task(), [node("a"), node("b", online=False)], "no other node could take the download at that time"),
+        (task(), [node("a"), node("b", online=False)], "it was the only node that could take the download"),
         (task(pin="name-a"), [node("a", 1), node("b")], "the download is pinned to it"),
         (task(tags=GPU), [node("a", 1, tags=GPU), node("b")], "it has the tag gpu=yes"),
         (task(prefer=GPU | {"disk": "ssd"}), [node("a", 1, tags=GPU), node("b")], "it has the tag gpu=yes"),

@@ -39,6 +39,7 @@ from ariacluster_node.state.commands import (
     Undrain,
     Unregister,
     UpdateSettings,
+    Withdraw,
 )
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.log_codec import decode_snapshot, encode_snapshot
@@ -206,3 +207,9 @@ def test_takeover_says_what_the_new_attempt_began_with(
     known(Release("t", 1, ""), Assign("t", 2, "b", "", transfer=True))
     download = Download(gid="t", status="active", total=1000, completed=completed)
     assert known(takeover_event(known.state, known.state.tasks["t"], adopted_bytes, download)) == [sentence]
+
+
+def test_download_that_gives_up_its_bytes_has_a_failed_attempt() -> None:
+    known = Recorder(Register(ANN), Submit("t", SPEC), Assign("t", 1, "a", ""), Start("t", 1))
+    known(Withdraw("t", 1, "The file has changed.", discard=True))
+    assert known.state.history.entries[-1].kind is Kind.TASK_ATTEMPT_FAILED

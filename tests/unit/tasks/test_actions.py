@@ -189,14 +189,23 @@ async def test_queued_task_says_when_it_waits_for_a_slot(site: FakeSite, node: S
     assert node.task_actions.show(A).reason == "Waiting for a free slot on b."
 
 
-async def test_task_that_was_last_made_urgent_is_first_in_the_queue(site: FakeSite, node: SiteNode) -> None:
+async def test_task_that_was_last_put_first_is_first_in_the_queue(site: FakeSite, node: SiteNode) -> None:
     await site.commit(Submit("old", TaskSpec(urls=SPEC.urls, priority=Priority.URGENT)))
     site.clock.advance(1)
     await site.commit(Submit(A, SPEC), Submit(B, SPEC))
     for task_id in (A, B, A):
-        await node.task_actions.edit(task_id, TaskPatch(priority="urgent"))
+        await node.task_actions.edit(task_id, TaskPatch(first=True))
         assert next(iter(node.replica.state.queue.walk(0))).task_id == task_id
     assert node.replica.state.put_first == {A, B}
+    await node.task_actions.edit(A, TaskPatch(not_before=datetime(2100, 1, 1, tzinfo=UTC)))
+    assert node.replica.state.put_first == {B}
+
+
+async def test_tasks_that_are_made_urgent_keep_their_order(site: FakeSite, node: SiteNode) -> None:
+    await site.commit(Submit(A, SPEC), Submit(B, SPEC))
+    for task_id in (A, B):
+        await node.task_actions.edit(task_id, TaskPatch(priority="urgent"))
+    assert [queued.task_id for queued in node.replica.state.queue.walk(0)] == [A, B]
 
 
 # -- cluster status ---------------------------------------------------------------------------------------------

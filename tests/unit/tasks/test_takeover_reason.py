@@ -45,10 +45,10 @@ async def test_pending_download_says_how_long_it_waits_for_its_partial_data() ->
     assert seen_at(site, "a").reason_values["time"] == "14 s"
 
 
-async def test_no_time_is_promised_if_no_other_node_can_take_over() -> None:
+async def test_pinned_download_waits_only_for_its_node() -> None:
     site = await site_with_download(is_pinned=True)
     site.report_from("a", "c")
-    assert seen_at(site, "a").reason_code == "waiting.successor"
+    assert seen_at(site, "a").reason_code == "waiting.pinned_absent"
 
 
 async def test_no_time_is_promised_if_the_free_slots_are_not_enough_for_all() -> None:

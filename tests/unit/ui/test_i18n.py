@@ -80,7 +80,7 @@ def test_every_language_has_the_same_placeholders(code: str) -> None:
     assert {key for key, names in different.items() if names - ({"n"} if key.endswith(".one") else set())} == set()
 
 
-ABOUT_VOTERS = ("map.voter", "map.none_may_fail", "map.may_fail_help")
+ABOUT_VOTERS = ("map.voter", "map.may_fail_help")
 KEYS_AND_OPTIONS = "|".join(name for name in [*SETTINGS, *OPTIONS] if re.search("[-_]", name))
 INTERNAL_WORDS = {
     r"vot(es?|ers?|ing)": ABOUT_VOTERS,

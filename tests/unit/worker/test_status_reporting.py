@@ -52,7 +52,8 @@ async def test_report_reaches_leader_with_node_status(site: FakeSite, monkeypatc
     for name, value in {"evacuate": True, "completion_rate": 1.5}.items():
         monkeypatch.setattr(Worker, name, value, raising=False)
     node.worker.problem = "its disk is full"
-    monkeypatch.setattr(node.downloader, "totals", lambda: Aria2Totals(download_speed=5, upload_speed=6))
+    monkeypatch.setattr(node.downloader, "totals", lambda: Aria2Totals(upload_speed=6))
+    monkeypatch.setattr(node.traffic_meter, "speeds", lambda _: {"internet": {"t": 5}})
     site.clock.advance(60)
     async with reporting(node):
         await until(lambda: leader.node_status.view(node.me.id).online)

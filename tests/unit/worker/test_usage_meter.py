@@ -93,7 +93,7 @@ async def test_relayed_bytes_are_not_counted_although_aria2_writes_them_later() 
 
 @pytest.mark.parametrize("total", [0, 1000])
 @pytest.mark.parametrize("seen_while_active", [0, 400])
-async def test_bytes_after_the_last_speed_of_aria2_have_a_speed(total: int, seen_while_active: int) -> None:
+async def test_speed_of_a_short_download_adds_up_to_its_size(total: int, seen_while_active: int) -> None:
     site = FakeSite()
     [node] = await site.up("m")
     node.usage.start(Task(id="t", spec=SPEC, seq=1, created_at=0, updated_at=0), resumes=False)
@@ -103,4 +103,4 @@ async def test_bytes_after_the_last_speed_of_aria2_have_a_speed(total: int, seen
         node.usage.observe({"t": Download(gid="t", status="complete", total=1000, completed=1000)})
         site.clock.advance(0.25)
         shown_bytes += 0.25 * node.traffic_meter.speeds(lambda *_: False).get(INTERNET, {}).get("t", 0)
-    assert shown_bytes == pytest.approx(1000 - seen_while_active, rel=0.05)
+    assert shown_bytes == pytest.approx(1000, rel=0.05)

@@ -94,7 +94,7 @@ class TaskDialogs(TaskActions):
                 await self._finish(keep_here(self._layout.store.client, task), done)
         elif action == "download_first":
             with self._layout.showing_errors():
-                editing = self._layout.store.client.edit(task.id, TaskPatch(priority="urgent"))
+                editing = self._layout.store.client.edit(task.id, TaskPatch(first=True))
                 await self._finish(editing, t("task.done.download_first", name=task.name))
         elif action == "accept_skipped":
             self.accept_skipped(task)

@@ -168,8 +168,8 @@ class ClusterProblems:
             return message("cluster.offline_no_successor", reason=problem, n=len(waits))
         gone_ids = {member.id for member in gone}
         running = (task for node in state.members.keys() - gone_ids for task in state.assigned_to(node))
-        moved = sum(not gone_ids.isdisjoint(task.spare_nodes) for task in running)
-        return message("cluster.offline_moved", reason=problem, n=moved) if moved else problem
+        has_moved = any(not gone_ids.isdisjoint(task.spare_nodes) for task in running)
+        return message("cluster.offline_moved", reason=problem) if has_moved else problem
 
     def _recent_election(self, gone: list[Member]) -> str:
         """Return the message about the latest election, if that has just replaced one of these nodes; else an empty string."""

@@ -51,6 +51,15 @@ function missingPaths(nodes) {
   );
 }
 
+// Return how many of these voters may fail, whichever they are, so that one of the rest still reaches a majority.
+// The result is -1 if none does even now. There are at most five voters, so it tries all combinations.
+function spareVoters(voters, majority) {
+  const reachedBy = (voter) => voters.filter((other) => !voter.no_path_to.includes(other.id));
+  if (!voters.some((voter) => reachedBy(voter).length >= majority)) return -1;
+  const without = (failed) => voters.filter((other) => other !== failed);
+  return 1 + Math.min(...voters.map((failed) => spareVoters(without(failed), majority)));
+}
+
 function metersOf(node) {
   const free = node.disk ? t("node.disk_free", { size: format.size(node.free) }) : "—";
   return [
@@ -85,8 +94,8 @@ export default {
       if (!leader || sortedNodes.length < 2) return null;
       const voters = sortedNodes.filter((node) => node.role !== "learner");
       if (voters.length === 1) return { text: t("map.only_voter", { name: leader.name }), tone: "plain" };
-      const majority = Math.floor(voters.length / 2) + 1;
-      const n = voters.filter((node) => node.status !== "offline").length - majority;
+      const online = voters.filter((node) => node.status !== "offline");
+      const n = spareVoters(online, Math.floor(voters.length / 2) + 1);
       return n > 0 ? { text: t("map.may_fail", { n }), tone: "ok" } : { text: t("map.none_may_fail"), tone: "warn" };
     },
   },
