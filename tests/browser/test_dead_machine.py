@@ -31,7 +31,7 @@ async def test_banner_leads_to_recovery_and_removal(tmp_path: Path) -> None:
         endless = await ask(
             nas, "POST", "/tasks", {"url": web.url("/bytes/90000000/film.mkv", rate=1000), "node": nas.name}
         )
-        await task_when(laptop, endless["id"], lambda task: task["status"] == "downloading", "another one runs")
+        await task_when(laptop, endless, lambda task: task["status"] == "downloading", "another one runs")
         await nas.kill()
         async with visiting(browser, f"http://127.0.0.1:{laptop.ui_port}") as watched:
             page = await watched.open("/")

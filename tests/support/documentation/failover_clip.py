@@ -53,9 +53,8 @@ async def record(browser: Browser, work: Path, into: Path) -> None:
             await expect(doomed.page.locator(".ac-toast")).to_contain_text("nas is offline")
             await expect(doomed.page.locator(".ac-map-link").first).to_be_visible()
             await doomed.page.screenshot(path=into / "switched-light.png")
-    first.save(
-        into / "failover.webp", save_all=True, append_images=others, duration=FRAME_MS, quality=70, minimize_size=True
-    )
+    # Each frame is a key frame, because differences would leave traces of the arrows that have gone.
+    first.save(into / "failover.webp", save_all=True, append_images=others, duration=FRAME_MS, quality=70, kmax=1)
 
 
 async def _start_downloads(cluster: nodes.Cluster, origin: Origin) -> None:
