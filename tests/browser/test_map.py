@@ -67,6 +67,7 @@ async def test_delivery_lights_exactly_its_two_arrows(tmp_path: Path, browser: B
             await deliver("film.mkv")
             await expect(arrows).to_have_count(2)
             assert await drawn_links(page) == [f"internet > {downloader.name}", f"{downloader.name} > {target.name}"]
+            await expect(page.locator(".ac-download-note")).to_contain_text(f"Copying to {target.name}")
             assert await watched.violations() == []
             delivery = page.get_by_role("link", name=f"From {downloader.name} to {target.name}")
             await delivery.locator("span").click()

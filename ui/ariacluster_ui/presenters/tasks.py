@@ -111,7 +111,12 @@ def short_row(task: TaskResource) -> dict[str, Any]:
 
 def dashboard_row(task: TaskResource) -> dict[str, Any]:
     """Return a task as a row of the dashboard's list: `short_row` with what it waits for, and where it is delivered."""
-    return short_row(task) | {"status": task.status, "reason": _reason(task), "delivery": _delivery_row(task)}
+    return short_row(task) | {
+        "status": task.status,
+        "reason": _reason(task),
+        "delivery": _delivery_row(task),
+        "receivers": [transfer.node.name for transfer in task.transfers if transfer.speed],
+    }
 
 
 def list_row(task: TaskResource) -> dict[str, Any]:

@@ -5,6 +5,12 @@ import template from "ariacluster/dashboard/fastest_downloads.vue";
 
 const listed = (...statuses) => state.fastest.filter((row) => statuses.includes(row.status)).length;
 
+// Return the line that says where a download's bytes go from its node, or why it stands still.
+function noteOf(row) {
+  if (!row.speed) return [deliveryText(row), translate(row.reason)].filter(Boolean).join(" ");
+  return deliveryText(row) || (row.receivers.length ? t("fastest.followed", { nodes: row.receivers }) : "");
+}
+
 export default {
   components: { Icon, NodeChip },
   computed: {
@@ -26,7 +32,7 @@ export default {
         ...row,
         line: sparkline(state.taskSpeeds[row.id] || [row.speed], 96, 24, { top: 4, minPoints: 30 }),
         timeLeft: format.timeLeft(row.done, row.total, row.speed),
-        note: [deliveryText(row), !row.speed && translate(row.reason)].filter(Boolean).join(" "),
+        note: noteOf(row),
       }));
     },
   },
