@@ -168,7 +168,7 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     stored_bytes: int = 0
     """The space that the downloads in the list take in the node's download folder, also while the node is offline.
 
-    An incomplete folder counts with an estimate, and an unfinished file only while it arrives.
+    An incomplete folder counts with an estimate.
     """
     disks: list[DiskResource] = []
     """The further disks. `disk_free` and `disk_total` describe only the disk of the download folder itself."""

@@ -76,6 +76,9 @@ async def test_delivery_lights_exactly_its_two_arrows(tmp_path: Path, browser: B
             await deliver("album.zip")
             await leader.post("/tasks", {"url": origin.url("/bytes/1000/other.txt"), "node": leader.name})
             await page.locator(".ac-sidebar").get_by_role("link", name="Nodes").click()
+            await expect(page.get_by_role("article", name=target.name)).to_contain_text(
+                re.compile(r"LAN: \S+ .B/s in, 0 out")
+            )
             await expect(delivery).to_have_attribute("href", re.compile("ids="))
             await delivery.locator("span").click()
             await expect(page.locator(".ac-td-text > a")).to_have_text([re.compile("film|album")] * 2)

@@ -238,7 +238,7 @@ async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, brow
         await page.get_by_role("dialog").get_by_role("button", name="Drain").click()
         await expect(page.locator(".ac-node", has_text=others[0].name).locator(".ac-pill")).to_contain_text("Draining")
         assert await status(cluster, others[0]) == "draining"
-        await page.get_by_role("link", name=others[0].name).click()
+        await page.locator(".ac-map-node", has_text=others[0].name).click()
         await expect(page.locator("h1")).to_have_text(others[0].name)
         await page.get_by_role("button", name="Stop draining").click()
 

@@ -136,6 +136,17 @@ async def test_delivery_is_no_download_and_ends_with_its_target(home: Home) -> N
 
 
 @pytest.mark.slow
+async def test_folder_of_small_files_is_steady(home: Home) -> None:
+    node = home.nodes[0]
+    # Shaping at the switch would drop packets, which the origin's interface has already counted.
+    await home.origin.host.shape(f"{8 * RATE}bit")
+    links = "\n".join(home.origin.url(f"/bytes/{2 * RATE}/photo-{number}.jpg") for number in range(30))
+    await node.post("/groups", {"name": "photos", "text": links, "defaults": {"node": node.name}})
+
+    await home.check((INTERNET, node.name))
+
+
+@pytest.mark.slow
 async def test_relayed_bytes_come_from_the_internet_once(home: Home) -> None:
     downloader, *relays = home.nodes
     for node in home.nodes:

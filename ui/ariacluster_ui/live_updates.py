@@ -23,7 +23,7 @@ NODES = "nodes"
 """The topic with the facts about nodes that rarely change. Every page gets it."""
 
 NODE_STATS = "node_stats"
-"""The topic with the load and speed of each node. A page has to subscribe to it."""
+"""The topic with the load and the speed chart of each node. A page has to subscribe to it."""
 
 FLOWS = "flows"
 """The topic with the traffic between the nodes and the internet. A page has to subscribe to it."""
@@ -181,12 +181,14 @@ class Publisher:
         if changes := self._changes(NODES, self._nodes()):
             messages[NODES] = to_javascript(changes)
         if changes := self._changes(FLOWS, self._flows()):
-            messages[FLOWS] = to_javascript(changes)
+            # Most rows change only their speed, which is then sent as a bare number.
+            rows = {key: row["speed"] if row.keys() == {"speed"} else row for key, row in changes["set"].items()}
+            messages[FLOWS] = to_javascript(changes | {"set": rows})
         stats = self._changes(NODE_STATS, self._node_stats()) or {"type": NODE_STATS, "set": {}, "removed": []}
         if self.sequence % CHART_INTERVAL == 0 and store.speeds:
             stats["history"] = self._speed_history(after=self._speeds_sent_until)
             self._speeds_sent_until = stats["history"]["time"]
-        messages[NODE_STATS] = to_javascript(stats | {"speeds": self._node_speeds() if store.connected else {}})
+        messages[NODE_STATS] = to_javascript(stats)
         messages[FASTEST] = to_javascript(
             {"type": FASTEST, "rows": [tasks.dashboard_row(task) for task in store.fastest]}
         )
@@ -203,7 +205,6 @@ class Publisher:
             "summary": self._summary(),
             "nodes": self._nodes(),
             "node_stats": self._node_stats(),
-            "node_speeds": self._node_speeds(),
             # A flow that began after the latest push could end before the next one, and no message would remove it.
             "flows": self._sent[FLOWS],
             "fastest": [tasks.dashboard_row(task) for task in store.fastest],
@@ -256,12 +257,6 @@ class Publisher:
 
     def _node_stats(self) -> dict[str, dict[str, Any]]:
         return {node.id: nodes.stats_row(node) for node in self.store.nodes.values()}
-
-    def _node_speeds(self) -> dict[str, list[int]]:
-        return {
-            node.id: [node.download_speed, node.upload_speed, node.lan_receive_speed, node.lan_send_speed]
-            for node in self.store.nodes.values()
-        }
 
     def _flows(self) -> dict[str, dict[str, Any]]:
         store = self.store

@@ -68,7 +68,7 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     retry_after: int = 0
     """The time that the server has asked to wait before the next request, in ms."""
     extra_bytes: int = 0
-    """The bytes that were fetched for clients who read the file while it downloads, in addition to `completed`."""
+    """The bytes that the node has fetched without aria2: for clients who read the running file, or a group's small files."""
     relayed_bytes: int = 0
     """The bytes that other nodes have fetched as relays. They become part of `completed` a moment later. For a group, this
     also includes the files that were present already or were copied from other nodes."""

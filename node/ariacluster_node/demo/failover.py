@@ -96,7 +96,7 @@ class Failover:
         self.heading("The leader spreads them over the nodes")
         async with self._watching() as updates:
             async for tasks in updates:
-                running = [task for task in tasks if not _has_ended(task)]
+                running = [task for task in tasks if not (_has_ended(task) or task.result)]
                 total_bytes = sum(task.total_bytes for task in running)
                 if 0 < total_bytes <= 2 * sum(task.completed_bytes for task in running):
                     break

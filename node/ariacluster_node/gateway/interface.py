@@ -20,8 +20,6 @@ class SmallFile(NamedTuple):
     """The ETag or Last-Modified of the response, as in `Task.validator`."""
     modified: int = 0
     """The modification time to give the file, in ns since the epoch; 0 for the current time."""
-    is_relayed: bool = False
-    """Whether another node has fetched the file, and so has counted its bytes as traffic."""
 
 
 class ClientRequest(NamedTuple):
@@ -34,8 +32,8 @@ class ClientRequest(NamedTuple):
     """The servers on this machine (`host:port`) that the node's owner has allowed for this task."""
     throttle: Throttle
     """Limits the bytes that this node receives."""
-    on_received: Callable[[int], None]
-    """Is called with the number of bytes whenever some have arrived."""
+    on_received: Callable[[int, bool], None]
+    """Is called with the number of bytes whenever some have arrived, and with whether a relay has fetched them."""
 
 
 class Connection(Protocol):

@@ -12,6 +12,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -412,7 +413,7 @@ class _Client:
         request = FileRequest(entry.url, entry.path, entry.size, entry.checksum)
         async with asyncio.timeout(PATIENCE_S + MAX_RELAY_SLOWDOWN * (self._longest_s or 0.0)):
             with closing(await self._balancer.relays.open(relay.node, self._request.task_id, request)) as body:
-                answer = await _read(body, _MAX_ANSWER_BYTES, self._admit)
+                answer = await _read(body, _MAX_ANSWER_BYTES, partial(self._admit, is_relayed=True))
         if (file := _decode_answer(answer or b"")) is None:
             return None
         await _check(file.data, entry)
@@ -422,7 +423,7 @@ class _Client:
             raise Conflict("relay.refused")
         relay.backoff.reset()
         self._balancer.relayed_files.count(len(file.data))
-        return file._replace(is_relayed=True)
+        return file
 
     def _pause(self, relay: _Uplink, error: Exception) -> None:
         """Give a relay that has failed no files for a while."""
@@ -431,10 +432,10 @@ class _Client:
             log.info("relay left out", task=self._request.task_id, node=relay.node, reason=reason)
             relay.not_before = loop_time() + relay.backoff.next_delay()
 
-    async def _admit(self, length: int) -> None:
+    async def _admit(self, length: int, *, is_relayed: bool = False) -> None:
         while length:
             granted = await self._request.throttle.take(length)
-            self._request.on_received(granted)
+            self._request.on_received(granted, is_relayed)
             length -= granted
 
 

@@ -470,7 +470,7 @@ def _weight(task: Task, candidate: Candidate) -> float:
     """Return the relative time that the node needs for its tasks and this one, given its slots, speed and CPU load."""
     report = candidate.view.report
     cpu = 0.5 if report and report.cpu > BUSY_CPU else 1.0
-    return (candidate.remaining_bytes + estimated_size(task)) / (candidate.slots * candidate.speed * cpu)
+    return (candidate.remaining_bytes + estimated_size(task)) / (max(1, candidate.slots) * candidate.speed * cpu)
 
 
 def _why_chosen(task: Task, best: Candidate, second: Candidate | None, strategy: Strategy) -> str:

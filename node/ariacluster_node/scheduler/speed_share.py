@@ -117,7 +117,9 @@ class SpeedShares:
     def _use(self, report: StatusReport, share: int) -> Use:
         is_active = any(progress.active for progress in (*report.tasks.values(), *report.copies.values()))
         # The bytes that the hub mirror passes on belong to no task, and only show in the speed.
-        speed = report.download_speed + report.fetched_speed
+        counted_speed = report.download_speed + report.fetched_speed
+        # aria2 keeps a limit by pausing. Its own averages hide these pauses, which would make the shares swing.
+        speed = max(counted_speed, sum(progress.speed for progress in report.tasks.values()))
         return Use(speed, share, is_active or speed > 0)
 
     def _equal_share(self, limit: int) -> int:

@@ -16,6 +16,9 @@ RESOLUTION_S = 0.1
 MAX_PAUSE_S = 120.0
 """The longest pause between two bursts of one transfer. At 10 kB/s, a follower waits nearly as long for a piece."""
 
+LONG_WINDOW_S = 14.0
+"""The window for a long transfer. Under a speed limit, aria2 swings once in ten seconds, which this length cancels."""
+
 PAUSES_PER_WINDOW = 4
 """The speed of a transfer with pauses is the average over this many of them. It then varies by less than a tenth."""
 
@@ -84,8 +87,11 @@ class TransferMeter:
             return 0
         # A window that began long before the transfer would make it look slow.
         duration_s = now - self._first_at + pause_s / 2
-        window_s = max(SPEED_WINDOW_S, min(PAUSES_PER_WINDOW * pause_s, duration_s))
-        self._counts = Counter({at: length for at, length in self._counts.items() if self._last_at - at <= window_s})
+        short_s = max(SPEED_WINDOW_S, min(PAUSES_PER_WINDOW * pause_s, duration_s))
+        long_s = max(short_s, min(LONG_WINDOW_S, duration_s / 2))
+        self._counts = Counter({at: length for at, length in self._counts.items() if self._last_at - at <= long_s})
+        # A transfer that seems to have ended must fade as fast as the next one rises.
+        window_s = long_s if self.silent_for <= pause_s + SPEED_WINDOW_S / 4 else short_s
         weighted_bytes = sum(length * _weight((now - at) / window_s) for at, length in self._counts.items())
         return math.ceil(weighted_bytes / window_s)
 

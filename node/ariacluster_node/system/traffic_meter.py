@@ -23,6 +23,11 @@ class TrafficMeter:
         """Record that `length` bytes have just been transferred. `task_id` is empty if they belong to no task."""
         self._transfers[place, task_id].count(length)
 
+    def is_flowing(self, place: str, task_id: str) -> bool:
+        """Return whether bytes have been transferred within the last few seconds."""
+        transfer = self._transfers.get((place, task_id))
+        return transfer is not None and transfer.silent_for <= SPEED_WINDOW_S
+
     def speeds(self, may_pause: Callable[[str, str], bool]) -> dict[str, dict[str, int]]:
         """Return the speeds in bytes per second, by place and task id. Call this regularly, because it frees old counts.
 

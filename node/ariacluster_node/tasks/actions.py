@@ -107,6 +107,9 @@ class TaskActions:
         """
         task = self.find(task_id)
         if patch.first:
+            is_scheduled = task.spec.not_before > self.clock.now() and patch.not_before is msgspec.UNSET
+            if is_scheduled or task.state is TaskState.PAUSED:
+                raise Conflict("refused.not_first", name=name_of(task))
             patch = msgspec.structs.replace(patch, priority="urgent")
         if patch.deliver_to and patch.deliver_to != task.spec.deliver_to:
             await self.drop_moved_files(task)

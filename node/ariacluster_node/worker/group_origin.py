@@ -155,7 +155,9 @@ class GroupOrigin:
         self.unpublished_bytes = 0
         """Bytes that are downloaded but not published yet. The caller subtracts the size of each file that it publishes."""
         self.uncounted_bytes = 0
-        """Bytes that don't count as this node's traffic, because a relay or an earlier attempt has fetched them."""
+        """Downloaded bytes that a relay or an earlier attempt has fetched, or that count in `small_bytes`."""
+        self.small_bytes = 0
+        """The bytes of small files that have arrived from the server. They count at once, and not when their file is whole."""
         self.node_limit = 0
         """The group's part of the node's speed limit for small files, in bytes/s; 0 for none."""
         self.requests = 0
@@ -398,8 +400,12 @@ class GroupOrigin:
         if file is None:
             return None
         self.unpublished_bytes += len(file.data)
-        self.uncounted_bytes += len(file.data) if file.is_relayed else 0
+        self.uncounted_bytes += len(file.data)
         return Downloaded(file.data, file.validator, file.modified)
+
+    def _on_received(self, length: int, is_relayed: bool) -> None:
+        self.received.count(length)
+        self.small_bytes += 0 if is_relayed else length
 
     def _client_for(self, entry: Entry, origin: str) -> SmallFileClient:
         """Return the HTTP client for a small file.
@@ -414,7 +420,7 @@ class GroupOrigin:
             # The shared client gets the link without its login, which must not be sent for the other links of the list.
             if not spec.urls:
                 spec = replace(self._valid_spec(entry), urls=(without_login(entry.url),), checksum=None, listed=None)
-            request = ClientRequest(self._group.id, spec, self._job.local_servers, self._throttle, self.received.count)
+            request = ClientRequest(self._group.id, spec, self._job.local_servers, self._throttle, self._on_received)
             self._clients[key] = self._context.small_files(request)
             drop_oldest(self._clients, MAX_OPEN_FILES)
         return self._clients[key]

@@ -161,6 +161,7 @@ class GroupRun:
             checked=None if checked is None else min(checked, total),
             completed=min(completed, total),
             relayed_bytes=known_bytes + self.origin.uncounted_bytes,
+            extra_bytes=self.origin.small_bytes,
             speed=speed,
             connections=self.origin.connections,
             is_repeatable=self.origin.is_repeatable,

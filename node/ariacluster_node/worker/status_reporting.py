@@ -142,8 +142,12 @@ class OwnSpeeds:
         """Return whether the place is a node that may be waiting for the next piece of the task."""
         state = self.replica.state
         task = state.tasks.get(task_id)
-        is_running = task is not None and task.state in (TaskState.DOWNLOADING, TaskState.DELIVERING)
-        return is_running and place in state.members
+        if task is None or place not in state.members:
+            return False
+        if task.assigned_to == self.replica.node_id:
+            # A stall of the download is no pause between pieces. It would lower the average for minutes.
+            return self.traffic_meter.is_flowing(INTERNET, task_id)
+        return task.state in (TaskState.DOWNLOADING, TaskState.DELIVERING)
 
 
 @dataclass(kw_only=True)

@@ -46,5 +46,5 @@ class _Client:
             raise answer.with_traceback(None)
         if len(answer) > MAX_SMALL_BYTES:
             return None
-        self._request.on_received(len(answer))
+        self._request.on_received(len(answer), False)
         return SmallFile(answer)

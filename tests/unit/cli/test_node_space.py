@@ -3,11 +3,17 @@
 import pytest
 from msgspec.structs import replace
 
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import Checkpoint, Copy, CopyState
 from ariacluster_node.cluster.status.resources import StoredBytes
-from ariacluster_node.state.commands import Remove
+from ariacluster_node.peers.status_report import NodeView
+from ariacluster_node.state.commands import Remove, SetCheckpoint
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedSite
+
+
+def without_report(member: Member) -> NodeView:
+    return NodeView(member=member, report=None, silent_for=None, online=False)
 
 
 async def test_total_of_a_node_follows_its_downloads(site: ServedSite, run: Run) -> None:
@@ -32,6 +38,9 @@ async def test_running_download_counts_once_on_its_node(site: ServedSite) -> Non
     [task] = await site.put("downloading")
     await site.download(task, 400, 1_000)
     assert site.leader().cluster_status.node("alpha").stored_bytes == 400
+    await site.commit(SetCheckpoint(task, site.leader().me.id, Checkpoint(300)))
+    assert site.leader().cluster_status.node("alpha").stored_bytes == 400
+    assert StoredBytes(site.leader().replica).on(without_report(site.leader().me)) == 300
     await site.complete(task, 1_000)
     assert site.leader().cluster_status.node("alpha").stored_bytes == 1_000
 
@@ -53,9 +62,11 @@ async def test_total_counts_only_files_that_may_be_there(
     [task_id] = await site.put("pending")
     await site.complete(task_id, 100)
     replica, task = site.leader().replica, site.leader().task(task_id)
-    task = replace(task, size=100, checkpoint=Checkpoint(30), result=task.result if is_finished else None)
-    replica.state.put(replace(task, copies=(Copy(folder="disk", state=state, arrived_at=arrived_at),)))
-    assert StoredBytes(replica).in_folder("disk") == expected
+    task = replace(
+        task, size=100, checkpoint=Checkpoint(30), data_node=None, result=task.result if is_finished else None
+    )
+    replica.state.put(replace(task, copies=(Copy(folder=site.leader().me.folder, state=state, arrived_at=arrived_at),)))
+    assert StoredBytes(replica).on(without_report(site.leader().me)) == expected
 
 
 @pytest.mark.parametrize("options", [("--from", "alpha", "--data"), ("--from", ""), ("--from", "", "--data")])

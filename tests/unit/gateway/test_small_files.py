@@ -41,8 +41,12 @@ def open_client(
 ) -> SmallFileClient:
     balancer = UplinkBalancer()
     balancer.relays = relays
-    counts = [] if received is None else received
-    request = ClientRequest("task", TaskSpec(urls=(url,), **fields), (), Throttle(lambda: 0), counts.append)
+
+    def count_own_bytes(length: int, is_relayed: bool) -> None:
+        if received is not None and not is_relayed:
+            received.append(length)
+
+    request = ClientRequest("task", TaskSpec(urls=(url,), **fields), (), Throttle(lambda: 0), count_own_bytes)
     return HttpSmallFiles(network, SystemClock(), balancer).open(request)
 
 
@@ -256,9 +260,9 @@ async def test_option_limits_connections_with_those_of_relays(network: OriginNet
         scripted(script) as server,
     ):
         client = open_client(network, server.url, Relays(relay), options={option: "3"})
-        files = await fetch_many(client, server.url, 15)
+        await fetch_many(client, server.url, 15)
     assert script.peak == 3
-    assert any(file.is_relayed for file in files)
+    assert len(server.requests) < 15
 
 
 async def test_cancelled_waiters_leave_no_connection_taken(network: OriginNetwork) -> None:
@@ -319,10 +323,12 @@ def answering(answer: object) -> Relays:
 
 async def test_relay_takes_files_from_the_same_queue(network: OriginNetwork) -> None:
     relays = answering(SmallFile(BODY))
+    received: list[int] = []
     async with scripted(SlowServer()) as server:
-        client = open_client(network, server.url, relays)
-        files = await fetch_many(client, server.url, 40)
-    assert sum(file.is_relayed for file in files) == len(relays.requests) == 40 - len(server.requests) >= 8
+        client = open_client(network, server.url, relays, received)
+        await fetch_many(client, server.url, 40)
+    assert len(relays.requests) == 40 - len(server.requests) >= 8
+    assert sum(received) == len(BODY) * len(server.requests)
 
 
 @pytest.mark.parametrize(
@@ -336,8 +342,8 @@ async def test_failing_relay_costs_no_file_and_is_left_out(
     relays = answering(answer)
     async with scripted(SlowServer()) as server:
         client = open_client(network, server.url, relays)
-        files = await fetch_many(client, server.url, 40)
-    assert not any(file.is_relayed for file in files)
+        await fetch_many(client, server.url, 40)
+    assert len(server.requests) == 40
     assert 0 < len(relays.requests) <= 8
 
 
@@ -356,8 +362,9 @@ async def test_missing_file_does_not_cost_the_relay(network: OriginNetwork) -> N
         async with client.connection():  # the next one is the relay's
             with pytest.raises(GatewayError, match="not_found"):
                 await fetch(client, f"{server.url}/missing")
-            [file] = await fetch_many(client, server.url, 1)
-    assert (file.is_relayed, len(relays.requests)) == (True, 2)
+            asked = len(server.requests)
+            await fetch_many(client, server.url, 1)
+    assert (len(server.requests), len(relays.requests)) == (asked, 2)
 
 
 async def test_relayed_file_that_nothing_confirms_is_fetched_directly(network: OriginNetwork) -> None:

@@ -10,6 +10,7 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, CopyRole, FailureKind, FileEntry, Result
 from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.protocol.requests import BulkRequest, RelinkRequest, TaskCreate, TaskFilter, TaskPatch
+from ariacluster.time_zones import to_datetime
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.standalone import mode_switch
 from ariacluster_node.state.commands import (
@@ -197,8 +198,10 @@ async def test_task_that_was_last_put_first_is_first_in_the_queue(site: FakeSite
         await node.task_actions.edit(task_id, TaskPatch(first=True))
         assert next(iter(node.replica.state.queue.walk(0))).task_id == task_id
     assert node.replica.state.put_first == {A, B}
-    await node.task_actions.edit(A, TaskPatch(not_before=datetime(2100, 1, 1, tzinfo=UTC)))
+    await node.task_actions.edit(A, TaskPatch(not_before=to_datetime(site.clock.now() + 3_600_000)))
     assert node.replica.state.put_first == {B}
+    with pytest.raises(Conflict, match="scheduled"):
+        await node.task_actions.edit(A, TaskPatch(first=True))
 
 
 async def test_tasks_that_are_made_urgent_keep_their_order(site: FakeSite, node: SiteNode) -> None:

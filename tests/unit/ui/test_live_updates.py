@@ -93,10 +93,10 @@ async def test_flow_is_pushed_once_and_ends_with_the_connection(
         flow = FlowResource(source="internet", target="id-a", speed=speed, tasks=tasks)
         await store.handle(events.Summary(status=msgspec.structs.replace(status, flows=[flow])))
         publisher.publish()
-    assert client.last_push[1]["flows"]["set"] == {"internet id-a": {"speed": 7}}
+    assert client.last_push[1]["flows"]["set"] == {">id-a": 7}
     await store.handle(events.Bye(code="not_ready", reason="The node is stopping."))
     publisher.publish()
-    assert client.last_push[1]["flows"]["removed"] == ["internet id-a"]
+    assert client.last_push[1]["flows"]["removed"] == [">id-a"]
 
 
 async def test_tab_gets_the_topics_of_its_page(
@@ -153,11 +153,16 @@ async def test_message_of_the_page_is_pushed_too(publisher: Publisher, tab: Tab,
 
 
 async def test_push_for_64_nodes_is_small(store: Store, publisher: Publisher, tab: Tab, client: FakeClient) -> None:
-    await store.handle(await summary(8))
+    tab.topics |= {FLOWS}
+    frame = await summary(8)
     for n in (1, 2):
-        speeds = {"download_speed": n * 123_456_789, "upload_speed": n * 12_345_678}
+        ends = [(f"id-number-{number:06}", "internet") for number in range(64)]
+        flows = [
+            FlowResource(source=a, target=b, speed=n * 123_456_789) for pair in ends for a, b in (pair, pair[::-1])
+        ]
+        await store.handle(msgspec.structs.replace(frame, status=msgspec.structs.replace(frame.status, flows=flows)))
         load = {"used_slots": n, "cpu_usage": n * 23.4, "disk_free": n * 812_000_000_000, "uptime": n * 93_784.0}
-        await store.handle(all_nodes(*(node(f"number-{number:06}", **speeds, **load) for number in range(64))))
+        await store.handle(all_nodes(*(node(f"number-{number:06}", **load) for number in range(64))))
         publisher.publish()
     assert len(client.scripts[-1]) < 12_000
 

@@ -8,6 +8,7 @@ import pytest
 
 from ariacluster.domain.errors import InvalidInput, NoLeader
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.protocol.cluster_resources import INTERNET
 from ariacluster_node.aria2.interface import Aria2Totals
 from ariacluster_node.cluster.peer_messages import Overview, ReportFrame
 from ariacluster_node.peers.status_report import StatusReport
@@ -16,7 +17,7 @@ from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker import status_reporting
 from ariacluster_node.worker.status_reporting import HALF_LIFE_S, PeakSpeed
 from ariacluster_node.worker.worker import Worker
-from tests.support.fakes.site import FakeSite, SiteNode, turns, working
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns, working
 from tests.support.waiting import guard, until
 
 T = TypeVar("T")
@@ -464,3 +465,15 @@ async def test_voter_gets_the_reports_and_gaps_while_the_leader_downloads(site: 
         assert not any(frame.watching for frame in site.peers.frames)
         await site.commit(Start("t", 1))
         await until(lambda: node.node_status.view(third.me.id).recent_gap_s)
+
+
+async def test_flow_to_a_follower_has_its_speed_again_soon_after_a_stall(site: FakeSite) -> None:
+    node, follower = await site.up("ab")
+    await site.commit(Submit("t", SPEC), Assign("t", 1, node.me.id, ""), Start("t", 1))
+    for rate in [1000] * 10 + [0] * 20 + [1000] * 5:
+        for place in (INTERNET, follower.me.id) if rate else ():
+            node.traffic_meter.count(place, "t", rate)
+        site.clock.advance(0.5)
+        report = await node.status_reporter.own_report.create(None)
+        site.clock.advance(0.5)
+    assert report.sent[follower.me.id].speed == pytest.approx(1000, rel=0.1)

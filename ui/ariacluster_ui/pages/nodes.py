@@ -61,7 +61,7 @@ def build_one(layout: Layout, ref: str) -> None:
     store = layout.store
     node = store.nodes.get(ref) or next((node for node in store.nodes.values() if node.name == ref), None)
     name, node_id = (node.name, node.id) if node else (ref, ref)
-    layout.start_page(name, NODE_STATS, HISTORY, back="/nodes", back_text=t("nav.nodes"))
+    layout.start_page(name, NODE_STATS, FLOWS, HISTORY, back="/nodes", back_text=t("nav.nodes"))
     NodeHeader(node=node_id).on("action", NodeActions(layout).handle)
     task_list = NodeTasks(node=node_id, name=name)
     with ui.element("div").classes("ac-columns"):

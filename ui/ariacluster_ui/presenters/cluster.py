@@ -7,7 +7,7 @@ from typing import Any
 
 from ariacluster.domain.causes import Cause, cause_of, quoted_cause
 from ariacluster.messages import Values, message, message_or_text
-from ariacluster.protocol.cluster_resources import FlowResource, NodeResource, StatusResource
+from ariacluster.protocol.cluster_resources import INTERNET, FlowResource, NodeResource, StatusResource
 from ariacluster_ui.presenters.logins import refusal_in
 
 WAITING = ("pending", "queued")
@@ -61,12 +61,12 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
 
 
 def flow_rows(flows: Iterable[FlowResource]) -> dict[str, dict[str, Any]]:
-    """Return the arrows of the map, each under a key that stays the same while its flow lasts.
+    """Return the arrows of the map, each under a short key that stays the same while its flow lasts.
 
     The tasks are sorted, so that a row doesn't change whenever one of them overtakes another.
     """
     return {
-        f"{flow.source} {flow.target}": {
+        f"{flow.source}>{flow.target}".replace(INTERNET, ""): {
             "source": flow.source,
             "target": flow.target,
             "speed": flow.speed,

@@ -43,7 +43,6 @@ from ariacluster_node.cluster.voter_selection import (
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.state.api_resources import node_resource
-from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.file_locations import HAS_FILES, folders_of, occupied_folders, size_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
 from ariacluster_node.state.replica import Replica
@@ -178,16 +177,26 @@ class StoredBytes:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._totals: Counter[str] | None = None
-        """The bytes by folder id. None until first used."""
+        """The bytes of copies by folder id. None until first used."""
+        self._partial: Counter[str] = Counter()
+        """The bytes of unfinished files by node id."""
         replica.watch(self._on_applied)
 
-    def in_folder(self, folder: str) -> int:
-        """Return the total of the download folder with this id."""
+    def on(self, view: NodeView) -> int:
+        """Return the total of a node's download folder, including what has arrived since the state last changed."""
+        state, member = self._replica.state, view.member
         if self._totals is None:
-            self._totals = Counter()
-            for task in self._replica.state.tasks.values():
+            self._totals, self._partial = Counter(), Counter()
+            for task in state.tasks.values():
                 self._count(task, 1)
-        return self._totals[folder]
+        total = self._totals[member.folder] + self._partial[member.id]
+        arriving = view.report.tasks | view.report.copies if view.report else {}
+        for task_id, progress in arriving.items():
+            if task := state.tasks.get(task_id):
+                counted = sum(_bytes_of(task, copy) for copy in task.copies if copy.folder == member.folder)
+                counted += _partial_bytes(task) if task.data_node == member.id else 0
+                total += max(0, progress.completed - counted)
+        return total
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if applied is None:
@@ -202,6 +211,8 @@ class StoredBytes:
         if task is not None:
             for copy in task.copies:
                 self._totals[copy.folder] += sign * _bytes_of(task, copy)
+            if task.data_node:
+                self._partial[task.data_node] += sign * _partial_bytes(task)
 
 
 def _bytes_of(task: Task, copy: Copy) -> int:
@@ -214,16 +225,9 @@ def _bytes_of(task: Task, copy: Copy) -> int:
     return size_of(task) if copy.folder in occupied_folders(task) else 0
 
 
-def _arriving_bytes(state: ClusterState, view: NodeView) -> int:
-    """Return the bytes of the unfinished downloads and copies on a node, which `StoredBytes` can't know."""
-    if view.report is None:
-        return 0
-    arrived = 0
-    for task_id, progress in (view.report.tasks | view.report.copies).items():
-        task = state.tasks.get(task_id)
-        if task and not task.is_group and view.member.folder not in occupied_folders(task):
-            arrived += progress.completed
-    return arrived
+def _partial_bytes(task: Task) -> int:
+    """Return the bytes of an unfinished file on its `data_node`, as of its checkpoint. A group's are in its copies."""
+    return task.checkpoint.completed if task.checkpoint and not task.is_group and not task.result else 0
 
 
 @dataclass(eq=False)
@@ -416,7 +420,7 @@ class ClusterStatus:
         resource = msgspec.structs.replace(
             resource,
             reached_by=routes.get(node, []),
-            stored_bytes=self._stored_bytes.in_folder(view.member.folder) + _arriving_bytes(state, view),
+            stored_bytes=self._stored_bytes.on(view),
             download_speed=traffic.download[node],
             lan_receive_speed=traffic.lan_received[node],
             lan_send_speed=traffic.lan_sent[node],

@@ -10,6 +10,10 @@ const MAX_QUEUED = 20; // the most pushes that are kept while a snapshot is load
 const MAX_SILENCE_MS = 8000; // After this long without a push, the connection counts as lost.
 const REORDER_INTERVAL = 10; // The fastest downloads are sorted again once in this many pushes.
 
+// The ends of flows that are not nodes, as in ariacluster/protocol/cluster_resources.py.
+export const INTERNET = "internet";
+export const CLIENTS = "clients";
+
 export const state = reactive({
   sequence: 0, // the number of the latest push that was applied
   ready: false, // whether a snapshot was loaded
@@ -17,7 +21,6 @@ export const state = reactive({
   summary: {},
   nodes: {}, // the facts about each node that rarely change, by id
   nodeStats: {}, // the load, used slots and disk space of each node, by id
-  nodeSpeeds: {}, // [from the internet, to it, from other nodes, to them] in bytes per second, by node id
   flows: {}, // the traffic from one place to another, which the map draws as arrows
   fastest: [],
   taskSpeeds: {}, // last speeds of the fastest downloads, by id
@@ -52,10 +55,12 @@ const handlers = {
   },
   node_stats(message) {
     mergeRows(state.nodeStats, message);
-    state.nodeSpeeds = message.speeds;
     if (message.history) addSpeeds(message.history);
   },
-  flows: (message) => mergeRows(state.flows, message),
+  flows({ set, removed }) {
+    const rows = Object.entries(set).map(([key, row]) => [key, typeof row === "number" ? { speed: row } : row]);
+    mergeRows(state.flows, { set: Object.fromEntries(rows), removed });
+  },
   // The rows of the fastest downloads keep their places for some seconds, so that the user can read and click them.
   fastest(message) {
     const rows = new Map(message.rows.map((row) => [row.id, row]));
@@ -181,7 +186,6 @@ async function fetchSnapshot() {
   state.now = snapshot.summary.now || state.now;
   state.nodes = snapshot.nodes;
   state.nodeStats = snapshot.node_stats;
-  state.nodeSpeeds = snapshot.node_speeds;
   state.flows = snapshot.flows;
   state.fastest = snapshot.fastest;
   state.history = snapshot.history.reverse();

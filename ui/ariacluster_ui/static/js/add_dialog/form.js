@@ -236,9 +236,9 @@ export default {
       this.pendingSubmit = null;
       if (pending?.request === this.request) this.submit(pending.force);
     },
-    // -- the draft survives a reload, except for the password, and for headers, which may contain one
+    // -- the draft survives a reload, except for the login, and for headers, which may contain one
     saveDraft() {
-      const { password, headers, ...values } = this.values;
+      const { user, password, headers, ...values } = this.values;
       const changed = Object.entries(values).some(([name, value]) => value !== DEFAULTS[name]);
       try {
         if (this.text || changed)
@@ -254,7 +254,8 @@ export default {
         const draft = JSON.parse(localStorage.getItem(DRAFT_KEY) || "null");
         if (!draft) return;
         this.text = draft.text || "";
-        this.values = { ...DEFAULTS, ...draft.values, password: this.values.password, headers: this.values.headers };
+        const { user, password, headers } = this.values;
+        this.values = { ...DEFAULTS, ...draft.values, user, password, headers };
         const isChanged = (name) => (this.values[name] ?? "") !== (DEFAULTS[name] ?? "");
         this.moreOptions ||= Object.keys(this.values).some((name) => !ALWAYS_VISIBLE.includes(name) && isChanged(name));
       } catch {

@@ -2,11 +2,8 @@
 import { Icon, format, nodeColor, nodeName, state, t, url } from "ariacluster";
 import { arrange } from "ariacluster/map/layout.js";
 import { nodeView } from "ariacluster/nodes/status_and_menu.js";
+import { CLIENTS, INTERNET } from "ariacluster/state.js";
 import template from "ariacluster/map/cluster_map.vue";
-
-// The ends of flows that are not nodes, as in ariacluster/protocol/cluster_resources.py.
-const INTERNET = "internet";
-const CLIENTS = "clients";
 
 const MAX_LARGE_NODES = 4;
 const MAX_MEDIUM_NODES = 10;

@@ -1,6 +1,7 @@
 // The parts that a node's card and its page share: the status, the menu, the load bars, the slots and the speed chart.
 import { Icon, chosenLanguage, format, isMissing, nodeColor, sparkline, state, t, url } from "ariacluster";
 import { carriedPreferences } from "ariacluster/browser/preferences.js";
+import { CLIENTS, INTERNET } from "ariacluster/state.js";
 import loadBarsTemplate from "ariacluster/nodes/load_bars.vue";
 import slotsTemplate from "ariacluster/nodes/slots.vue";
 import speedLineTemplate from "ariacluster/nodes/speed_line.vue";
@@ -57,12 +58,22 @@ function uptimeText(node, stats) {
   return stats.uptime === undefined ? "" : t("node.up", { time: format.age(stats.uptime) });
 }
 
+// Add up the flows of a node: from and to the internet, and from and to other nodes, in bytes per second.
+function speedsOf(id) {
+  const speeds = { down: 0, up: 0, received: 0, sent: 0 };
+  for (const { source, target, speed } of Object.values(state.flows)) {
+    if (target === id) speeds[source === INTERNET ? "down" : "received"] += speed;
+    if (source === id && target !== CLIENTS) speeds[target === INTERNET ? "up" : "sent"] += speed;
+  }
+  return speeds;
+}
+
 // Return everything that the templates show about a node: its facts, its load,
 // and the texts and colors derived from them.
 export function nodeView(id) {
   const node = state.nodes[id];
   const stats = state.nodeStats[id] || {};
-  const [down, up, received = 0, sent = 0] = state.nodeSpeeds[id] || [0, 0];
+  const { down, up, received, sent } = speedsOf(id);
   const offline = node.status === "offline";
   const capacity = (stats.disks || []).reduce((sum, disk) => sum + disk.total, stats.disk);
   return {
