@@ -502,7 +502,8 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
         await _run(laptop, "ariacluster cluster lock")
     await home.lab.cut(home.nas)
     await laptop.run("ariacluster add https://example.org/waiting.bin")
-    assert f"`{remove}`" in await laptop.run("ariacluster status")
+    status = await laptop.run("ariacluster status")
+    assert "nas is offline" in status and remove not in status, "the removal is suggested only after hours"
 
     laptop.enter(remove)
     await laptop.shows("Your choice")

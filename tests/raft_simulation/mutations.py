@@ -172,7 +172,7 @@ def append_truncates_later_entries() -> None:
     Core._store_entries = store_entries
 
 
-@mutation("three", first=157)
+@mutation("three", first=632)
 def ack_the_whole_log() -> None:
     """A follower acknowledges entries that the message didn't cover."""
 
