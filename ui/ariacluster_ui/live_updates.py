@@ -182,8 +182,8 @@ class Publisher:
             messages[NODES] = to_javascript(changes)
         if changes := self._changes(FLOWS, self._flows()):
             # Most rows change only their speed, which is then sent as a bare number.
-            rows = {key: row["speed"] if row.keys() == {"speed"} else row for key, row in changes["set"].items()}
-            messages[FLOWS] = to_javascript(changes | {"set": rows})
+            flows = {key: row["speed"] if row.keys() == {"speed"} else row for key, row in changes["set"].items()}
+            messages[FLOWS] = to_javascript(changes | {"set": flows})
         stats = self._changes(NODE_STATS, self._node_stats()) or {"type": NODE_STATS, "set": {}, "removed": []}
         if self.sequence % CHART_INTERVAL == 0 and store.speeds:
             stats["history"] = self._speed_history(after=self._speeds_sent_until)

@@ -111,12 +111,14 @@ def short_row(task: TaskResource) -> dict[str, Any]:
 
 def dashboard_row(task: TaskResource) -> dict[str, Any]:
     """Return a task as a row of the dashboard's list: `short_row` with what it waits for, and where it is delivered."""
-    return short_row(task) | {
+    details = {
         "status": task.status,
         "reason": _reason(task),
         "delivery": _delivery_row(task),
         "receivers": [transfer.node.name for transfer in task.transfers if transfer.speed],
     }
+    # These rows are sent whole every second, so empty details are left out.
+    return short_row(task) | {name: value for name, value in details.items() if value}
 
 
 def list_row(task: TaskResource) -> dict[str, Any]:

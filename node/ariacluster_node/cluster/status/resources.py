@@ -192,7 +192,8 @@ class StoredBytes:
         total = self._totals[member.folder] + self._partial[member.id]
         arriving = view.report.tasks | view.report.copies if view.report else {}
         for task_id, progress in arriving.items():
-            if task := state.tasks.get(task_id):
+            if task_id in state.tasks:
+                task = state.tasks[task_id]
                 counted = sum(_bytes_of(task, copy) for copy in task.copies if copy.folder == member.folder)
                 counted += _partial_bytes(task) if task.data_node == member.id else 0
                 total += max(0, progress.completed - counted)

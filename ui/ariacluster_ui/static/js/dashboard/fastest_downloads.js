@@ -8,7 +8,7 @@ const listed = (...statuses) => state.fastest.filter((row) => statuses.includes(
 // Return the line that says where a download's bytes go from its node, or why it stands still.
 function noteOf(row) {
   if (!row.speed) return [deliveryText(row), translate(row.reason)].filter(Boolean).join(" ");
-  return deliveryText(row) || (row.receivers.length ? t("fastest.followed", { nodes: row.receivers }) : "");
+  return deliveryText(row) || (row.receivers ? t("fastest.followed", { nodes: row.receivers }) : "");
 }
 
 export default {
