@@ -115,7 +115,7 @@ async def _cluster(nodes: int, tasks: int, lost: int, port: int) -> None:
             await cluster.site.commit(Drain(cluster.nodes[-2].me.id, cluster.site.clock.now() + 600_000))
         await cluster.api.stop()
         cluster.api.port = port
-        await asyncio.sleep(7)  # The speeds must be reported, and no longer include the head start of the downloads.
+        await asyncio.sleep(7)  # until all have measured and reported their speeds
         _invent_past_speeds(cluster.nodes[0].node_status)
         await cluster.api.start()
         print("serving the API", flush=True)  # noqa: T201

@@ -125,6 +125,8 @@ class BusySite:
                 size = download.total or task.size or GB
                 speed = int(size / (300 + int(gid, 16) % 600) * wave * rng.uniform(0.9, 1.1))
                 done = download.completed + speed + int(head_start * size * rng.uniform(0, 0.7))
+                if head_start:  # These bytes are like partial data, which is no traffic.
+                    node.usage.start(task, resumes=True)
                 upload_speed = speed // 3 if task.spec.urls[0].startswith("magnet:") else 0
                 node.downloader.progress(gid, min(done, size), size, speed=speed, upload_speed=upload_speed)
                 if done >= size:  # the fake folder would have to hold the gigabytes
