@@ -404,8 +404,7 @@ class Aria2Downloader(Downloader):
             # Relays may bring the small files of groups even while aria2c is stopped.
             self._totals = Aria2Totals(relayed_speed=self._balancer.relayed_speed)
             return {}
-        listed = self._first_speeds.hide(await list_entries(self._supervisor.rpc), time.monotonic())
-        found = families(listed, self._metalink_gids())
+        found = families(await list_entries(self._supervisor.rpc), self._metalink_gids())
         # aria2's own total is an average that includes a stopped or finished download for ten more seconds.
         active = [entry for family in found.values() for entry in family if entry.status == "active"]
         self._totals = Aria2Totals(
@@ -440,7 +439,7 @@ class Aria2Downloader(Downloader):
         for gid in downloads.keys() & self._running.keys():
             with self._guard(gid):
                 downloads[gid] = judge_ftp_login(self._running[gid].gateway, downloads[gid])
-        return downloads
+        return self._first_speeds.hide(downloads, time.monotonic())
 
     @contextlib.contextmanager
     def _guard(self, gid: str) -> Iterator[None]:

@@ -113,12 +113,12 @@ class FirstSpeeds:
     def __init__(self) -> None:
         self._active_since: dict[str, float] = {}
 
-    def hide(self, listed: Sequence[Entry], now: float) -> list[Entry]:
-        """Return all of aria2's downloads, the new ones with a speed of 0. `now` is the monotonic time in seconds."""
-        active = (entry.gid for entry in listed if entry.status == "active")
+    def hide(self, downloads: Mapping[str, Download], now: float) -> dict[str, Download]:
+        """Return all downloads by GID, the new ones with a speed of 0. `now` is the monotonic time in seconds."""
+        active = (gid for gid, download in downloads.items() if download.status == "active")
         self._active_since = {gid: self._active_since.get(gid, now) for gid in active}
-        new = {gid for gid, since in self._active_since.items() if now - since < FIRST_SPEED_S}
-        return [msgspec.structs.replace(entry, download_speed=0) if entry.gid in new else entry for entry in listed]
+        new = (gid for gid, since in self._active_since.items() if now - since < FIRST_SPEED_S)
+        return {**downloads, **{gid: msgspec.structs.replace(downloads[gid], speed=0) for gid in new}}
 
 
 def families(listed: Iterable[Entry], folders: Mapping[str, str] = MappingProxyType({})) -> dict[str, list[Entry]]:

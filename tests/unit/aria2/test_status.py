@@ -3,7 +3,7 @@
 from typing import Any
 
 from ariacluster_node.aria2.interface import Download
-from ariacluster_node.aria2.status import Entry, FirstSpeeds, entries, families, fold
+from ariacluster_node.aria2.status import FirstSpeeds, entries, families, fold
 
 TASK = "00000000000000aa"
 
@@ -78,5 +78,5 @@ def test_check_counts_once_no_file_of_a_metalink_downloads() -> None:
 def test_speed_is_hidden_at_each_start_of_a_download() -> None:
     first_speeds = FirstSpeeds()
     polls = [(0.0, "active"), (0.01, "active"), (1.0, "active"), (2.0, "paused"), (3.0, "active"), (4.0, "active")]
-    shown = [first_speeds.hide([Entry(gid=TASK, status=status, download_speed=5)], now) for now, status in polls]
-    assert [entry.download_speed for [entry] in shown if entry.status == "active"] == [0, 0, 5, 0, 5]
+    shown = [first_speeds.hide({TASK: Download(gid=TASK, status=status, speed=5)}, now)[TASK] for now, status in polls]
+    assert [download.speed for download in shown if download.status == "active"] == [0, 0, 5, 0, 5]
