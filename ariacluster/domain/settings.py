@@ -196,6 +196,10 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
             is_sensitive=True,
         ),
     ] = ""
+    torrent_nodes: Annotated[
+        str, Setting("the only nodes that may use BitTorrent: a node, or KEY=VALUE for a tag; empty: all", "text")
+    ] = ""
+    """It is not marked as sensitive, because locking the cluster would then reset it, and allow all nodes."""
     path_aliases: Annotated[
         str,
         Setting(
@@ -258,6 +262,13 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         """Return the limit of connections to `origin` (`host:port`) over all nodes; 0: no limit."""
         host, _, _ = origin.rpartition(":")
         return self.origin_limits.get(origin, self.origin_limits.get(host, self.origin_connections))
+
+    def allows_bittorrent(self, member: Member) -> bool:
+        """Return whether `torrent_nodes` lets the member use BitTorrent."""
+        key, is_tag, value = self.torrent_nodes.partition("=")
+        if is_tag:
+            return member.tags.get(key) == value
+        return not self.torrent_nodes or self.torrent_nodes in member.references
 
     def slots_of(self, member: Member) -> int:
         """Return how many tasks the member runs at a time.

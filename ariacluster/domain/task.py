@@ -7,6 +7,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ariacluster.domain.listing import StoredListing
+from ariacluster.domain.member import Member
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec
 from ariacluster.domain.url_parser import PORTS, decoded, fields, info_hash_of, split
 
@@ -570,6 +572,11 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return info_hash_of(link) if link[:7].lower() == "magnet:" else ""
 
     @property
+    def needs_bittorrent(self) -> bool:
+        """Whether the task is known to be a torrent. A link may turn out to be one while it runs."""
+        return bool(self.info_hash)
+
+    @property
     def result_bytes(self) -> int:
         """The size of the finished files, without the file that `bt-save-metadata` has added to a torrent."""
         total = self.result.total_bytes if self.result else 0
@@ -625,6 +632,13 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
 NO_DATA: dict[str, Any] = {"data_node": None, "spare_nodes": (), "needed_space": ()}
 """The values to set in a `Task` whose partial download is of no use any more."""
+
+
+def may_run(member: Member, task: Task, settings: ClusterSettings) -> bool:
+    """Return whether the member may download or seed the task: by the task's node and tags, and by `torrent_nodes`."""
+    if not member.may_run(task.spec.node, task.spec.tags.items()):
+        return False
+    return settings.allows_bittorrent(member) or not task.needs_bittorrent
 
 
 def after_transition(task: Task, name: str, at: int, **changes: Any) -> Task:
