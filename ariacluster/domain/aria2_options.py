@@ -243,7 +243,7 @@ OPTIONS: dict[str, Option] = {
     "bt-max-peers": Option(ARIA2, number(), "55"),
     "bt-min-crypto-level": Option(ARIA2, choice("plain", "arc4"), "plain"),
     "bt-prioritize-piece": Option(ARIA2, PIECES),
-    # Unselected files are never published, but seeding needs their parts of shared pieces.
+    # Unselected files are never published.
     "bt-remove-unselected-file": Option(NODE, FLAG, "false"),
     "bt-request-peer-speed-limit": Option(ARIA2, size(), "51200"),
     "bt-require-crypto": Option(ARIA2, FLAG, "false"),

@@ -20,12 +20,9 @@ def wants_seeding(options: Mapping[str, str]) -> bool:
     return ("seed-ratio" in options or "seed-time" in options) and _number(options, "seed-time", math.inf) > 0
 
 
-def will_seed(task: Task, is_seeding: bool) -> bool:
-    """Return whether the task seeds once its files are published.
-
-    `is_seeding` means that aria2 has already begun to seed. Otherwise, the node needs the task's stored torrent to start.
-    """
-    return (is_seeding or task.torrent is not None) and wants_seeding(task.spec.options)
+def will_seed(task: Task) -> bool:
+    """Return whether the task seeds once its files are published."""
+    return task.torrent is not None and wants_seeding(task.spec.options)
 
 
 def has_seeded_enough(options: Mapping[str, str], size: int, uploaded: int, seeded_s: float) -> bool:

@@ -513,12 +513,12 @@ class Wiring:
     def create_worker(self) -> Worker:
         """Return a new worker, which has not looked at aria2 and the staging folders yet."""
         space = DownloadSpace(self.replica, self.adapters.stored_files)
-        context = self._worker_context(space)
+        context, views = self._worker_context(space), self.adapters.stored_files.views
         self.group_downloads.on_change(context.wake)
         return Worker(
             context,
             ActionRunner(context, Completion(context, self.logins), self.folder_reconciler.on_staging_deleted),
-            Seeder(context, self.credentials, self.usage, self.check_schedule),
+            Seeder(context, views, self.credentials, self.usage, self.check_schedule, self.folder_reconciler.enqueue),
             space,
             self.credentials,
             self.usage,

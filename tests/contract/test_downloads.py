@@ -226,18 +226,6 @@ async def test_single_file_gets_the_name_of_its_server(bench: Bench) -> None:
     assert set(bench.published()) == {"d/文件.pdf", "d/album/01.flac"}
 
 
-async def test_seeded_files_also_stay_in_staging(bench: Bench) -> None:
-    await bench.put(A, "album/01.flac", b"123")
-    [receipt] = await bench.folders.publish_all([PublishRequest(A, 1, "", seeding=True)])
-    assert isinstance(receipt, Receipt)
-    assert bench.published() == {"album/01.flac": b"123"}
-    assert bench.staged_files(A) == {"album/01.flac"}
-    assert (await bench.folders.list_staging())[A].receipt == receipt
-    assert await bench.folders.publish_all([PublishRequest(A, 1, "", seeding=True)]) == [receipt]
-    await discard(bench.folders, A)
-    assert bench.published() == {"album/01.flac": b"123"}
-
-
 async def test_finished_download_is_remembered_until_the_request_changes(bench: Bench) -> None:
     await bench.put(A, "film.mkv", b"123")
     assert (await bench.folders.list_staging())[A].content_hash is None

@@ -76,7 +76,7 @@ class Bench:
 
         async def ended() -> Download | None:
             download = (await self.downloader.poll())[GID]
-            return download if download.status in ("complete", "error") or download.seeding else None
+            return download if download.status in ("complete", "error") else None
 
         download = await until(ended, "the download has ended")
         assert download is not None
@@ -104,9 +104,8 @@ async def bench(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
             await network.close()
 
 
-@pytest.mark.parametrize("options", [{}, {"seed-time": "1"}], ids=["complete", "seeding"])
-async def test_torrent_lists_every_file_under_its_own_name(bench: Bench, options: dict[str, str]) -> None:
-    await bench.start(bench.torrent("Part 2: Why?", ODD_FILES), options=options)
+async def test_torrent_lists_every_file_under_its_own_name(bench: Bench) -> None:
+    await bench.start(bench.torrent("Part 2: Why?", ODD_FILES))
     assert await bench.result() == {f"Part 2: Why?/{name}": content for name, content in ODD_FILES.items()}
 
 

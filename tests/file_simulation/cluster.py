@@ -400,11 +400,9 @@ class _Downloader(FakeDownloader):
             await self._cluster.wait_while_stalled(SERVER)
         self._set(job.gid, files=tuple(StagedFile(name, name) for name in files), validator=VALIDATOR)
         if len(files) > 1 and self._rng.random() < 0.5:
-            self._set(job.gid, seeding=True)
             self._notify()
             await asyncio.sleep(self._rng.choice((1, 8)))
         if self.jobs.get(job.gid) is job:
-            self._set(job.gid, seeding=False)
             self.complete(job.gid)
 
 

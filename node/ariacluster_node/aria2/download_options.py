@@ -8,7 +8,6 @@ import msgspec
 from ariacluster.domain.aria2_options import ARIA2, OPTIONS, size
 from ariacluster.domain.file_names import DEFAULT_NAME, staging_name, to_file_name
 from ariacluster.domain.file_selection import SELECT_FILE, exclude_padding
-from ariacluster.domain.seeding import wants_seeding
 from ariacluster.domain.task import name_of_url
 from ariacluster.domain.url_parser import split
 from ariacluster_node.aria2.interface import Job
@@ -109,10 +108,13 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
         _cap_option(options, "split", SPLIT, job.connections * hosts)
     if job.document and job.document.padding:
         options[SELECT_FILE] = exclude_padding(options.get(SELECT_FILE), job.document.padding)
-    if should_seed(job):
-        options |= {"seed-ratio": "0", "seed-time": _TEN_YEARS}  # the worker decides when seeding ends
-    if job.seed_only:
-        options |= _SEED_ONLY
+    if job.document and job.seed_only:
+        # The number selects no file, so aria2 never wants a piece. The worker decides when seeding ends.
+        options |= _SEED_ONLY | {
+            SELECT_FILE: str(len(job.document.files) + 1),
+            "seed-ratio": "0",
+            "seed-time": _TEN_YEARS,
+        }
     return options
 
 
@@ -122,14 +124,6 @@ def unusable_name(job: Job) -> str:
     if "." in names or ".." in names:
         return DEFAULT_NAME
     return next((name for name in map(to_file_name, names) if staging_name(name) != name), "")
-
-
-def should_seed(job: Aria2Job) -> bool:
-    """Return whether the job's options ask to seed its torrent.
-
-    aria2's own `seeder` flag can't tell, because it is briefly true for every finished torrent.
-    """
-    return wants_seeding(job.options) and not job.is_magnet
 
 
 def speed_option(job: Job, name: str) -> int:

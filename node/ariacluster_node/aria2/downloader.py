@@ -18,8 +18,8 @@ from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.aria2.control_backups import BackupTimer
-from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
-from ariacluster_node.aria2.file_lists import adapt_to_disk, content_id_for, prepare_seeding, running_files
+from ariacluster_node.aria2.download_options import Aria2Job, speed_option, unusable_name
+from ariacluster_node.aria2.file_lists import adapt_to_disk, content_id_for, running_files
 from ariacluster_node.aria2.ftp_logins import judge_ftp_login
 from ariacluster_node.aria2.gateway_jobs import GatewayJob
 from ariacluster_node.aria2.interface import (
@@ -37,6 +37,7 @@ from ariacluster_node.aria2.linked_documents import Ended, Fault, Verdict, check
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.running_checksum import RunningChecksum
+from ariacluster_node.aria2.seeding_layout import lay_out
 from ariacluster_node.aria2.status import (
     Entry,
     FirstSpeeds,
@@ -565,14 +566,14 @@ class Aria2Downloader(Downloader):
         """Return a job's state: that of aria2's downloads for it, plus what the gateway has seen, minus torrent padding."""
         download = fold(gid, family)
         if (running := self._running.get(gid)) is None:
-            return replace(download, seeding=False)
+            return download
         if running.fetched:
             return Download(gid=gid, status="paused", fetched=running.fetched)
         if running.is_dry:
             return Download(gid=gid, status="complete", total=download.total, is_dry=True)
         # A magnet link fetches only metadata, and a dry run nothing, so neither has progress to show.
         if running.job.is_magnet or running.job.is_set("dry-run"):
-            download = replace(download, total=0, completed=0, seeding=False)
+            download = replace(download, total=0, completed=0)
         job, gateway, priority = running.job, running.gateway, running.gateway.reader_priority
         # With `lowest-speed-limit`, no connection may be slowed down in favor of a reader, because aria2 would abort it.
         priority.speed = 0 if speed_option(job, "lowest-speed-limit") else download.speed
@@ -612,10 +613,9 @@ class Aria2Downloader(Downloader):
         if download.error_code == UNKNOWN_ERROR and any(file.is_chunked for file in gateway.files):
             # For a file of unknown size, aria2 reports a wrong checksum only as an unknown error.
             return replace(download, error_code=WRONG_CHECKSUM)
-        if job.seed_only:
-            download = replace(download, seeding=download.status not in _ENDED)
-        elif download.seeding and not should_seed(job):
-            download = replace(download, seeding=False)
+        if job.document and job.seed_only:
+            size = job.document.size
+            return replace(download, total=size, completed=size, seeding=download.status not in _ENDED)
         if not (job.document and job.document.padding_size):
             return download
         total = max(0, download.total - job.document.padding_size)
@@ -632,7 +632,7 @@ class Aria2Downloader(Downloader):
         """Apply `check_completed` to the downloads that have just become complete."""
         ended = []
         for gid, download in downloads.items():
-            if download.status == "complete" or download.seeding:
+            if download.status == "complete":
                 running = self._running.get(gid)
                 # A download is checked only once, because its files are moved away afterwards.
                 if running and not (running.files or running.is_dry or running.job.seed_only):
@@ -727,7 +727,7 @@ def _with_checksum(running: _Running, download: Download, entry: Entry) -> Downl
     checksum.follow(folder / running.files[0].path, download.total, download.total, is_complete=True)
     if checksum.has_passed:
         return download
-    unfinished = replace(download, speed=0, seeding=False, files=())
+    unfinished = replace(download, speed=0, files=())
     if fault := checksum.fault:
         return replace(unfinished, status="error", error_code=fault.code, error_message=fault.reason)
     return replace(unfinished, status="active", checked=checksum.checked)
@@ -766,7 +766,7 @@ def _prepare(running: _Running, proxy: str) -> GatewayJob | Refused:
         if document := running.job.document:
             running.job = replace(running.job, document=adapt_to_disk(document, running.job.folder))
         if running.job.seed_only:
-            prepare_seeding(running.job)
+            running.job = replace(running.job, document=lay_out(running.job))
         return gateway_jobs.prepare(running.job, running.gateway, proxy)
     except Exception as error:
         log.warning("download not prepared", task=running.job.gid, error=type(error).__name__)

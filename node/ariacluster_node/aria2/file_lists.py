@@ -7,7 +7,6 @@ import os
 import re
 import secrets
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import accumulate, pairwise
 from pathlib import Path
 from urllib.parse import quote
 
@@ -15,13 +14,12 @@ from msgspec.structs import replace
 
 from ariacluster.domain.file_names import logical_paths, portable_name, staging_name
 from ariacluster.domain.file_selection import selected_numbers
-from ariacluster.domain.torrent import read_torrent
 from ariacluster.host.paths import is_valid_name, valid_path
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.aria2.interface import DetailFile, ForbiddenName
 from ariacluster_node.storage.interface import StagedFile, digest_of
-from ariacluster_node.storage.partial_downloads import SUFFIX, finished_files, torrent_control_file
+from ariacluster_node.storage.partial_downloads import SUFFIX, finished_files
 from ariacluster_node.storage.safe_paths import accepts_file
 
 
@@ -59,24 +57,6 @@ def _as_aria2_writes(path: str) -> str:
 
 def _is_accepted(destination: Path, name: str) -> bool:
     return portable_name(name) == name or (is_valid_name(name) and accepts_file(destination, name))
-
-
-def prepare_seeding(job: Aria2Job) -> None:
-    """Write a control file that tells aria2 which pieces a completed torrent has, so that it can seed again. Blocking.
-
-    Without a control file, aria2 would also offer the pieces of files that were not selected. With an old one, it would
-    download some pieces again.
-    """
-    document = job.document
-    assert document is not None  # only a task with a torrent seeds again
-    if not document.has_control_file:
-        return
-    torrent = read_torrent(document.data)
-    offsets = list(accumulate((file.length for file in torrent.files), initial=0))
-    selected = set(selected_numbers(job.options, len(torrent.files))) - document.padding
-    ranges = [ends for number, ends in enumerate(pairwise(offsets), 1) if number in selected]
-    path = job.folder / ((document.folder.rstrip("/") or document.files[0].path) + SUFFIX)
-    path.write_bytes(torrent_control_file(torrent.info_hash, torrent.piece_length, offsets[-1], job.uploaded, ranges))
 
 
 def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | None) -> tuple[StagedFile, ...]:

@@ -54,7 +54,7 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     refusal: Unavailable | None = None
     """For a group: the `NoRoom` error that has ended its attempt because the disk is too full."""
     seeding: bool = False
-    """Whether the download is complete, and active only to upload."""
+    """Whether the download is that of a `Job.seed_only`, and has not ended."""
     uploaded: int = 0
     seeders: int = 0
     page: str = ""
@@ -124,8 +124,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     linked_document: DocumentFile | None = None
     """The stored torrent or Metalink that `urls` have led to earlier."""
     seed_only: bool = False
-    """Whether the torrent is only to be seeded. Its selected files are complete and published, so aria2 must not write to
-    them."""
+    """Whether the torrent is finished, and only to be seeded. `folder` is then its view (`storage/views.py`)."""
     counts_tries: bool = False
     """Whether the cluster counts and repeats failed requests itself, so that aria2's own retries must not reach the server
     until some bytes have arrived."""

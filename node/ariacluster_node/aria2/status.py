@@ -157,7 +157,6 @@ def fold(root: str, family: Iterable[Entry]) -> Download:
         connections=sum(entry.connections for entry in family),
         error_code=failed.error_code if failed else 0,
         error_message=failed.error_message if failed else "",
-        seeding=status == "active" and all(entry.seeder or entry.status == "complete" for entry in family),
     )
 
 

@@ -149,6 +149,11 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True, o
     """The parts of `download_speed` by task id, the fastest first."""
     sent: dict[str, Flow] = {}
     """The files that the node sends, by the id of the receiving node, or `CLIENTS`."""
+    seeding_notes: dict[str, str] = {}
+    """Messages about the torrents that the node should seed, by task id.
+
+    If the task's progress is not `seeding`, the message names the obstacle. Otherwise it is a remark about the seeding.
+    """
 
     @property
     def lan_speed(self) -> int:

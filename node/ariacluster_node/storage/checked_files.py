@@ -8,10 +8,9 @@ FAT and exFAT have no ctime, so a fingerprint proves nothing there, and only sav
 
 import asyncio
 import errno
-import os
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import closing, suppress
 from itertools import islice
 from math import inf
 from typing import Any, TypeVar
@@ -21,7 +20,7 @@ from msgspec.structs import replace
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import portable_paths
-from ariacluster.host.files import delete, is_in_use, lstat, read_at
+from ariacluster.host.files import is_in_use, lstat, read_at
 from ariacluster.host.paths import is_valid_name, valid_path
 from ariacluster_node.storage.check_results import Depth, Findings
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
@@ -37,9 +36,7 @@ from ariacluster_node.storage.safe_paths import (
     DATA,
     fingerprint_of,
     has_ctime,
-    is_unchanged,
     open_regular,
-    without_writers,
 )
 from ariacluster_node.storage.transfer import block_digests
 from ariacluster_node.system.check_meter import checking, count_checked
@@ -404,42 +401,6 @@ class CheckedFiles:
                 return None
         self._manifests.note(manifest_id, number, entry, digests=entry.digests + more)
         return replace(entry, digests=entry.digests + more)
-
-    @contextmanager
-    def unlinking(self, manifest_id: str) -> Iterator[Callable[[str], None]]:
-        """Yield an `unlink` function for staged files, which may be hard links to published files of this manifest. Blocking.
-
-        The function renews the fingerprint of a published file whose ctime it changes.
-        """
-
-        def unlink(path: str) -> None:
-            if linked := by_fingerprint.get(fingerprint_of(lstat(path))):
-                self._remove_hard_link(path, manifest_id, *linked)
-            else:
-                delete(path)
-
-        with self._manifests.current():  # No other check may see the new fingerprints before they are recorded.
-            files = self._manifests.files_of(manifest_id)
-            by_fingerprint = {file.fingerprint: (number, file) for number, file in files.items()}
-            yield unlink
-            with suppress(OSError):  # Other nodes of this folder may need the new fingerprints, too.
-                self._manifests.save_digests(manifest_id)
-
-    def _remove_hard_link(self, link: str, manifest_id: str, number: int, entry: ManifestFile) -> None:
-        """Remove a hard link to a published file. That changes the file's ctime, so renew its fingerprint.
-
-        An edit that keeps size and time changes only the ctime, too, and the renewal would hide it. So the fingerprint is
-        renewed only if nobody could write meanwhile. Otherwise the next check reads the file.
-        """
-        with without_writers(self._root, entry.path) as is_protected:
-            before = lstat(link)
-            delete(link)
-            if not is_protected or fingerprint_of(before) != entry.fingerprint:
-                return
-            with suppress(OSError):
-                after = lstat(self._root / entry.path)
-                if os.path.samestat(before, after) and is_unchanged(after, entry.size, entry.modified):
-                    self._manifests.note(manifest_id, number, entry, fingerprint=fingerprint_of(after))
 
 
 def _has_digests(file: StoredFile, first: int, digests: bytes) -> bool:

@@ -30,19 +30,13 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.manifests import Manifest, Manifests
 from ariacluster_node.storage.partial_downloads import finished_files
 from ariacluster_node.storage.publisher import Publisher, attempt
-from ariacluster_node.storage.safe_paths import DATA, is_unchanged, real_folder, remove, write_durably
+from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, write_durably
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, whole_file
 
 log = structlog.get_logger()
 
 _COMPLETE = "whole"
 """The name of the file in a task's staging folder that marks the download as complete. It contains a `_Mark`."""
-
-_LINKS = "twin"
-"""The folder in a task's staging folder with hard links to a torrent's files, or copies (see `_may_publish_links`).
-
-These are published, while aria2 goes on seeding the originals.
-"""
 
 _SAVED_METADATA = re.compile(r"[0-9a-f]{40}\.torrent")
 """Matches the torrent file that aria2 writes for `bt-save-metadata`.
@@ -162,33 +156,11 @@ class FinishedDownloads:
         is_there = data and mark and mark.files and all(os.path.lexists(data / file.path) for file in mark.files)
         return StagingFolder(None, content_hash=mark.content if mark and is_there else None)
 
-    def seed_folder(self, task_id: str) -> Path | None:
-        """Return the folder from which aria2 can seed the task. None if a file has changed, or the user has deleted all."""
-        data, mark, manifest = self._folder.data_of(task_id), self._mark_of(task_id), self.receipt_of(task_id)
-        if not (data and mark and manifest and len(mark.files) == len(manifest.files)):
-            return None
-        is_in_use = False
-        for staged, file in zip(mark.files, manifest.files, strict=True):
-            try:
-                status = os.lstat(data / staged.path)
-            except (FileNotFoundError, NotADirectoryError):
-                return None
-            # Editing a published file also changes the staged one if they are hard links. If the published file is a copy,
-            # edits can't reach the staged one, and the times may differ by rounding, so they are not compared.
-            is_linked = status.st_nlink > 1
-            if not is_unchanged(status, file.size, file.modified if is_linked else status.st_mtime_ns):
-                return None
-            is_in_use = is_in_use or is_linked or os.path.lexists(self._folder.root / file.path)
-        if not is_in_use:
-            # This raises if the files only seem gone because their disk is unmounted.
-            self._folder.check_disk(manifest.dir)
-        return data if is_in_use else None
-
     def sync(self, request: PublishRequest) -> bool:
         """Mark the download as complete, and sync it. Return False if there is nothing to publish."""
         if self._folder.data_of(request.task_id) is None or self.receipt_of(request.task_id):
             return False
-        files = self._files_of(request)
+        files = self.files_of(request)
         self._mark_complete(request, files, _boot_id())
         if self._sync(request.task_id, files) is not self._syncs.get(request.task_id):
             return False  # The staging folder has been opened again or discarded meanwhile.
@@ -197,33 +169,28 @@ class FinishedDownloads:
 
     def names_of(self, request: PublishRequest) -> list[str]:
         """Return the paths that the files are to get below their `dir`."""
-        return _names_of(request, self._files_of(request))
+        return _names_of(request, self.files_of(request))
 
     def only_file_of(self, request: PublishRequest) -> FileEntry | None:
         """Return the path below `dir` and the size of a download that is one file; None for any other."""
-        files = self._files_of(request)
+        files = self.files_of(request)
         if len(files) != 1:
             return None
         size = _size_of(self._folder.work_folder(request.task_id) / DATA / files[0].path)
         return FileEntry(_names_of(request, files)[0], size)
 
     async def copy_to_disk(self, request: PublishRequest) -> None:
-        """Copy a download's files if publishing can't just rename or link them. Raises `Unavailable`.
-
-        That is so if their `dir` has changed to another disk, or if they go on seeding and can't be published as hard links.
-        """
+        """Copy a download's files if their `dir` has changed to another disk. Raises `Unavailable`."""
         task_id = request.task_id
 
         def prepare() -> tuple[Path, Path, Inventory] | None:
             data = self._folder.work_folder(task_id) / DATA
             folder = self._folder.staging_for(request.dir) / task_id
-            if folder == data.parent and request.seeding and not _may_publish_links(folder):
-                folder /= _LINKS
             copied = self._copied.get(task_id)
             is_copied = copied is not None and copied.folder == folder
             if folder == data.parent or is_copied or self.receipt_of(task_id):
                 return None
-            files = [(file.path, (data / file.path).lstat()) for file in self._files_of(request)]
+            files = [(file.path, (data / file.path).lstat()) for file in self.files_of(request)]
             folder.mkdir(exist_ok=True)
             listed = (whole_file(path, status.st_size, status.st_mtime_ns) for path, status in files)
             return data, folder, Inventory(files=tuple(listed))
@@ -271,7 +238,7 @@ class FinishedDownloads:
         folder = self._folder.work_folder(request.task_id)
         if not (real_folder(folder) and real_folder(data := folder / DATA)):
             raise Unavailable("storage.no_files", id=request.task_id, folder=self._folder.root)
-        staged = self._files_of(request)
+        staged = self.files_of(request)
         self._sync(request.task_id, staged)
         sizes = [_size_of(data / file.path) for file in staged]
         digests = [b""] * len(staged)
@@ -320,10 +287,6 @@ class FinishedDownloads:
         if copied and copied.folder.is_relative_to(self._folder.staging_for(request.dir)):
             folder = copied.folder
             staged = {number: folder / str(number) for number in staged}
-        elif request.seeding:
-            # If linking fails, publish the originals: the files matter more than seeding, which ends when they are gone.
-            with suppress(OSError):
-                staged = _linked(staged, folder / _LINKS)
         return self._publisher.plan(manifest, staged, folder, reserved)
 
     def _receipt(self, manifest: Manifest) -> Receipt:
@@ -346,7 +309,7 @@ class FinishedDownloads:
             files_hash=manifest.files_hash,
         )
 
-    def _files_of(self, request: PublishRequest) -> list[StagedFile]:
+    def files_of(self, request: PublishRequest) -> list[StagedFile]:
         """Return the files of a download in the order of their numbers.
 
         After a restart, aria2 no longer knows them, so they come from the mark or from the data folder.
@@ -390,28 +353,6 @@ class FinishedDownloads:
             raise
         state.is_done = True
         return state
-
-
-def _linked(files: dict[int, Path], folder: Path) -> dict[int, Path]:
-    """Return hard links to the files in a new `folder`."""
-    remove(folder)
-    folder.mkdir()
-    for number, path in files.items():
-        os.link(path, folder / str(number), follow_symlinks=False)
-    return {number: folder / str(number) for number in files}
-
-
-def _may_publish_links(folder: Path) -> bool:
-    """Return whether a hard link to a file that aria2 has open can be made and moved, by trying that with a task's mark file.
-
-    FAT has no hard links, and Windows may refuse to move any name of an open file.
-    """
-    try:
-        with (folder / _COMPLETE).open("rb"):
-            _linked({1: folder / _COMPLETE}, folder / "trial")[1].rename(folder / "trial" / "moved")
-    except OSError:
-        return False
-    return True
 
 
 def _names_of(request: PublishRequest, files: Sequence[StagedFile]) -> list[str]:

@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster.host.files import fstat, lstat, mark_as_downloaded, move_new, open_file, set_owner, sync_path
 from ariacluster.host.files import replace as replace_file
-from ariacluster_node.storage.cross_device import rename_or_copy
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.finished_downloads import SYNC_POOL
 from ariacluster_node.storage.group_paths import GroupPaths
@@ -40,6 +39,7 @@ from ariacluster_node.storage.safe_paths import (
     real_folder,
     remove,
     remove_empty,
+    rename_or_copy,
 )
 from ariacluster_node.storage.superseded_files import SupersededFiles
 from ariacluster_node.storage.transfer import set_time

@@ -446,8 +446,6 @@ class PublishRequest(NamedTuple):
     dir: str
     content_hash: int | None = None
     """A hash of what was requested, which reveals if the task was edited since. See `StagingFolder.content_hash`."""
-    seeding: bool = False
-    """Whether aria2 goes on seeding the files, so that they must also stay in the staging folder."""
     name: str = ""
     """The name that the user has chosen for a download that is one file."""
     files: tuple[StagedFile, ...] = ()
@@ -554,11 +552,8 @@ class DownloadStorage(Protocol):
     async def is_intact(self, task_id: str) -> bool:
         """Return whether all published files of a task are still there and unchanged. False if none were published."""
 
-    async def seed_folder(self, task_id: str) -> Path | None:
-        """Return the folder from which aria2 can seed the files that were published with `seeding`.
-
-        The result is None if one of the files has changed, or the user has deleted all of them.
-        """
+    async def begin_view(self, request: PublishRequest) -> None:
+        """Link the files of a torrent that is about to be published into its view (`Views.begin`). This never fails."""
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
         """Delete the staging folders of tasks, and return None or an error for each.

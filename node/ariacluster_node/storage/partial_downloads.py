@@ -72,14 +72,6 @@ def read_lengths(data: bytes) -> Lengths:
         raise Unavailable("partial.control_file", reason=reason) from None
 
 
-def torrent_control_file(
-    info_hash: str, piece_length: int, total: int, uploaded: int, ranges: Iterable[tuple[int, int]]
-) -> bytes:
-    """Return a control file that lists all pieces with bytes of the `ranges` (start, stop) as complete."""
-    pieces = (range(start // piece_length, -(-stop // piece_length)) for start, stop in ranges if start < stop)
-    return control_file(piece_length, total, pieces, bytes.fromhex(info_hash), uploaded)
-
-
 def control_file(
     piece_length: int, total: int, pieces: Iterable[range], info_hash: bytes = b"", uploaded: int = 0
 ) -> bytes:

@@ -56,7 +56,7 @@ class Pins:
         with suppress(FileNotFoundError):
             if pin.exists():
                 return pin.samefile(path)
-            with self._renewing(file.path) as before:
+            with self.renewing(file.path) as before:
                 if fingerprint_of(before) != file.fingerprint:
                     return False
                 _link(path, pin, path.parent)
@@ -64,6 +64,11 @@ class Pins:
                     return True
                 delete(pin)  # Another node of this folder has just replaced the file.
         return False
+
+    def link(self, path: str, name: Path) -> None:
+        """Give the published file at `path` another name on its disk. May raise `NoHardLinks`."""
+        with self.renewing(path):
+            _link(self._folder.root / path, name, name.parent)
 
     def add_name(self, pin: Path, name: Path) -> None:
         """Give a pinned file another name outside the folder, unless something is there. May raise `NoHardLinks`."""
@@ -96,17 +101,17 @@ class Pins:
 
     @contextmanager
     def _renewing_pinned(self, pin: Path) -> Iterator[None]:
-        """Do the work of `_renewing` for the file of a pin, if that still exists."""
+        """Do the work of `renewing` for the file of a pin, if that still exists."""
         number = pin.name.partition("-")[0]
         files = self._manifests.files_of(pin.parent.name, int(number), with_removed=True) if number.isdecimal() else {}
         with ExitStack() as stack:
             for file in files.values():
                 with suppress(FileNotFoundError, NotADirectoryError):
-                    stack.enter_context(self._renewing(file.path))
+                    stack.enter_context(self.renewing(file.path))
             yield
 
     @contextmanager
-    def _renewing(self, path: str) -> Iterator[os.stat_result]:
+    def renewing(self, path: str) -> Iterator[os.stat_result]:
         """Yield the status of a file, and renew its fingerprint after the block has made or removed a hard link to it.
 
         The new fingerprint would hide an edit that keeps size and modification time. So it is only recorded if no program

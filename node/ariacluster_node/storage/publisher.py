@@ -38,11 +38,17 @@ from ariacluster.host.files import (
 )
 from ariacluster.host.files import replace as replace_file
 from ariacluster.host.paths import is_valid_name, stored_path, valid_path
-from ariacluster_node.storage.cross_device import rename_or_copy
 from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable, unavailable
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.manifests import Fate, Manifest, Manifests, Move, Owner, without_claims
-from ariacluster_node.storage.safe_paths import fingerprint_of, is_unchanged, missing_folders, parts_of, remove
+from ariacluster_node.storage.safe_paths import (
+    fingerprint_of,
+    is_unchanged,
+    missing_folders,
+    parts_of,
+    remove,
+    rename_or_copy,
+)
 
 T = TypeVar("T")
 

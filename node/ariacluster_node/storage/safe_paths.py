@@ -1,8 +1,10 @@
 """File operations that no path or symlink can lead out of the download folder, and atomic, synced writes."""
 
 import errno
+import hashlib
 import os
 import posixpath
+import shutil
 import stat
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
@@ -236,11 +238,8 @@ def accepts_file(folder: Path, name: str, size: int = 0) -> bool:
     return files.may_write_size(size)
 
 
-def remove(path: Path, unlink: Callable[[str], None] | None = None) -> None:
-    """Remove a file, a symlink or a folder of any depth, if it exists. Raises `OSError`.
-
-    `unlink` is used instead of `host.files.delete` for the files in a folder.
-    """
+def remove(path: Path) -> None:
+    """Remove a file, a symlink or a folder of any depth, if it exists. Raises `OSError`."""
     if not path.is_dir() or files.is_link(path):
         with suppress(FileNotFoundError):
             files.delete(path)
@@ -253,7 +252,7 @@ def remove(path: Path, unlink: Callable[[str], None] | None = None) -> None:
             else:
                 # On exFAT and some shares, macOS keeps the attributes of `name` in `._name`, and deletes the two together.
                 with suppress(FileNotFoundError):
-                    (unlink or files.delete)(entry.path)
+                    files.delete(entry.path)
     for folder in reversed(folders):
         os.rmdir(folder)
 
@@ -284,3 +283,47 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
         os.close(fd)
     files.replace(temporary, path)
     files.sync_path(path.parent)
+
+
+def rename_or_copy(source: Path, target: Path, rename: Callable[[Path], bool]) -> bool:
+    """Move a file or folder to `target` with `rename`, and return False if that name is taken. Raises `OSError`.
+
+    `rename` gets the path to move, and returns whether it has succeeded. After EXDEV, a hidden copy is made beside the
+    target and renamed instead, so that the target still appears atomically. A pool such as mergerfs answers EXDEV if the
+    folders are on different drives, and so do XFS and ext4 between two project quotas.
+    """
+    try:
+        return rename(source)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+    # The name is the same for each try, so the next one removes what a crash has left.
+    name = f"{STAGING}-{hashlib.blake2b(bytes(source), digest_size=8).hexdigest()}"
+    copy, spent = target.with_name(name), source.with_name(name)
+    try:
+        remove(copy)
+        _copy(source, copy)
+        if not rename(copy):
+            return False
+    finally:
+        remove(copy)
+    files.sync_path(target.parent)
+    # Rename the source before deleting it: a crash must not leave a part of it, which the next try would publish.
+    files.replace(source, spent)
+    remove(spent)
+    return True
+
+
+def _copy(source: Path, copy: Path) -> None:
+    """Copy and sync a file or folder, with its times and extended attributes."""
+    below = list(map(Path, list_tree(source))) if source.is_dir() else []
+    copies = {path: copy / path.relative_to(source) for path in (source, *below)}
+    for old, new in copies.items():
+        if old.is_dir():
+            new.mkdir()
+        else:
+            shutil.copyfile(old, new)
+    for old, new in copies.items():
+        with suppress(PermissionError):  # Some shares have no permissions. `copystat` has set the times by then.
+            shutil.copystat(old, new)
+        files.sync_path(new)

@@ -4,7 +4,7 @@ import asyncio
 import os
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -213,7 +213,7 @@ class LocalDownloadStorage(DownloadStorage):
 
     async def _look_at_destination(self, request: PublishRequest) -> None:
         """Find out, once, whether a file with the download's checksum is where the download is to go."""
-        if not request.checksum or request.seeding or request.task_id in self._finished.identical:
+        if not request.checksum or request.task_id in self._finished.identical:
             return
         with suppress(AriaClusterError):  # Publishing reports a download whose file can't be read.
             if file := await in_thread("storage.cannot_read", self._finished.only_file_of, request):
@@ -249,8 +249,15 @@ class LocalDownloadStorage(DownloadStorage):
             manifest is not None and not manifest.moves and not (await self.files.check(manifest.id, Depth.SURE)).faults
         )
 
-    async def seed_folder(self, task_id: str) -> Path | None:
-        return await in_thread("storage.cannot_read", self._finished.seed_folder, task_id)
+    async def begin_view(self, request: PublishRequest) -> None:
+        def begin() -> None:
+            folder = self._folder.work_folder(request.task_id)
+            files = (folder / DATA / file.path for file in self._finished.files_of(request))
+            if self._finished.receipt_of(request.task_id) is None:
+                self.files.views.begin(request.task_id, folder.parent, files)
+
+        with suppress(Unavailable):  # Publishing reports a download whose files can't be read.
+            await in_thread("storage.cannot_prepare", begin)
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
         def discard_all() -> list[Unavailable | None]:
@@ -364,9 +371,8 @@ class LocalDownloadStorage(DownloadStorage):
             # An error can be ignored, because the unpublished files count as missing anyway.
             with suppress(OSError):
                 self._publisher.abandon(receipt)
-        with self.files.unlinking(receipt.id) if receipt else nullcontext() as unlink:
-            for staging in reversed(self._folder.stagings()):
-                remove(staging / task_id, unlink)
+        for staging in reversed(self._folder.stagings()):
+            remove(staging / task_id)
 
 
 def _remove_if_empty(folder: Path, data: Path) -> bool:

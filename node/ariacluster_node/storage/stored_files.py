@@ -51,6 +51,7 @@ from ariacluster_node.storage.safe_paths import (
 )
 from ariacluster_node.storage.superseded_files import SupersededFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
+from ariacluster_node.storage.views import Views
 from ariacluster_node.system.check_meter import checking
 from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.concurrency import until_next
@@ -78,6 +79,7 @@ class StoredFiles(CheckedFiles):
         """The further disks by their path below the download folder, as `measure_disks` has last found them."""
         self.account.further_places = lambda: self.disks
         self.pins = Pins(folder, manifests)
+        self.views = Views(folder, manifests, self, self.pins, self.account)
         self._publisher = publisher
         self._deleter = FileDeleter(folder.root, manifests, publisher, self.open_now)
         self._parts = PartPublisher(folder, manifests, publisher, self._make_incoming)
@@ -187,8 +189,9 @@ class StoredFiles(CheckedFiles):
         return await read_in_thread(os.path.lexists, self._root / valid_path(path))
 
     async def is_staged(self, task_id: str) -> bool:
-        """Return whether the task has a staging folder on this node: its download is not reported yet, or it seeds."""
-        return await read_in_thread(os.path.lexists, self._folder.of_task(task_id))
+        """Return whether the task has a staging folder or a view on this node: it is not reported yet, or it seeds."""
+        staging_folder = self._folder.of_task(task_id)
+        return await read_in_thread(lambda: os.path.lexists(staging_folder) or bool(self.views.folders_of(task_id)))
 
     async def finish_publishing(self, manifest_id: str) -> Manifest | None:
         """Return the manifest, after running the renames that a crash or an error has left. Raises `Unavailable`."""

@@ -13,10 +13,9 @@ from msgspec.structs import replace
 from ariacluster.domain.file_names import numbered
 from ariacluster.domain.name_conflicts import superseded_folder
 from ariacluster.host.files import lstat, move_new, sync_path
-from ariacluster_node.storage.cross_device import rename_or_copy
 from ariacluster_node.storage.manifests import MAX_RETIRED_FILES, Manifest, Manifests, Owner, retired_id
 from ariacluster_node.storage.publisher import Publisher, checked, is_used_by_others
-from ariacluster_node.storage.safe_paths import fingerprint_of, missing_folders, remove_empty
+from ariacluster_node.storage.safe_paths import fingerprint_of, missing_folders, remove_empty, rename_or_copy
 
 
 class SupersededFiles:

@@ -278,9 +278,10 @@ class Aria2State:
     def forget_missing(self, present: Collection[str]) -> list[str]:
         """Mark the downloads whose staging folder has vanished for a restart, and return their GIDs.
 
-        `present` has the ids of the tasks whose staging folders exist.
+        `present` has the ids of the tasks whose staging folders exist. A torrent that seeds has none.
         """
-        missing = [gid for gid in self.attempts if gid not in present]
+        seeds = {gid for gid, download in self.downloads.items() if download.seeding}
+        missing = [gid for gid in self.attempts if gid not in present and gid not in seeds]
         self.attempts.update(dict.fromkeys(missing, NO_ATTEMPT))
         return missing
 
@@ -317,7 +318,7 @@ class Aria2State:
         # Torrents that seed occupy slots in aria2, so each gets an extra slot. A torrent that is about to be removed gets
         # none, because a waiting download would take that slot.
         complete = (tasks.get(gid) for gid, download in self.downloads.items() if download.seeding)
-        seeding = sum(member.id in (task.seeder, task.assigned_to) for task in complete if task)
+        seeding = sum(member.id == task.seeder for task in complete if task)
         limit = _strictest(member.limits.download_limit, speed_share)
         active = sum(download.status == "active" and not download.seeding for download in self.downloads.values())
         limits = Aria2Limits(

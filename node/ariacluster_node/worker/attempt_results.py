@@ -145,9 +145,7 @@ def attempt_completed(task: Task, receipt: Receipt, download: Download | None = 
     """Build the command that completes a task whose latest attempt has published the files in `receipt`."""
     result, copy = _reported(receipt)
     download = download or Download(gid=task.id, status="complete")
-    return Complete(
-        task.id, task.attempt, result, download.validator, copy, receipt.files_hash, download.seeding, download.uploaded
-    )
+    return Complete(task.id, task.attempt, result, download.validator, copy, receipt.files_hash, download.uploaded)
 
 
 def completed_earlier(task: Task, receipt: Receipt, node: str) -> CompleteEarlier:

@@ -99,6 +99,9 @@ class Completion:
         pages = {task.id: await outcome_of(self._reject_page(task)) for task in claimed if self._page_problem(task)}
         tasks = [task for task in claimed if task.id not in pages and self._is_ready(task)]
         requests = [self._request(task, content_hash(task.spec)) for task in tasks]
+        for task, request in zip(tasks, requests, strict=True):
+            if will_seed(task):
+                await self._storage.begin_view(request)
         receipts = await self._storage.publish_all(requests)
         failed = [task.id for task, receipt in zip(tasks, receipts, strict=True) if isinstance(receipt, Unavailable)]
         removal_errors: dict[str, AriaClusterError | None] = {}
@@ -149,7 +152,6 @@ class Completion:
             task.attempt,
             task.spec.dir,
             content,
-            self._seeds(task),
             name,
             files,
             task.spec.checksum,
@@ -169,11 +171,6 @@ class Completion:
         is_further_copy = copy is not None and copy.job is CopyJob.RULE and bool(task.spec.deliver_to)
         stays = copy is not None and copy.is_keeper and not is_further_copy
         return naming_of(task, is_destination=stays, is_temporary=not stays)
-
-    def _seeds(self, task: Task) -> bool:
-        """Return whether the task is a torrent that is seeding already or will seed after it is published."""
-        download = self._aria2.downloads.get(task.id)
-        return (download is not None and download.seeding) or will_seed(task, is_seeding=False)
 
     def _page_problem(self, task: Task) -> str:
         """Return a message if the download seems to be a page that the user doesn't want; empty if it may be published."""
@@ -203,9 +200,8 @@ class Completion:
         """Return whether the task's files can be published without a long wait. If not, start flushing them to disk."""
         download = self._aria2.downloads.get(task.id)
         is_small = download is not None and download.total <= SMALL_FILE_BYTES and is_one_file(task.spec)
-        # Even a small download may be slow to publish: a torrent that seeds may have to be copied, and a file that is
-        # overwritten may have to be read.
-        if is_small and not (self._seeds(task) or self._naming(task).overwrites):
+        # Even a small download may be slow to publish, because a file that is overwritten may have to be read.
+        if is_small and not self._naming(task).overwrites:
             return True
         # Marking the folder as complete gets it published even if the attempt ends meanwhile.
         if task.id in self._staging.entries:

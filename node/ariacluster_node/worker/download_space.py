@@ -139,5 +139,5 @@ class DownloadSpace:
 def _writes(task: Task, download: Download | None) -> bool:
     """Return whether the task needs a reservation here. A group makes its own."""
     is_dry_run = task.spec.options.get("dry-run") == "true"
-    is_complete = download is not None and (download.status == "complete" or download.seeding)
+    is_complete = download is not None and download.status == "complete"
     return not (task.is_group or is_dry_run or is_complete)

@@ -236,7 +236,7 @@ def plan(
                     actions.append(DeleteStaging(task.id))
                 if not full and task.id not in held:
                     actions.append(AddDownload(task, discard_existing=is_published or task.data_node != node))
-            elif full and download.status in ("active", "waiting", "paused") and not download.seeding:
+            elif full and download.status in ("active", "waiting", "paused"):
                 actions.append(RemoveDownload(task.id))
             else:
                 actions.extend(_follow(task, download, probes))
@@ -310,8 +310,6 @@ def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable
             yield ReportResult(task, download.result)
         case "complete":
             yield PublishFiles(task)
-        case "active" if download.seeding:
-            yield PublishFiles(task)
         case "error" if (
             (download.completed or task.is_group) and task.state is TaskState.QUEUED and task.data_node is None
         ):
@@ -347,12 +345,10 @@ def _check_folder(
 ) -> DeleteStaging | ReportCompleted | PublishFiles | None:
     """Return the action for the staging folder of a task that is not assigned here; None to keep the folder.
 
-    The folder is kept while the task may resume or seed here, or while another node may fetch its data. Complete files
+    The folder is kept while the task may resume here, or while another node may fetch its data. Complete files
     complete the task, whichever attempt downloaded them.
     """
     task = tasks.get(task_id)
-    if task and task.seeding and task.node == node:
-        return None
     if task is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return DeleteStaging(task_id)
     if task.state is TaskState.FAILED and task.failures and task.failures[-1].code == FILE_EXISTS:

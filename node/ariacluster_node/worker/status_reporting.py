@@ -192,6 +192,7 @@ class OwnReport:
             evacuate=self.worker.evacuate,
             completion_rate=self.worker.completion_rate,
             tasks=self.worker.progress(),
+            seeding_notes=self.worker.seeding_notes(),
             spares=self.worker.spares,
             copies=self.reconciler.fetcher.progress(),
             undeleted=next(iter(self.reconciler.removals.undeleted.values()), ""),

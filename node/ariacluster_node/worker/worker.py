@@ -150,7 +150,7 @@ class Worker:
                 stalled_for=int(self._stalls.stalled_for(AttemptRef(gid, self._aria2.attempts[gid]), now) // 60),
             )
             for gid, download in self._aria2.downloads.items()
-            if self._aria2.attempts.get(gid)
+            if self._aria2.attempts.get(gid) and (download.status == "active" or not download.seeding)
         }
         for task_id, transfer in self._transfers.states().items():
             progress[task_id] = Progress(
@@ -163,6 +163,10 @@ class Worker:
                 waits_for=transfer.waits_for,
             )
         return progress
+
+    def seeding_notes(self) -> dict[str, str]:
+        """Return the `StatusReport.seeding_notes`."""
+        return self._seeder.notes()
 
     def arriving(self, checksums: Collection[str]) -> Iterator[Arriving]:
         """Yield this node's single downloads with these checksums, unless they wait for a slot."""
@@ -203,6 +207,7 @@ class Worker:
         async with asyncio.TaskGroup() as group:
             self._transfers.attach(group)
             self._checks.attach(group)
+            self._seeder.attach(group)
             last_error, pause = "", 0.0
             while True:
                 await self._wake.wait(POLL_INTERVAL_S * (IDLE_SLOWDOWN if self._is_idle else 1), at_least=pause)
@@ -511,7 +516,6 @@ class Worker:
             for task in tasks
             if (download := self._aria2.downloads.get(task.id))
             and download.status == "active"
-            and not download.seeding
             and self._aria2.attempts.get(task.id) == task.attempt
         }
         # A check is never a stall, however long it takes. The time without progress starts after it.

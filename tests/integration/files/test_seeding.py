@@ -13,6 +13,7 @@ from tests.integration.files.steps import SHARED_NODES, add, ask, completed, gon
 from tests.support.folders import content_of
 from tests.support.nodes import Cluster, Node
 from tests.support.servers import torrent
+from tests.support.servers.libtorrent_peer import libtorrent_peer
 from tests.support.servers.origin import Origin
 from tests.support.servers.torrent import Swarm, fetch_as_peer
 from tests.support.waiting import until
@@ -20,6 +21,7 @@ from tests.support.waiting import until
 pytestmark = SHARED_NODES
 
 FILES = {name: os.urandom(600_000) for name in ("a", "b", "c")}
+PIECE = 1 << 18
 
 
 async def call(node: Node, method: str, *parameters: Any) -> Any:
@@ -53,6 +55,12 @@ def write_files(folder: Path) -> None:
         (folder / name).write_bytes(data)
 
 
+async def fetch_whole_piece(swarm: Swarm, folder: Path) -> None:
+    """Download the only piece that has no bytes of another file than `b`."""
+    async with libtorrent_peer(swarm.torrent, folder) as peer:
+        await until(lambda: peer.handle.have_piece(3), "the peer has the piece")
+
+
 async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Cluster, tmp_path: Path) -> None:
     leader = await cluster.leader()
     node = next(node for node in cluster.nodes if node is not leader)
@@ -61,8 +69,8 @@ async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Clust
         published = node.downloads / "selected" / "b"
         changed_at = published.stat().st_ctime_ns
         (await node.aria2c()).kill()
-        await fetch_as_peer(swarm, tmp_path / "first", "selected/b", FILES["b"])
-        await task_when(leader, task, lambda found: found["uploaded_bytes"] >= 600_000, "the upload is reported")
+        await fetch_whole_piece(swarm, tmp_path / "first")
+        await task_when(leader, task, lambda found: found["uploaded_bytes"] >= PIECE, "the upload is reported")
         assert all(one["used_slots"] == 0 for one in await ask(leader, "GET", "/nodes"))
 
         await call(leader, "pauseAll")
@@ -70,9 +78,7 @@ async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Clust
             lambda: any(one.event == "stopped" and one.uploaded for one in swarm.tracker.announces),
             "it has left the swarm",
         )
-        paused = await task_when(
-            leader, task, lambda found: found["uploaded_bytes"] >= 600_000, "the upload is recorded"
-        )
+        paused = await task_when(leader, task, lambda found: found["uploaded_bytes"] >= PIECE, "the upload is recorded")
         assert paused["seeding"] == "paused"
         await node.stop()
         await call(leader, "unpause", task["id"])
@@ -81,14 +87,14 @@ async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Clust
         await until(lambda: swarm.tracker.announces, "it is back in the swarm")
         assert swarm.tracker.announces[0].left > 0, "it must not offer pieces that it lacks"
         assert swarm.tracker.announces[0].uploaded == 0, "the tracker has counted the earlier upload"
-        await fetch_as_peer(swarm, tmp_path / "second", "selected/b", FILES["b"])
+        await fetch_whole_piece(swarm, tmp_path / "second")
         assert published.stat().st_ctime_ns == changed_at
 
         await call(
-            leader, "changeOption", task["id"], await call(leader, "getOption", task["id"]) | {"seed-ratio": "2"}
+            leader, "changeOption", task["id"], await call(leader, "getOption", task["id"]) | {"seed-ratio": "0.8"}
         )
         ended = await task_when(leader, task, lambda found: not found["seeding"], "the ratio is reached")
-        assert ended["uploaded_bytes"] >= 1_200_000
+        assert ended["uploaded_bytes"] >= 2 * PIECE
         assert {path.name: content_of(path) for path in published.parent.iterdir()} == {"b": FILES["b"]}
 
 
@@ -120,14 +126,30 @@ async def test_imported_torrent_keeps_its_paths_and_its_last_whole_copy(cluster:
         assert content_of(b.downloads / "imported.1" / "b") == FILES["b"]
 
 
-async def test_edited_file_ends_seeding_and_is_not_repaired(cluster: Cluster, tmp_path: Path) -> None:
+async def test_seeding_waits_while_a_file_is_edited_and_does_not_repair_it(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
-    async with only_seeder(node, tmp_path / "edited", options={"seed-ratio": "1.0"}) as (task, _):
-        (node.downloads / "edited" / "a").write_bytes(bytes(600_000))
+    async with only_seeder(node, tmp_path / "edited", options={"seed-ratio": "0"}) as (task, swarm):
+        edited = node.downloads / "edited" / "a"
+        edited.write_bytes(bytes(600_000))
         (await node.aria2c()).kill()
-        ended = await task_when(node, task, lambda found: not found["seeding"], "seeding has ended")
-        assert "seeding.no_files" in str([ended["reason_code"], ended["reason_values"]])
-        assert content_of(node.downloads / "edited" / "a") == bytes(600_000)
+        waiting = await task_when(node, task, lambda found: "file_error.changed" in str(found), "seeding waits")
+        assert waiting["seeding"]
+        assert content_of(edited) == bytes(600_000)
+        edited.write_bytes(FILES["a"])
+        await fetch_as_peer(swarm, tmp_path / "peer", "edited/a", FILES["a"])
+
+
+async def test_files_that_a_program_imports_at_once_go_on_seeding(cluster: Cluster, tmp_path: Path) -> None:
+    """One is moved, and another gets a hard link with a new date, as Radarr does."""
+    node = cluster.nodes[0]
+    async with only_seeder(node, tmp_path / "library", options={"seed-ratio": "0"}) as (_, swarm):
+        (node.downloads / "library" / "a").rename(tmp_path / "moved")
+        os.link(node.downloads / "library" / "b", tmp_path / "linked")
+        os.utime(tmp_path / "linked", (1e9, 1e9))
+        (await node.aria2c()).kill()
+        async with libtorrent_peer(swarm.torrent, tmp_path / "peer") as peer:
+            await until(lambda: peer.is_complete, "the peer has all files")
+        assert sorted(os.listdir(node.downloads / "library")) == ["b", "c"]
 
 
 async def test_speed_limit_changes_without_a_second_request(cluster: Cluster, web: Origin) -> None:

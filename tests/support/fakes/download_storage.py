@@ -165,7 +165,7 @@ class FakeDownloadStorage:
         await self.disk.wait()
 
     async def _publish(
-        self, task_id: str, attempt: int, dir: str, content_hash: int | None, seeding: bool, name: str, *_: object
+        self, task_id: str, attempt: int, dir: str, content_hash: int | None, name: str, *_: object
     ) -> Receipt:
         if any(not path.endswith(".aria2") for path in self.staging.get(task_id, {})):
             self.content_hashes[task_id] = content_hash
@@ -186,7 +186,7 @@ class FakeDownloadStorage:
                 "/".join(filter(None, (dir, name if name and [top] == tops and top in staged else top)))
             )
             for path in sorted(path for path in staged if path == top or path.startswith(f"{top}/")):
-                self.published[target + path[len(top) :]] = data = staged[path] if seeding else staged.pop(path)
+                self.published[target + path[len(top) :]] = data = staged.pop(path)
                 entries.append(FileEntry(path=target + path[len(top) :], length=len(data)))
         self.content_hashes.pop(task_id, None)
         self._moved[task_id] = {entry.path: self.published[entry.path] for entry in entries}
@@ -209,8 +209,8 @@ class FakeDownloadStorage:
         moved = self._moved.get(task_id)
         return moved is not None and all(self.published.get(path) == data for path, data in moved.items())
 
-    async def seed_folder(self, task_id: str) -> Path | None:
-        return self.root / task_id if self.staging.get(task_id) and await self.is_intact(task_id) else None
+    async def begin_view(self, request: PublishRequest) -> None:
+        """Memory has no hard links."""
 
     async def _discard(self, task_id: str) -> None:
         self._forget(task_id)

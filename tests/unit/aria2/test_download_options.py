@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster.domain.seeding import wants_seeding
 from ariacluster_node.aria2.command_line import global_options
-from ariacluster_node.aria2.download_options import Aria2Job, options_of, should_seed
+from ariacluster_node.aria2.download_options import Aria2Job, options_of
 from ariacluster_node.aria2.interface import Aria2Limits
 
 ONE = ("http://a/x",)
@@ -50,14 +51,11 @@ def test_invalid_values_are_left_for_aria2_to_refuse() -> None:
     assert connection_options(connections=2, options={"split": "many"}) == ("2", "many")
 
 
-def test_seed_ratio_applies_unless_a_time_is_given() -> None:
-    job = Aria2Job(gid="a", urls=ONE, folder=Path("/f"))
-    assert "seed-time" not in options_of(job)
-    by_ratio = options_of(Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options={"seed-ratio": "1.5"}))
-    assert float(by_ratio["seed-time"]) > 1_000_000
-    assert float(by_ratio["seed-time"]) * 60 < 2**31, "aria2 counts seconds in an int"
-    both = options_of(Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options={"seed-ratio": "1.5", "seed-time": "3"}))
-    assert (both["seed-ratio"], both["seed-time"]) == ("0", by_ratio["seed-time"]), "the worker ends the seeding"
+def test_download_ends_although_its_task_is_to_seed() -> None:
+    options = options_of(
+        Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options={"seed-ratio": "1.5", "seed-time": "3"})
+    )
+    assert not options.keys() & {"seed-ratio", "seed-time"}
 
 
 @pytest.mark.parametrize(
@@ -73,10 +71,10 @@ def test_seed_ratio_applies_unless_a_time_is_given() -> None:
     ],
 )
 def test_options_decide_whether_to_seed(options: dict[str, str], seeds: bool) -> None:
-    assert should_seed(Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options=options)) is seeds
+    assert wants_seeding(options) is seeds
 
 
-def test_parts_of_unselected_files_stay_for_seeding() -> None:
+def test_aria2_is_not_asked_to_remove_unselected_files() -> None:
     options = {"select-file": "1", "bt-remove-unselected-file": "true"}
     assert "bt-remove-unselected-file" not in options_of(
         Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options=options)

@@ -552,29 +552,3 @@ async def test_empty_selection_is_an_error(
         failed = await add_torrent(downloader, job) or await ended(downloader, A)
     assert (failed.status, failed.error_code) == ("error", 28)
     assert to_text(failed.error_message) == "File 3-4 is selected, but the download has no file with that number."
-
-
-async def test_seeder_reports_its_upload(downloader: Aria2Downloader, path: str, folder: Path, tmp_path: Path) -> None:
-    """The data is uploaded once, to a peer that arrives after the first seeder has left."""
-    content = tmp_path / "content" / "payload"
-    content.parent.mkdir()
-    content.write_bytes(os.urandom(300_000))
-    other = tmp_path / "other"
-    other.mkdir()
-    async with torrent.tracker() as tracked_by:
-        made = await asyncio.to_thread(torrent.make_torrent, content, tracked_by.announce)
-        url = tracked_by.publish(made)
-        async with torrent.seeder(made, content, tracked_by, tmp_path / "seeder"):
-            await add_torrent(downloader, Job(gid=A, urls=(url,), folder=folder, options={"seed-ratio": "1.0"}))
-
-            async def whole() -> bool:
-                download = (await downloader.poll())[A]
-                return download.total == download.completed == 300_000
-
-            await until(whole, "it has all")
-        async with running(tmp_path / "data2", path) as leecher:
-            await add_torrent(leecher, Job(gid=B, urls=(url,), folder=other))
-            assert (await ended(leecher, B)).status == "complete"
-            seed = (await downloader.poll())[A]
-            assert seed.seeding
-            assert seed.uploaded >= 300_000

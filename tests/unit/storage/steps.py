@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from ariacluster.domain.errors import Unavailable
 from ariacluster_node.storage.check_results import Depth
-from ariacluster_node.storage.interface import Inventory
+from ariacluster_node.storage.interface import Inventory, PublishRequest, Receipt
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.partial_downloads import BACKUP_PREFIX
 from ariacluster_node.storage.staging import LocalDownloadStorage
@@ -191,3 +192,12 @@ def power_cuts(work: Path) -> Iterator[PowerCut]:
             assert step > 2
             return
     pytest.fail("it never ended")
+
+
+async def publish_all(
+    folders: LocalDownloadStorage, requests: list[PublishRequest], *, seeding: bool
+) -> list[Receipt | Unavailable]:
+    """Publish downloads as the worker does, which first begins the views of those that are `seeding`."""
+    for request in requests if seeding else ():
+        await folders.begin_view(request)
+    return await folders.publish_all(requests)

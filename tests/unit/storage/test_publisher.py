@@ -32,6 +32,7 @@ from .steps import (
     edit,
     faults,
     power_cuts,
+    publish_all,
     receive,
     refuse,
     write,
@@ -162,12 +163,14 @@ async def test_download_recovers_from_a_crash_at_any_moment(
         folders = await opened(nodes.start(cut.root))
         write(cut.root, {"media/f.bin": b"theirs"})
         with cut.armed():
-            await folders.publish_all([request._replace(seeding=seeding) for request in ALL])
+            await publish_all(folders, ALL, seeding=seeding)
         again = nodes.start(cut.root)
         await again.list_staging()
         receipts = await again.publish_all(ALL)
         assert await again.discard_all(list(BATCH)) == [None] * 3
-        assert os.listdir(cut.root / ".ariacluster" / NODE) == []
+        for task_id in again.files.views.tasks():
+            again.files.views.discard(task_id)
+        assert [path.name for path in (cut.root / ".ariacluster" / NODE).rglob("*")] in ([], ["views"])
         seen = below(cut.root)
         assert Counter(seen.values()) == Counter([b"theirs", b"a", b"1", b"bb", b"ccc"])
         for files, receipt in zip(BATCH.values(), receipts, strict=True):
@@ -358,30 +361,13 @@ async def test_discard_needs_no_free_space(
 async def test_seeded_file_can_be_deleted_before_it_is_hashed(folders: LocalDownloadStorage, root: Path) -> None:
     """The end of seeding removes a hard link, which changes the fingerprint."""
     write(await folders.open(A, discard_existing=True), {"film": bytes(BLOCK_BYTES + 1)})
-    [receipt] = await folders.publish_all([PublishRequest(A, 1, "", seeding=True)])
+    [receipt] = await publish_all(folders, [PublishRequest(A, 1, "")], seeding=True)
     assert isinstance(receipt, Receipt)
     write(root, {"clock": b""})
     edit(root / "clock")  # waits until a change gives a new ctime
-    await discard(folders, A)
+    folders.files.views.discard(A)
     assert await faults(folders, receipt.result.manifest) == {}
     assert await folders.files.delete(receipt.result.manifest) == []
-
-
-@pytest.mark.parametrize("links", [True, False])
-async def test_files_can_seed_until_the_user_has_deleted_all(
-    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch, links: bool
-) -> None:
-    if not links:
-        monkeypatch.setattr(os, "link", refuse(errno.EPERM))
-    files, request = {"d/a": b"1", "d/b": b"2"}, PublishRequest(A, 1, "", seeding=True)
-    write(data := await folders.open(A, discard_existing=True), files)
-    await folders.sync(request)
-    await folders.publish_all([request])
-    assert below(root) == files
-    (root / "d/a").unlink()
-    assert await folders.seed_folder(A) == data
-    (root / "d/b").unlink()
-    assert await folders.seed_folder(A) is None
 
 
 @pytest.mark.parametrize("seeding", [False, True])
@@ -390,7 +376,7 @@ async def test_files_arrive_at_once_if_a_pool_refuses_to_rename_them(
 ) -> None:
     folders = await opened(nodes.start(root))
     refuse_renames_out_of_staging(monkeypatch)
-    receipts = await folders.publish_all([request._replace(seeding=seeding) for request in ALL])
+    receipts = await publish_all(folders, ALL, seeding=seeding)
     await receive(folders, FILES)
     expected = {"media/f.bin": b"a", "media/album/1": b"1", "media/f.1.bin": b"bb", "g.bin": b"ccc"}
     assert below(root) == expected | FILES

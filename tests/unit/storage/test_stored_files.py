@@ -1,5 +1,6 @@
 """Finished files: what a node finds, serves and deletes after their owner has touched them."""
 
+import asyncio
 import base64
 import errno
 import hashlib
@@ -22,9 +23,8 @@ from ariacluster_node.storage import checked_files
 from ariacluster_node.storage.check_results import Proof
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from tests.support.single_calls import discard
 
-from .steps import FILES, A, B, Nodes, below, content, download, edit, faults, refuse, write
+from .steps import FILES, A, B, Nodes, below, content, download, edit, faults, publish_all, refuse, write
 
 LARGE = random.Random(1).randbytes(2 * BLOCK_BYTES + 5)
 """Too large to be hashed while it is published."""
@@ -292,9 +292,9 @@ async def test_file_edited_while_its_staging_folder_is_removed_stays(
 ) -> None:
     data = await folders.open(A, discard_existing=True)
     write(data, {"edited": LARGE, "intact": LARGE})
-    request = PublishRequest(A, 1, "", seeding=seeding)
+    request = PublishRequest(A, 1, "")
     await folders.sync(request)
-    [receipt] = await folders.publish_all([request])
+    [receipt] = await publish_all(folders, [request], seeding=seeding)
     assert isinstance(receipt, Receipt)
     rmdir = os.rmdir
 
@@ -317,13 +317,13 @@ async def test_seeded_file_edited_while_its_hard_link_is_removed_stays(
     """Both change only the ctime. The edit has a thread of its own, because the node may make it wait."""
     data = await folders.open(A, discard_existing=True)
     write(data, {"edited": LARGE, "intact": LARGE})
-    [receipt] = await folders.publish_all([PublishRequest(A, 1, "", seeding=True)])
+    [receipt] = await publish_all(folders, [PublishRequest(A, 1, "")], seeding=True)
     assert isinstance(receipt, Receipt)
     editor = threading.Thread(target=edit, args=(root / "edited", b"x"))
     unlink = os.unlink
 
     def give_editor_a_turn(path: str, now: str) -> None:
-        if Path(path) == data / "edited" and now == step:
+        if Path(path).parts[-3:] == ("views", A, "1") and now == step:
             editor.start()
             editor.join(EDIT_S)
 
@@ -334,7 +334,7 @@ async def test_seeded_file_edited_while_its_hard_link_is_removed_stays(
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "unlink", unlink_beside_edit)
-        await discard(folders, A)
+        await asyncio.to_thread(folders.files.views.discard, A)
     editor.join()
     await folders.files.check(receipt.result.manifest)
     assert await folders.files.delete(receipt.result.manifest) == ["edited"]
@@ -346,14 +346,14 @@ async def test_seeded_file_that_is_open_for_writing_is_checked_by_its_digests(
 ) -> None:
     """Its writer can't be made to wait when seeding ends."""
     write(await folders.open(A, discard_existing=True), {"film": LARGE})
-    [receipt] = await folders.publish_all([PublishRequest(A, 1, "", seeding=True)])
+    [receipt] = await publish_all(folders, [PublishRequest(A, 1, "")], seeding=True)
     assert isinstance(receipt, Receipt)
     manifest = receipt.result.manifest
     await folders.files.hash(manifest)
     write(root, {"clock": b""})
     edit(root / "clock")  # waits until a change gives a new ctime
     with (root / "film").open("r+b"):
-        await discard(folders, A)
+        folders.files.views.discard(A)
     assert (await folders.files.look(manifest)).unsure == [1]
     assert await faults(folders, manifest) == {}
     assert await folders.files.delete(manifest) == []

@@ -263,20 +263,26 @@ SEEDING = Download(gid="t", status="active", seeding=True)
 
 
 @pytest.mark.parametrize(
-    ("task", "staged", "actions"),
+    ("task", "actions"),
     [
-        (RUNNING, BARE, [PublishFiles(RUNNING)]),
-        (RUNNING, receipt(2), [ReportCompleted(RUNNING, WHOLE)]),
-        (msgspec.structs.replace(row(TaskState.COMPLETED), seeding=Seeding.ACTIVE), receipt(2), []),
-        (msgspec.structs.replace(row(TaskState.COMPLETED), seeding=Seeding.PAUSED), receipt(2), [RemoveDownload("t")]),
-        (row(TaskState.COMPLETED), receipt(2), [RemoveDownload("t"), DeleteStaging("t")]),
-        (row(TaskState.COMPLETED, node="b"), receipt(1), [RemoveDownload("t"), DeleteStaging("t")]),
-        (None, receipt(2), [RemoveDownload("t"), DeleteStaging("t")]),
+        (msgspec.structs.replace(row(TaskState.COMPLETED), seeding=Seeding.ACTIVE), []),
+        (msgspec.structs.replace(row(TaskState.COMPLETED), seeding=Seeding.PAUSED), [RemoveDownload("t")]),
+        (msgspec.structs.replace(row(TaskState.COMPLETED, node="b"), seeding=Seeding.ACTIVE), [RemoveDownload("t")]),
+        (row(TaskState.COMPLETED), [RemoveDownload("t")]),
+        (None, [RemoveDownload("t")]),
     ],
 )
-def test_torrent_is_published_before_seeding(task: Task | None, staged: StagingFolder, actions: list[Action]) -> None:
-    assert planned(task, SEEDING, 2, staged) == actions
-    assert planned(task, SEEDING, 2, staged, full=True) == actions
+def test_torrent_stays_in_aria2_only_on_its_seeder(task: Task | None, actions: list[Action]) -> None:
+    assert planned(task, SEEDING, 2, None) == actions
+    assert planned(task, SEEDING, 2, None, full=True) == actions
+
+
+def test_download_leaves_aria2_and_its_staging_folder_before_it_seeds() -> None:
+    task = msgspec.structs.replace(row(TaskState.COMPLETED), seeding=Seeding.ACTIVE)
+    assert planned(task, Download(gid="t", status="complete"), 2, receipt(2)) == [
+        RemoveDownload("t"),
+        DeleteStaging("t"),
+    ]
 
 
 @pytest.mark.parametrize("state", [TaskState.PENDING, TaskState.DOWNLOADING, TaskState.PAUSED, TaskState.FAILED])

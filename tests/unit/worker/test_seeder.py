@@ -5,15 +5,11 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidTransition
 from ariacluster.domain.member import NodeLimits
-from ariacluster.domain.seeding import MAX_INTERRUPTION_S, has_seeded_enough
+from ariacluster.domain.seeding import has_seeded_enough
 from ariacluster.domain.task import Result
 from ariacluster.domain.task_spec import Document, TaskSpec, spec_hash
 from ariacluster.messages import to_text
-from ariacluster.protocol.requests import NodePatch
-from ariacluster_node.peers.status_report import NodeView
-from ariacluster_node.scheduler.decisions import decide
-from ariacluster_node.state.commands import Assign, Complete, Edit, SetNodeLimits, StopSeeding, Submit
-from ariacluster_node.worker import seeder, worker
+from ariacluster_node.state.commands import Assign, Complete, Edit, SetNodeLimits, Submit
 from ariacluster_node.worker.reconcile import content_hash
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, working
 from tests.support.waiting import until
@@ -51,34 +47,12 @@ def test_first_limit_ends_seeding(options: dict[str, str], uploaded: int, second
     assert has_seeded_enough(options, 100, uploaded, seconds) is is_enough
 
 
-async def test_leader_ends_seeding_of_a_node_that_is_removed_or_stays_away() -> None:
+async def test_torrent_without_files_waits_with_a_note() -> None:
     node = await seeding_node()
-    lost = NodeView(member=replace(node.me, lost_since=1), report=None, silent_for=60, online=False)
-
-    def decided(now_s: int, *views: NodeView) -> list[type]:
-        return list(map(type, decide(node.replica.state, views, 1000 * now_s, node_timeout=10)))
-
-    assert decided(60, lost) == []
-    assert decided(MAX_INTERRUPTION_S + 1, lost) == decided(60) == [StopSeeding]
-
-
-async def test_seeding_ends_on_a_node_that_has_lost_the_required_tag() -> None:
-    node = await seeding_node(replace(SEED, tags={"vpn": "yes"}))
-    await node.node_actions.set_limits("a", NodePatch(tags={"vpn": None}))
     async with working(node):
-        await until(lambda: not node.task(A).seeding)
-    assert to_text(node.task(A).reason) == "Seeding ended early. a lacks vpn=yes."
-
-
-async def test_torrent_that_cannot_start_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No node has its document."""
-    monkeypatch.setattr(seeder, "MAX_INTERRUPTION_S", 1)
-    monkeypatch.setattr(worker, "POLL_INTERVAL_S", 0.01)
-    node = await seeding_node()
-    monkeypatch.setattr(node.storage, "seed_folder", lambda task_id: node.storage.open(task_id, discard_existing=False))
-    async with working(node):
-        await until(lambda: not node.task(A).seeding)
-    assert node.task(A).reason.startswith("seeding.ended")
+        notes = await until(node.worker.seeding_notes)
+    assert to_text(notes[A]) == to_text(node.disk.files.unknown().message)
+    assert node.task(A).seeder == node.me.id
 
 
 @pytest.mark.parametrize(

@@ -137,8 +137,6 @@ class Complete(msgspec.Struct, frozen=True, tag="complete"):
     """The folder and the paths of the files; None for the download folder that the node has registered."""
     files_hash: int = 0
     """The `files_hash` of the spec that the node has followed, because a user may have edited it since; 0 matches any."""
-    is_seeding: bool = False
-    """Whether aria2 goes on seeding the torrent; see `will_seed`."""
     uploaded: int = 0
     """The bytes of a torrent that were uploaded so far."""
 

@@ -149,13 +149,11 @@ def files_hash(spec: TaskSpec) -> int:
     return short_hash((spec.checksum, spec.dir, spec.out, *selection)) + 1
 
 
-def add_files(
-    state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int, *, is_seeding: bool = False
-) -> Outcome:
+def add_files(state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int) -> Outcome:
     """Record the result of a download whose files are now in its node's download folder.
 
     The task becomes completed, or delivering if other folders must get the files. `reported` is the copy that the node has
-    described, if any. `is_seeding` says whether aria2 goes on seeding; see `will_seed`.
+    described, if any.
     """
     # A dry run has nothing to copy or deliver. A group of the hub mirror may be empty, too, but needs its keeper later.
     if not (result.file_count or task.is_group):
@@ -164,7 +162,7 @@ def add_files(
     node = task.node or ""
     registered_folder = state.members[node].folder if node in state.members else node
     folder, folders = reported.folder if reported else registered_folder, folders_of(state.members)
-    seeding = Seeding.ACTIVE if will_seed(task, is_seeding) else Seeding.NONE
+    seeding = Seeding.ACTIVE if will_seed(task) else Seeding.NONE
     task = replace(task, result=replace(result, folder=folder), seeding=seeding)
     task = keepers.with_keepers_of_download(task, folder, folders, at)
     paths = reported.paths if reported else None

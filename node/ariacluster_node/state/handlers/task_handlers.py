@@ -274,7 +274,7 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     task = msgspec.structs.replace(
         task, validator=command.validator or task.validator, reason=reason, uploaded=max(0, command.uploaded)
     )
-    return file_handlers.add_files(state, task, command.result, command.copy, at, is_seeding=command.is_seeding)
+    return file_handlers.add_files(state, task, command.result, command.copy, at)
 
 
 def _has_other_files(task: Task, result: Result) -> bool:
