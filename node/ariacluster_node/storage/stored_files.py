@@ -51,7 +51,7 @@ from ariacluster_node.storage.safe_paths import (
 )
 from ariacluster_node.storage.superseded_files import SupersededFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
-from ariacluster_node.storage.views import Views
+from ariacluster_node.storage.views import VIEWS, Views
 from ariacluster_node.system.check_meter import checking
 from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.concurrency import until_next
@@ -280,12 +280,12 @@ class StoredFiles(CheckedFiles):
         return list(filter(TASK_ID.fullmatch, found))
 
     async def discard_abandoned(self, members: Container[str], has_ended: Callable[[str], bool]) -> None:
-        """Delete the unfinished files and pins that former members have left here, if their task `has_ended`."""
+        """Delete the unfinished files, pins and views that former members have left here, if their task `has_ended`."""
 
         def discard() -> None:
             for own in self._folder.stagings():
                 for node in (path for path in own.parent.glob("*") if path.name not in members and path != own):
-                    paths = (*node.glob("*"), *node.glob(f"{_INCOMING}/*"), *node.glob(f"{PINS}/*"))
+                    paths = [path for folder in (".", _INCOMING, PINS, VIEWS) for path in (node / folder).glob("*")]
                     # Skip folders that are not named like a node id, which has the same form as a task id.
                     if not TASK_ID.fullmatch(node.name):
                         continue

@@ -109,6 +109,8 @@ class Views:
             self.discard(task_id)
             raise faults[1]
         folder.mkdir(parents=True, exist_ok=True)
+        for on_former_disk in set(self.folders_of(task_id)) - {folder}:
+            remove(on_former_disk)
         has_new_files, has_copies, to_copy, doubtful = False, False, [], {}
         for number, file in files.items():
             link, fault = folder / str(number), faults.get(number)
@@ -187,7 +189,7 @@ class Views:
         return set(filter(TASK_ID.fullmatch, names))
 
     def folders_of(self, task_id: str) -> list[Path]:
-        """Return the task's views. It has several only if the user has moved its files to another disk. Blocking."""
+        """Return the task's views. There is one at most, unless its files have just moved to another disk. Blocking."""
         folders = (staging / VIEWS / task_id for staging in self._folder.stagings())
         return [folder for folder in folders if folder.is_dir()]
 

@@ -40,7 +40,7 @@ log = structlog.get_logger()
 RECORD_UPLOAD_S = 10.0
 """Seconds between the log entries that record the counts of a torrent that uploads.
 
-A node that is killed loses this much of its counts, so the torrent seeds a little longer.
+A node that stops loses this much of its counts, so the torrent seeds a little longer.
 """
 
 RECORD_TIME_S = 600
@@ -181,6 +181,8 @@ class Seeder:
     async def _continue(self, seed: _Seed, task: Task, now: float) -> None:
         """Take the next step that keeps a torrent seeding: start a check of its view, or act on the result of one."""
         old, seed.task = seed.task, task
+        # The last counts of the previous seeder may arrive after this node has taken over.
+        seed.uploaded, seed.seeded_s = max(seed.uploaded, task.uploaded), max(seed.seeded_s, task.seeded_s)
         if old is not task and _needs_restart(old, task):
             await self._aria2.remove_all([task.id])
         if old is not task and (old.spec, old.copies, old.torrent) != (task.spec, task.copies, task.torrent):
@@ -270,7 +272,10 @@ class Seeder:
 
     async def _remove_view(self, task_id: str) -> None:
         """Remove a task's view. After an error, the next listing finds the view again."""
-        await in_thread("storage.cannot_delete", self._views.discard, task_id)
+        try:
+            await in_thread("storage.cannot_delete", self._views.discard, task_id)
+        except Unavailable as error:
+            log.warning("view not removed", task=task_id, reason=error.detail)
         self._check_copies([task_id])
 
     def _start_job(self, task_id: str, work: Callable[[], Awaitable[View | None]]) -> None:
