@@ -4,13 +4,10 @@ import math
 from collections.abc import Mapping
 
 from ariacluster.domain.aria2_options import DECIMAL
-from ariacluster.domain.task import Task
+from ariacluster.domain.task import DOWNLOADED, Task
 
 DEFAULT_RATIO = 1.0
 """The `seed-ratio` of a torrent that sets none. As in aria2, it also applies if the torrent has a `seed-time`."""
-
-MAX_INTERRUPTION_S = 3600
-"""The time after which interrupted seeding is given up. It is long enough to update and restart a machine."""
 
 
 def wants_seeding(options: Mapping[str, str]) -> bool:
@@ -33,6 +30,21 @@ def has_seeded_enough(options: Mapping[str, str], size: int, uploaded: int, seed
         return True
     ratio = _number(options, "seed-ratio", DEFAULT_RATIO)
     return ratio > 0 and uploaded >= ratio * size
+
+
+def can_seed(task: Task) -> bool:
+    """Return whether the task is a downloaded torrent, so that a user can start to seed it."""
+    return task.state in DOWNLOADED and task.torrent is not None and not task.is_dry_run
+
+
+def asks_for_more(task: Task) -> bool:
+    """Return whether the options of a downloaded torrent ask for more seeding than the task has recorded."""
+    return not has_seeded_enough(task.spec.options, task.result_bytes, task.uploaded, task.seeded_s)
+
+
+def ratio_of(task: Task, uploaded: int) -> float:
+    """Return the uploaded bytes as a multiple of the downloaded ones. It is rounded down, so that it promises no more."""
+    return 100 * uploaded // max(1, task.result_bytes) / 100
 
 
 def _number(options: Mapping[str, str], name: str, default: float) -> float:

@@ -342,7 +342,7 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
 
 class Seeding(IntEnum):
-    """The state of a torrent's upload on the node that has downloaded it."""
+    """Whether a downloaded torrent should seed. Only the status reports tell whether a node really does it."""
 
     NONE = 0
     ACTIVE = 1
@@ -407,7 +407,10 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """The task's number in the order in which tasks were added."""
     state: TaskState = TaskState.PENDING
     node: str | None = None
-    """The id of the node of the current attempt, or of the last one."""
+    """The id of the node of the current attempt, or of the last one. For a torrent that seeds, it is the seeder.
+
+    So the node of a finished task need not have downloaded it. `result.folder` says where that has happened.
+    """
     data_node: str | None = None
     """The node whose staging folder has the partial download.
 
@@ -562,6 +565,12 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         """The torrent that describes the task, uploaded or behind its link."""
         document = self.spec.document or self.linked_document
         return document if document and document.kind == "torrent" else None
+
+    @property
+    def has_metalink(self) -> bool:
+        """Whether a Metalink describes the task, uploaded or behind its link."""
+        document = self.spec.document or self.linked_document
+        return document is not None and document.kind == "metalink"
 
     @property
     def info_hash(self) -> str:

@@ -109,7 +109,7 @@ SORTS = ("created", "active", "name", "size", "progress", "speed", "priority", "
 with the running ones first.
 """
 
-TASK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify", "stop-seeding")
+TASK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify", "start-seeding", "stop-seeding")
 """The actions on one task that need no request body, such as `POST /tasks/{id}/pause`."""
 
 DESTRUCTIVE_ACTIONS = ("cancel", "remove", "delete")

@@ -301,6 +301,25 @@ class ServerKeysResult(msgspec.Struct, frozen=True):
         return message(code, server=self.server, n=self.restarted)
 
 
+class SeedingResource(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a downloaded torrent seeds, and how much it has seeded."""
+
+    node: NamedId | None = None
+    """The node that seeds it at this moment, if any."""
+    ratio: float = 0.0
+    """The uploaded bytes as a multiple of the downloaded ones."""
+    seconds: int = 0
+    """The time for which it has seeded on all nodes together, as last recorded. While it seeds, the real time is longer."""
+    text: str = ""
+    """A sentence that says where it seeds, or what it waits for; empty if it is not meant to seed."""
+    text_code: str = ""
+    text_values: Values = {}
+    note: str = ""
+    """A remark of the node that seeds it, such as that seeding takes extra disk space there."""
+    note_code: str = ""
+    note_values: Values = {}
+
+
 class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """A download with its live progress."""
 
@@ -398,10 +417,13 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     login_host: str | None = None
     """The other host that asks for the download's login, if it has failed for that reason. `trust` allows that."""
     seeding: str | None = None
-    """`active` or `paused` for a downloaded torrent that has not reached its `seed-ratio` or `seed-time`.
+    """For a downloaded torrent that should seed: `active` while a node really does it, and else `waiting` or `paused`.
 
-    The actions `pause`, `resume` and `stop-seeding` change that.
+    The actions `start-seeding`, `stop-seeding`, `pause` and `resume` change that, and so does a change of the options
+    `seed-ratio` and `seed-time`.
     """
+    seeding_details: SeedingResource | None = None
+    """The details of the seeding, for every downloaded torrent; null for other downloads."""
     uploaded_bytes: int = 0
     upload_speed: int = 0
     info_hash: str | None = None

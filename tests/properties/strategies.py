@@ -364,6 +364,8 @@ def command(intent: Intent, state: ClusterState) -> Command:
             connections = max(0, intent.offset)
             if action == "assign":
                 return Assign(task, attempt + 1, node, "because", connections, intent.fetch)
+            if row and row.seeding:
+                return Move(task, attempt, node, "")
             return Move(task, attempt + 1, node, "better there", connections, intent.fetch, intent.only)
         case "checkpoint":
             return SetCheckpoint(task, (row and not intent.offset and row.node) or intent.node, Checkpoint(intent.size))

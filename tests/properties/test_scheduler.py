@@ -25,7 +25,6 @@ from ariacluster_node.state.commands import (
     Proposal,
     Register,
     Release,
-    StopSeeding,
     Submit,
     UpdateSettings,
 )
@@ -231,13 +230,8 @@ class Situation:
         raise AssertionError("it never converges")
 
     def judge(self, one: Command) -> None:
-        assert isinstance(one, Release | Assign | Move | StopSeeding)
+        assert isinstance(one, Release | Assign | Move)
         task = self.state.tasks[one.task]
-        if isinstance(one, StopSeeding):
-            assert task.seeder is not None
-            view = self.views.get(task.seeder)
-            assert not view or self.lost(task.seeder) or view.member.folder_away, "it can seed"
-            return
         if isinstance(one, Release):
             self._judge_release(task)
             return

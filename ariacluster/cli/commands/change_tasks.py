@@ -94,7 +94,12 @@ LOGIN_ARGUMENTS = ARGUMENTS | {"user": "--user", "options": "--host"}
 def add_to(app: typer.Typer) -> None:
     """Register all commands that change tasks."""
     command(app, "pause", examples=["ariacluster pause debian.iso", "ariacluster pause --node nas"])(pause)
-    command(app, "resume", examples=["ariacluster resume debian.iso", "ariacluster resume --all"])(resume)
+    resume_examples = [
+        "ariacluster resume debian.iso",
+        "ariacluster resume --all",
+        "ariacluster resume --seeding debian.iso",
+    ]
+    command(app, "resume", examples=resume_examples)(resume)
     retry_examples = [
         "ariacluster retry debian.iso",
         "ariacluster retry --status attention",
@@ -114,6 +119,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster edit debian.iso --first  # download it next",
         "ariacluster edit debian.iso --deliver-to nas",
         "ariacluster edit debian.iso --option max-download-limit=1M  # limit its speed",
+        "ariacluster edit debian.iso --option seed-ratio=2  # seed a torrent",
         "ariacluster edit photos --every 1d --replace  # keep a folder up to date",
         "ariacluster edit --status unfinished --set-node any --not-before now",
     ]
@@ -147,9 +153,21 @@ async def pause(invocation: Invocation, selection: Selection) -> int:
 
 
 @with_selection()
-async def resume(invocation: Invocation, selection: Selection) -> int:
+async def resume(
+    invocation: Invocation,
+    selection: Selection,
+    seeding: Annotated[bool, typer.Option("--seeding", help="Start to seed downloaded torrents again.")] = False,
+) -> int:
     """Resume paused downloads."""
-    return await _run_action(invocation, RESUME, selection, yes=True)
+    if not seeding:
+        return await _run_action(invocation, RESUME, selection, yes=True)
+    return await _change(
+        invocation,
+        selection,
+        lambda client, ref: client.run_action(ref, "start-seeding"),
+        applies=lambda task: task.seeding_details and task.seeding in (None, "paused"),
+        yes=True,
+    )
 
 
 @with_selection()
@@ -554,6 +572,9 @@ async def _run_action(invocation: Invocation, action: Action, selection: Selecti
             if action is CANCEL and (task := await client.task(ref)).seeding:
                 advice = f"To stop seeding, run `ariacluster cancel --seeding {task.id}`."
                 raise InvalidTransition(f"{task.name} is already completed. {advice}") from None
+            if action is RESUME and (task := await client.task(ref)).seeding_details and not task.seeding:
+                advice = f"To seed it, run `ariacluster resume --seeding {task.id}`."
+                raise InvalidTransition(f"{task.name} is already downloaded. {advice}") from None
             raise
 
     async with invocation.client() as client:

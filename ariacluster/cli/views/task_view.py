@@ -238,6 +238,8 @@ def _reason_in_list(task: TaskResource) -> str:
         return f"{reason} See how: ariacluster show NAME"
     if task.needs_login:
         return f"{reason} Log in: ariacluster login NAME --user USER (--remember keeps it for this server)"
+    if task.seeding and task.seeding_details and task.seeding_details.text != reason:
+        return f"{task.seeding_details.text} {reason}"
     return reason or _schedule(task)
 
 
@@ -383,8 +385,11 @@ def _state_facts(task: TaskResource, now: datetime) -> list[tuple[str, Text]]:
     if task.error_message:
         facts.append(("error", Text(plain(task.error_message), style="red")))
     facts += _under_one_label("what to do", (Text(plain(step)) for step in next_steps(task)))
-    if task.reason and task.reason != task.error_message and not (task.result and task.locations and task.transfers):
+    seeding = _seeding_lines(task)
+    is_new_reason = task.reason not in ("", task.error_message, *seeding)
+    if is_new_reason and not (task.result and task.locations and task.transfers):
         facts.append((_reason_label(task), Text(plain(task.reason))))
+    facts += _under_one_label("seeding", (Text(plain(line)) for line in seeding))
     facts += _under_one_label("saved at", (_copy_line(task, copy) for copy in task.locations))
     facts += _under_one_label("damaged", (_copy_line(task, copy) for copy in task.damaged))
     facts += _under_one_label("transfer to", map(_transfer_line, task.transfers))
@@ -400,6 +405,18 @@ def _state_facts(task: TaskResource, now: datetime) -> list[tuple[str, Text]]:
     facts += _under_one_label("url", (Text(plain(url)) for url in task.urls[:1]))
     facts += _under_one_label("mirrors", (Text(plain(url)) for url in task.urls[1:]))
     return facts
+
+
+def _seeding_lines(task: TaskResource) -> list[str]:
+    """Return where a downloaded torrent seeds or why it doesn't, and how much it has seeded."""
+    if (details := task.seeding_details) is None:
+        return []
+    lines = [details.text, details.note]
+    if task.seeding in (None, "waiting") and task.uploaded_bytes:
+        lines.append(f"ratio {details.ratio:.2f}, {units.format_size(task.uploaded_bytes)} uploaded")
+    if details.seconds:
+        lines.append(f"seeded for at least {units.format_duration(details.seconds)}")
+    return [line for line in lines if line]
 
 
 def _under_one_label(label: str, values: Iterable[Text]) -> list[tuple[str, Text]]:

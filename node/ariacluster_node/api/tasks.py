@@ -376,6 +376,7 @@ SUMMARIES = {
     "retry": "Retry a task, its delivery or its copies; download lost files again",
     "cancel": "Cancel a task, or the copy or move of a completed one",
     "verify": "Check all copies of a task's files against their digests",
+    "start-seeding": "Seed a downloaded torrent up to its `seed-ratio` or `seed-time`",
     "stop-seeding": "Stop seeding a torrent and keep its files",
 }
 """The OpenAPI summaries of those task actions for which "Pause a task" and the like would not say enough."""

@@ -238,12 +238,12 @@ class NodeStatuses:
         )
 
     def progress(self, node: str | None, task: str) -> Progress | None:
-        """Return the node's last report on a task. The speed is 0 if the node is offline."""
+        """Return the node's last report on a task. If the node is offline, the task neither downloads nor seeds."""
         latest = self._reports.get(node) if node else None
         progress = latest.report.tasks.get(task) if latest else None
-        if progress is None or node is None or not progress.speed or node not in self._replica.state.members:
+        if progress is None or not (progress.speed or progress.seeding) or self.is_online(node):
             return progress
-        return progress if self.view(node).online else msgspec.structs.replace(progress, speed=0, connections=0)
+        return msgspec.structs.replace(progress, speed=0, connections=0, upload_speed=0, seeding=False)
 
     def last_progress(self, task: Task) -> Progress | None:
         """Return the progress to show for a task in any state: that of its running attempt, or else the last known one."""

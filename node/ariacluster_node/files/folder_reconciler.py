@@ -536,10 +536,12 @@ def _is_audited(task: Task, copy: Copy) -> bool:
     """Return whether the copy is checked routinely, to notice if its files have changed or come back.
 
     That is done if the task's `copies`, a delivery or a deletion depends on the copy, or its disk is unmounted. A copy that
-    is still to be fetched is never checked that way.
+    is still to be fetched is never checked that way. A seeder asks for a check when it finds a fault, so a torrent that seeds
+    needs routine checks only of its damaged copies, whose files a user may put back.
     """
     is_needed = bool(task.spec.copies) or task.state is TaskState.DELIVERING or copy.is_temporary
-    return copy.state is not CopyState.WANTED and not copy.job and (is_needed or copy.state is CopyState.AWAY)
+    may_come_back = copy.state is CopyState.AWAY or (copy.state is CopyState.DAMAGED and task.seeder is not None)
+    return copy.state is not CopyState.WANTED and not copy.job and (is_needed or may_come_back)
 
 
 def _is_activity(applied: ApplyResult) -> bool:

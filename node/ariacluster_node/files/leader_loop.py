@@ -1,4 +1,4 @@
-"""The leader's loop for copies: run `copy_placement.plan` for changed tasks, and remove hidden tasks that are done."""
+"""The leader's loop for copies: plan the copies and the seeder of changed tasks, and remove hidden tasks that are done."""
 
 import asyncio
 from collections.abc import Iterable
@@ -14,8 +14,8 @@ from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import Candidate
-from ariacluster_node.state.commands import Command, Dismiss, WantCopy
-from ariacluster_node.state.file_locations import folders_of, folders_with_files, has_duties, size_of
+from ariacluster_node.state.commands import Command, Dismiss, Move, WantCopy
+from ariacluster_node.state.file_locations import better_seeder, folders_of, folders_with_files, has_duties, size_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import TaskErrors
@@ -63,7 +63,7 @@ class FreeSpace:
 
 
 class CopyLeaderLoop:
-    """Proposes the commands that start and cancel copies and finish deliveries, while this node is the leader.
+    """Proposes the commands that start and cancel copies, finish deliveries and choose seeders, while this node is the leader.
 
     The loop runs on every node, so that each one can warn about tasks that lack copies.
     """
@@ -107,7 +107,7 @@ class CopyLeaderLoop:
                 self._next_full_check = 0.0
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
-        if applied is None or applied.members_changed:
+        if applied is None or applied.members_changed or applied.settings_changed:
             self._next_full_check = 0.0
             self._wake()
         if applied is None:
@@ -152,6 +152,8 @@ class CopyLeaderLoop:
                     planned = copy_placement.plan(task, folders, free.for_task(task), paths)
                     commands += planned
                     free.subtract(task, {command.folder for command in planned if isinstance(command, WantCopy)})
+                    if seeder := better_seeder(task, folders, state.settings):
+                        commands.append(Move(task.id, task.attempt, seeder, ""))
                     if task.hidden and not has_duties(task, self._clock.now()):
                         commands.append(Dismiss(task.id))
                 elif leads and task:

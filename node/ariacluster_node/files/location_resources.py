@@ -28,6 +28,7 @@ from ariacluster_node.state.file_locations import (
     copies_with_files,
     folders_of,
     folders_with_files,
+    is_seeded_from,
     may_drop,
     senders_of,
     size_of,
@@ -154,7 +155,7 @@ class LocationResources:
         """Return a message that says what the deletion of a leaving copy waits for. Empty if its node can go ahead."""
         if absence := self._absence(task, copy):
             return message("copy.stays_absent", reason=absence)
-        if task.seeding and any(member.id == task.node for member in self._folders[copy.folder].members):
+        if is_seeded_from(task, copy.folder, self._state.members):
             return message("copy.stays_seeding", id=task.id)
         others = [other for other in copies_with_files(task, self._folders) if other.is_keeper]
         absences = {other.folder: self._absence(task, other) for other in others}

@@ -26,6 +26,7 @@ from ariacluster_node.state.file_locations import (
     Folders,
     copy_hash,
     folders_of,
+    is_seeded_from,
     may_drop,
     proofs_needed,
 )
@@ -131,7 +132,8 @@ class ProvenDeletion:
         """
         assert task.result is not None
         others = self._provers(task)
-        if not may_drop(task, copy.folder, others) or await self.files.is_staged(task.id):
+        is_seeded = is_seeded_from(task, copy.folder, self.replica.state.members)
+        if is_seeded or not may_drop(task, copy.folder, others) or await self.files.is_staged(task.id):
             has_tried = copy.state is CopyState.DROPPING or (copy.error and copy.state is not CopyState.PARTIAL)
             if has_tried:  # The deletion is called off, so the copy must count again.
                 await self.keep_copy(task)

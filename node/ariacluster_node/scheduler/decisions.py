@@ -15,7 +15,6 @@ import msgspec
 from sortedcontainers import SortedList
 
 from ariacluster.domain.errors import TaskGuard
-from ariacluster.domain.seeding import MAX_INTERRUPTION_S
 from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.peers.status_report import MIN_GAP_S, OFFLINE_AFTER_S, NodeView, StatusReport, disk_for
@@ -37,7 +36,7 @@ from ariacluster_node.scheduler.placement import (
 )
 from ariacluster_node.scheduler.takeover import patience_s
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Assign, Command, Expire, Move, Release, StopSeeding, UseSpare
+from ariacluster_node.state.commands import Assign, Command, Expire, Move, Release, UseSpare
 from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.origin_servers import OriginAccess, allowed_connections, origins_of, wanted_connections
 from ariacluster_node.state.queue import Origins, PendingQueue, overtakes, queue_key, requirements_of
@@ -180,7 +179,6 @@ class _Decision:
         # because a released task may be more urgent than the pending ones.
         for part in (
             self._release(),
-            self._end_seeding(),
             self._use_spares(),
             self._release_blocked(),
             self._enforce_max_downloads(),
@@ -245,23 +243,6 @@ class _Decision:
         finished, limit = self._state.finished, self._state.settings.keep_finished
         if finished.excess(limit):
             yield from map(Expire, finished.expired(limit, folders_of(self._state.members), self._now))
-
-    def _end_seeding(self) -> Iterator[Command]:
-        """End the seeding of torrents whose node has left, or has been offline or without its disk for too long."""
-        for node, task_ids in sorted(self._state.seeders.items()):
-            if self._cannot_seed(node):
-                reason = message("seeding.ended", reason=message("seeding.no_node", node=self._state.name_of(node)))
-                for task_id in sorted(task_ids):
-                    yield StopSeeding(task_id, self._state.tasks[task_id].attempt, reason)
-
-    def _cannot_seed(self, node: str) -> bool:
-        if (view := self._views.get(node)) is None:
-            return True
-        if node in self._lost:
-            return 0 < view.member.lost_since < self._now - 1000 * MAX_INTERRUPTION_S
-        # A node that has started without its disk runs no torrents while it waits for the disk, and can't end them itself.
-        report = view.report
-        return bool(view.member.folder_away and report and not report.tasks and report.uptime > MAX_INTERRUPTION_S)
 
     def _had_network_problem(self, task: Task) -> bool:
         """Return whether a node that seemed to have crashed during this task is back without having restarted."""

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import has_same_route, public_options, with_links
 from ariacluster.domain.file_selection import same_selection
+from ariacluster.domain.seeding import can_seed
 from ariacluster.domain.task import FINAL, NO_DATA, Copy, CopyJob, CopyState, Result, Task, TaskState, after_transition
 from ariacluster.domain.task_spec import GroupSpec, spec_hash, spec_size
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
@@ -300,10 +301,13 @@ def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_
 
 def _with_seeding(change: LocalChange, own: Task, known: Task) -> Task:
     """Return the cluster's version of a task with this node's upload counts. Seeding that either side has ended stays ended."""
-    is_changed = own.seeding is not change.base.seeding or own.result != change.base.result
+    base = change.base
+    is_changed = own.seeding is not base.seeding or own.result != base.result
+    is_started_here = own.seeding and not base.seeding and own.result == base.result and can_seed(known)
     return replace(
         known,
-        seeding=own.seeding if known.seeding and is_changed else known.seeding,
+        seeding=own.seeding if is_started_here or (known.seeding and is_changed) else known.seeding,
+        hidden=known.hidden and not is_started_here,
         uploaded=max(own.uploaded, known.uploaded),
         seeded_s=max(own.seeded_s, known.seeded_s),
     )
@@ -415,8 +419,8 @@ def _edited_fields(base: Task, own: Task, known: Task) -> set[str]:
     if known.result is not None and not known.is_group:
         # A downloaded task allows edits of only a few fields, and would refuse the whole edit if it changed any other.
         editable = {"deliver_to", "copies"}
-        if known.seeding and own.result == known.result:
-            editable.add("options")
+        if can_seed(known) and own.result == known.result:
+            editable |= {"options", "node", "tags"}
         names &= editable
     if names & _REQUEST:
         # These fields are taken all or none, because a mix could send one side's secrets to the other side's server or proxy.

@@ -29,6 +29,7 @@ from ariacluster_node.state.commands import (
     Fail,
     FinishDelivery,
     HandoffDone,
+    Move,
     Outcome,
     Pause,
     Proposal,
@@ -51,6 +52,7 @@ from ariacluster_node.state.commands import (
     Withdraw,
 )
 from ariacluster_node.state.file_locations import (
+    better_seeder,
     folders_of,
     folders_with_files,
     is_delivered,
@@ -110,6 +112,8 @@ class LocalWork(NamedTuple):
     """The ids of the tasks that this node takes over from lost nodes."""
     delivered: list[str]
     """The ids of the groups that this node can complete, because it has all files and only lost keepers lack them."""
+    seeded: list[Move]
+    """The commands with which this node takes over the seeding of torrents from lost nodes."""
 
 
 class LocalTable:
@@ -182,7 +186,7 @@ class LocalTable:
 
         This changes nothing, so it can run in a thread. It takes time in proportion to the unfinished tasks.
         """
-        state, found = self.state, LocalWork(PendingQueue(), [], [])
+        state, found = self.state, LocalWork(PendingQueue(), [], [], [])
         for task_id in state.by_state[TaskState.PENDING].values():
             if self.runs(task := state.tasks[task_id]):
                 found.queue.add(task)
@@ -197,6 +201,9 @@ class LocalTable:
                 found.abandoned.append(task_id)
             elif self._is_delivered_here(task):
                 found.delivered.append(task_id)
+            # A laptop that has lost its cluster has usually left home, where the seeder goes on.
+            elif not self._me.sleeps and better_seeder(task, self._folders, state.settings) == self._me.id:
+                found.seeded.append(Move(task_id, task.attempt, self._me.id, ""))
         return found
 
     def _is_delivered_here(self, task: Task) -> bool:
@@ -213,7 +220,7 @@ class LocalTable:
         """
         self.queue = work.queue
         taken = [self._take_over(self.state.tasks[task_id], proposal.at) for task_id in work.abandoned]
-        applied = self._apply(replace(proposal, commands=tuple(map(FinishDelivery, work.delivered))))
+        applied = self._apply(replace(proposal, commands=(*map(FinishDelivery, work.delivered), *work.seeded)))
         return applied._replace(changes=(*taken, *applied.changes))
 
     def apply(self, proposal: Proposal, refusal: Refusal) -> ApplyResult:
@@ -300,6 +307,8 @@ class LocalTable:
         That happens if this node's folder waits for the task's files, and another node has or runs the task.
         """
         if not isinstance(command, Pause | Resume | Retry | Cancel):
+            return None
+        if isinstance(command, Resume) and command.starts_seeding:
             return None
         task = self.state.tasks.get(command.task)
         if task is None or task.state in STOPPED or not is_wanted_in(task, self._me.folder, self._folders):

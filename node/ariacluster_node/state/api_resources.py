@@ -70,7 +70,7 @@ def task_resource(
         aria2_gid=task.id,
         internet_bytes=_internet_bytes(task),
         home_bytes=task.result.home_bytes if task.result else 0,
-        seeding=task.seeding.name.lower() if task.seeding else None,
+        seeding=_seeding_status(task, progress),
         error_message=to_text(task.reason) if task.state is TaskState.FAILED else None,
         attempt=task.attempt,
         max_attempts=max_attempts(task, settings),
@@ -95,6 +95,17 @@ def task_resource(
         refused_key=ServerKey(*key) if (key := refused_key(task)) else None,
         info_hash=task.info_hash or None,
     )
+
+
+def _seeding_status(task: Task, progress: Progress | None) -> str | None:
+    if task.seeder is None:
+        return "paused" if task.seeding else None
+    return "active" if really_seeds(task, progress) else "waiting"
+
+
+def really_seeds(task: Task, progress: Progress | None) -> bool:
+    """Return whether the task's seeder reports that it seeds. `progress` is the result of `NodeStatuses.last_progress`."""
+    return task.seeder is not None and progress is not None and progress.seeding
 
 
 def _spec_fields(spec: TaskSpec, names: dict[str, str]) -> dict[str, Any]:

@@ -538,10 +538,10 @@ class ClusterState:
 def is_watched(task: Task) -> bool:
     """Return whether the leader must keep checking the task's copies.
 
-    That is so if the task asks for `copies` or has a pending delivery, or if a copy must be fetched, verified or deleted, or is
-    on a missing disk.
+    That is so if the task asks for `copies`, seeds or has a pending delivery, or if a copy must be fetched, verified or
+    deleted, or is on a missing disk.
     """
-    if task.spec.copies or task.delivery_due or task.state is TaskState.DELIVERING:
+    if task.spec.copies or task.seeding or task.delivery_due or task.state is TaskState.DELIVERING:
         return task.state is TaskState.DOWNLOADING or bool(task.copies)
     return any(copy.has_work or copy.state is CopyState.AWAY for copy in task.copies)
 

@@ -8,7 +8,8 @@ import msgspec
 
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Result, Task, TaskState
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Result, Task, TaskState, may_run
 from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.state.delivery_rules import ALL, targets
 
@@ -49,8 +50,7 @@ class Folder(NamedTuple):
     def node_for(self, task: Task) -> Member:
         """Return the node that fetches, verifies and deletes the task's copy in this folder.
 
-        Among equally available nodes, the one that has downloaded the task is preferred, because it knows whether the task
-        seeds.
+        Among equally available nodes, the task's own is preferred, because it has downloaded the files or seeds them.
         """
         return min(self.members, key=lambda member: (_obstacles(member), member.id != task.node))
 
@@ -72,6 +72,11 @@ def folders_of(members: Mapping[str, Member]) -> Folders:
 
 def _is_lost(member: Member) -> bool:
     return bool(member.lost_since) or member.folder_away
+
+
+def is_present(member: Member) -> bool:
+    """Return whether the node runs and has access to its download folder, as far as the state knows."""
+    return not (_is_lost(member) or member.vote_released)
 
 
 def _obstacles(member: Member) -> tuple[bool, bool, bool]:
@@ -137,7 +142,38 @@ def senders_of(task: Task, folders: Folders, no_path_to: Collection[str] = ()) -
     """
     away = {copy.folder for copy in task.copies if copy.state is CopyState.AWAY}
     readers = (reader for reader in readers_of(task, folders) if reader.id not in no_path_to)
-    return [reader for reader in readers if not (_is_lost(reader) or reader.vote_released or reader.folder in away)]
+    return [reader for reader in readers if is_present(reader) and reader.folder not in away]
+
+
+def able_seeders(task: Task, folders: Folders, settings: ClusterSettings) -> list[Member]:
+    """Return the nodes that have a stored copy of a torrent and may run it, the best seeder first. Absent nodes come last."""
+    stored = {copy.folder: copy for copy in task.copies if copy.state is CopyState.STORED and copy.folder in folders}
+
+    def drawbacks(member: Member) -> tuple[int, ...]:
+        return (
+            not is_present(member),
+            member.drain_until is not None,
+            not stored[member.folder].is_keeper,  # A temporary copy can be deleted only once another node seeds.
+            member.sleeps,
+            member.away,
+            member.id != task.node,  # A change of the seeder disconnects the peers.
+            short_hash((task.id, member.id)),  # This spreads the torrents of a lost node over the others.
+        )
+
+    members = (member for folder in stored for member in folders[folder].members)
+    return sorted((member for member in members if may_run(member, task, settings)), key=drawbacks)
+
+
+def better_seeder(task: Task, folders: Folders, settings: ClusterSettings) -> str | None:
+    """Return the id of the node that should take over the task's seeding; None if it stays with its node, if only to wait."""
+    best = next(iter(able_seeders(task, folders, settings)), None) if task.seeding else None
+    return best.id if best and is_present(best) and best.id != task.node else None
+
+
+def is_seeded_from(task: Task, folder: str, members: Mapping[str, Member]) -> bool:
+    """Return whether the task's seeder has this folder. Its copy must then stay, even while the seeding is paused."""
+    seeder = members.get(task.node or "")
+    return bool(task.seeding) and seeder is not None and seeder.folder == folder
 
 
 def is_followed_by_keepers(task: Task) -> bool:

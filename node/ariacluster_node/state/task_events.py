@@ -82,6 +82,8 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
         return Kind.TASK_COMPLETED
     if isinstance(command, Cancel) and after.state is not TaskState.CANCELED:
         return None  # Only a copy or a move was canceled.
+    if isinstance(command, Move) and after.result:
+        return None  # Only the seeder has changed, which may happen to thousands of torrents whenever a machine sleeps.
     if isinstance(command, Assign | Move) and before and before.data_node and not after.data_node:
         return Kind.TASK_RESTARTED
     if isinstance(command, Withdraw) and command.discard:

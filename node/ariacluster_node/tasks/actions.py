@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -33,6 +34,7 @@ from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.api_resources import can_keep
 from ariacluster_node.state.commands import (
     Cancel,
+    Command,
     Move,
     Pause,
     ReleaseCopy,
@@ -60,12 +62,13 @@ from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.submit import Submissions, refuse_group
 from ariacluster_node.tasks.task_descriptions import TaskResources, keeping_nodes, spared_keepers
 
-ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify | StopSeeding]] = {
+ACTIONS: dict[str, Callable[[str], Command]] = {
     "pause": Pause,
     "resume": Resume,
     "retry": Retry,
     "cancel": Cancel,
     "verify": Verify,
+    "start-seeding": partial(Resume, starts_seeding=True),
     "stop-seeding": StopSeeding,
 }
 """The actions that need nothing but a task's id, by their name in the API, each with its command."""

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.member import Member, RemovedMember
+from ariacluster.domain.seeding import can_seed, wants_seeding
 from ariacluster.domain.task import (
     ASSIGNED,
     DOWNLOADED,
@@ -29,7 +30,6 @@ from ariacluster.protocol.task_resources import (
     TransferResource,
 )
 from ariacluster.time_zones import to_datetime
-from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.location_resources import LocationResources
 from ariacluster_node.peers.status_report import RECONNECT_S, Progress
@@ -48,6 +48,7 @@ from ariacluster_node.state.file_locations import (
 )
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.tasks.attention_index import AttentionIndex
+from ariacluster_node.tasks.seeding_status import SeedingStatus
 
 ALMOST_DONE = 99.99
 """The highest progress in percent that a group shows while any of its files is missing."""
@@ -71,6 +72,7 @@ class TaskResources:
         self._views = {candidate.id: candidate.view for candidate in self._candidates}
         self._copies = LocationResources(state, self._candidates, self.now)
         self._folders = folders_of(state.members)
+        self._seeding = SeedingStatus(self.replica, self.node_status, self._folders)
         self._judge = Judge(state, self._candidates, self.now)
 
     def describe(self, task: Task) -> TaskResource:
@@ -85,6 +87,8 @@ class TaskResources:
                 fields |= _download_progress(task, group, progress)
         if task.state is TaskState.DELIVERING:
             fields |= _delivery_check(task, fields.get("transfers", []))
+        if can_seed(task):
+            fields["seeding_details"] = self._seeding.describe(task, progress)
         standalone_reason, standalone_fields = self._describe_standalone(task)
         reason = standalone_reason or reason
         fields |= standalone_fields
@@ -96,7 +100,7 @@ class TaskResources:
             reason = self._judge.why_blocked(concern)
         if trouble is Trouble.OUTDATED:
             reason = why_outdated(task)
-        reason = reason or self._reason(task, progress)
+        reason = reason or self._seeding.text(task, progress) or self._reason(task, progress)
         if task.state is TaskState.QUEUED and cause_of(reason) is Cause.SERVER_UNREACHABLE:
             # While a node only tests whether the server is back, users see the task as still pending.
             fields |= {"status": TaskState.PENDING.value, "node_id": None, "node_name": None, "worker_id": None}
@@ -155,7 +159,7 @@ class TaskResources:
         return not any(self.node_status.is_reachable(node) for node in senders if node)
 
     def _reason(self, task: Task, progress: Progress | None) -> str:
-        """Return a message that says why the task waits or stalls, or that it seeds; else the reason stored in the task."""
+        """Return a message that says why the task waits or stalls; else the reason stored in the task."""
         if task.state is TaskState.PENDING:
             if self.replica.standalone and not self.replica.runs_alone(task.id):
                 return "waiting.cluster"
@@ -164,10 +168,9 @@ class TaskResources:
             return self._takeover_reason(task, awaited) or reason
         if reason := self._takeover_reason(task, task.assigned_to):
             return reason
-        if task.seeding:
-            code = "seeding.active" if progress else "seeding.waiting"
-            uploaded = format_size(max(task.uploaded, progress.uploaded if progress else 0))
-            return message(code if task.seeder else "seeding.paused", size=uploaded)
+        # An aria2 client may give its options for seeding to every download, so its user has not asked for this.
+        if task.result and task.has_metalink and wants_seeding(task.spec.options) and not task.spec.from_rpc:
+            return "seeding.metalink"
         if task.state is TaskState.COMPLETED and task.result and task.result.home_notes:
             return message("home.taken", files=task.result.home_notes)
         if task.assigned_to and progress and (other := self._state.tasks.get(progress.waits_for)):

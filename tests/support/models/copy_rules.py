@@ -135,6 +135,8 @@ def expected_refusal(command: Command, task: Task | None, members: Members) -> s
                 is_enough = len(set(kept)) >= int(task.spec.copies or 1)
             is_temporary = own is not None and own.role is not CopyRole.KEEPER
             allowed = is_temporary and is_enough and task.state is TaskState.COMPLETED and set(kept) <= stored
+            seeder = members.get(task.node or "") if task.seeding else None
+            allowed &= seeder is None or seeder.folder != folder
         case Verify():
             code, allowed = "invalid_transition", task.result is not None
         case Retry():
@@ -144,8 +146,9 @@ def expected_refusal(command: Command, task: Task | None, members: Members) -> s
             has_jobs = any(copy.job >= CopyJob.USER for copy in task.copies)
             code, allowed = "invalid_transition", task.delivery_due or has_jobs
         case Edit(_, spec):
-            options = spec.options if task.seeding else task.spec.options
-            if replace(task.spec, options=options, deliver_to=spec.deliver_to, copies=spec.copies) != spec:
+            may_seed = task.torrent and task.state in DOWNLOADED
+            old = replace(task.spec, options=spec.options, node=spec.node, tags=spec.tags) if may_seed else task.spec
+            if replace(old, deliver_to=spec.deliver_to, copies=spec.copies) != spec:
                 return "invalid_transition"
             allowed = spec == task.spec or command.expected_hash == spec_hash(task.spec)
     return None if allowed else code

@@ -19,6 +19,7 @@ from ariacluster.domain.task import (
     DOWNLOADED,
     FINAL,
     NO_DATA,
+    CopyState,
     FailureKind,
     Provenance,
     Seeding,
@@ -309,6 +310,9 @@ class Witness:
             before = msgspec.structs.replace(before, spec=msgspec.structs.replace(before.spec, node=None))
         if after.result or not (after.data_node or after.state in FINAL):
             before = msgspec.structs.replace(before, checkpoint=None)
+        if isinstance(command, Move) and before.seeding:
+            assert after == msgspec.structs.replace(before, node=command.node), "only the seeder changes"
+            return
         if isinstance(command, Edit):
             self._judge_edit(command, before, after, at)
         elif isinstance(command, Fail) or (isinstance(command, Release) and not command.only_if_idle):
@@ -351,6 +355,12 @@ class Witness:
         due = new.not_before if new.not_before > at else 0
         if before.state is P and old.not_before != new.not_before:
             kept["not_before"] = due
+        if (
+            before.torrent
+            and before.state in DOWNLOADED
+            and ("seed-ratio" in old.options) != ("seed-ratio" in new.options)
+        ):
+            kept["seeding"] = Seeding.ACTIVE if "seed-ratio" in new.options else Seeding.NONE
         if before.state in ASSIGNED:
             text = (old.options | NO_RESTART, old.headers, old.checksum) != (
                 new.options | NO_RESTART,
@@ -440,6 +450,8 @@ def _expected_event(command: TaskCommand, change: Change) -> tuple[str, str] | N
         case Release():
             word = "released" if command.only_if_idle else "lost"
         case SetCheckpoint() | SetFileInfo() | HandoffDone() | SetQueuePosition() | StopSeeding():
+            return None
+        case Move() if before and before.seeding:
             return None
         case Complete() | CompleteEarlier() if after and after.state is TaskState.DELIVERING:
             return None
@@ -540,7 +552,7 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
             files = {"node": command.node, "result": command.result, **NO_DATA}
             return {"state": TaskState.COMPLETED, **files, **rest}
         case StopSeeding():
-            return {"seeding": Seeding.NONE, "reason": command.reason or row.reason, "updated_at": at}
+            return {"seeding": Seeding.NONE, "updated_at": at}
         case Pause() | Resume() if row.seeding:
             seeding = {Pause: Seeding.PAUSED, Resume: Seeding.ACTIVE}[type(command)]
             return {"seeding": seeding, "updated_at": at}
@@ -639,6 +651,11 @@ def expected_refusal(
     working = row.state in ASSIGNED
     unfinished = working or row.state is P
     match command:
+        case Move() if row.seeding and command.attempt == row.attempt:
+            member = members.get(command.node)
+            copy = member and row.copy_in(member.folder)
+            is_able = copy and copy.state is CopyState.STORED and member.may_run(row.spec.node, row.spec.tags.items())
+            return None if is_able else "conflict"
         case Assign() | Move() if command.attempt != row.attempt + 1:
             return "stale_attempt"
         case Assign() | Move() if command.node not in members:

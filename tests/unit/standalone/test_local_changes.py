@@ -13,6 +13,7 @@ from ariacluster.domain.task_spec import Document, Priority, TaskSpec, spec_hash
 from ariacluster_node.standalone import local_changes
 from ariacluster_node.standalone.hand_over import hand_over_commands
 from ariacluster_node.standalone.local_changes import LocalTable
+from ariacluster_node.standalone.ownership import Reach
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import replica, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
@@ -221,17 +222,39 @@ def test_task_stays_own_after_a_part_of_the_changes_was_handed_over() -> None:
 
 def test_seeding_keeps_its_counts_and_stays_ended_if_one_side_has_ended_it() -> None:
     torrent = Document(kind="torrent", digest="d", name="n")
-    seeds: list[Step] = [edit(document=torrent, options={"seed-ratio": "1"}), complete("m")]
-    here: list[Step] = [c.RecordSeeding(T, 1, 7, 9), edit(options={"seed-ratio": "3"}), c.Pause(T)]
+    seeds: list[Step] = [edit(document=torrent, options={"seed-ratio": "10"}), complete("m")]
+    here: list[Step] = [c.RecordSeeding(T, 1, 7, 9), edit(options={"seed-ratio": "30"}), c.Pause(T)]
     task, _ = combined(common=seeds, here=here, there=[c.RevokeLinks(T)])
     assert (task.seeding, task.uploaded, task.seeded_s, task.spec.options) == (
         Seeding.PAUSED,
         7,
         9,
-        {"seed-ratio": "3"},
+        {"seed-ratio": "30"},
     )
     assert not combined(common=seeds, here=here, there=[c.StopSeeding(T)])[0].seeding
     assert not combined(common=seeds, here=[c.StopSeeding(T)], there=[c.Pause(T)])[0].seeding
+
+
+def test_seeding_that_was_started_alone_goes_on_in_the_cluster() -> None:
+    finished: list[Step] = [edit(document=Document(kind="torrent", digest="d", name="n")), complete("m")]
+    task, _ = combined(common=finished, here=[edit(options={"seed-ratio": "3"})], there=[c.RevokeLinks(T)])
+    assert (task.seeder, task.spec.options) == ("laptop", {"seed-ratio": "3"})
+
+
+@pytest.mark.parametrize(
+    ("machine", "lost", "seeder"),
+    [("server", {"laptop": 1}, "nas"), ("server", {}, "laptop"), ("laptop", {"laptop": 1}, "laptop")],
+)
+def test_server_without_a_leader_seeds_in_place_of_a_lost_node(machine: Any, lost: dict[str, int], seeder: str) -> None:
+    torrent = Document(kind="torrent", digest="d", name="n")
+    cluster, _ = apart(edit(document=torrent, options={"seed-ratio": "1"}), complete("m"))
+    task, me = cluster.tasks[T], replace(NAS, machine=machine)
+    cluster.put(replace(task, copies=(*task.copies, replace(task.copies[0], folder="nas"))))
+    table = LocalTable(snapshot.restore(snapshot.parts(snapshot.take(cluster))), me, {})
+    table.reach = Reach(frozenset(), lost)
+    table.follow(cluster, me)
+    table.start_work(table.find_work(), proposal())
+    assert table.state.tasks[T].seeder == seeder
 
 
 @pytest.mark.parametrize("is_relinked", [False, True])

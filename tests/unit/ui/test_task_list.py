@@ -61,6 +61,7 @@ class TestActions:
         assert requests - {"save_to"} == set(TASK_BULK_ACTIONS) - {"copy"}
         by_status = {name for allowed in ALLOWED_ACTIONS.values() for name in allowed}
         others = {"cancel_copies", "resume_seeding", "stop_seeding", "sync", "replace_changed", "edit_schedule"}
+        others |= {"start_seeding", "edit_seeding"}
         repairs = {
             "keep",
             "keep_here",

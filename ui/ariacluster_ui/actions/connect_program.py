@@ -11,10 +11,7 @@ from ariacluster_ui.form_dialog import open_dialog, text_field
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.nodes import always_on_setup
-from ariacluster_ui.presenters.task_limits import limit_text, parse_limits
-
-SEEDING = ("seed-ratio", "seed-time")
-"""The aria2 options that limit how long a torrent seeds."""
+from ariacluster_ui.presenters.task_limits import SEEDING_LIMITS, limit_text, parse_limits
 
 
 def add_connect_program(layout: Layout) -> None:
@@ -24,7 +21,7 @@ def add_connect_program(layout: Layout) -> None:
     async def load() -> None:
         with layout.showing_errors():
             setup = always_on_setup(await layout.store.client.client_setup(), layout.store.nodes.values())
-            limits.update({name: limit_text(name, setup.seeding) for name in SEEDING})
+            limits.update({name: limit_text(name, setup.seeding) for name in SEEDING_LIMITS})
             layout.send({"type": "client_setup", "setup": msgspec.to_builtins(setup), "limits": limits})
 
     async def save_seeding(values: dict[str, Any]) -> None:

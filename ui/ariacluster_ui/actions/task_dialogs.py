@@ -9,7 +9,7 @@ import segno
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.causes import refused_key_in
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotEnoughSpace
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, InvalidTransition, NotEnoughSpace
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.task_spec import PRIORITIES
 from ariacluster.domain.task_validation import MAX_OPTION_CHARS
@@ -39,7 +39,7 @@ from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import HINT_S, Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, MAX_EXCLUDED_FILES
 from ariacluster_ui.presenters.groups import change_rows, interval_options, path_in_group, replace_action, result_text
-from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_text, parse_limits
+from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, SEEDING_LIMITS, limit_text, parse_limits
 from ariacluster_ui.presenters.tasks import file_list_warnings, skipped_rows
 
 LINK_LIFETIMES = {"hour": HOUR, "day": DAY, "week": 7 * DAY}
@@ -72,6 +72,8 @@ class TaskDialogs(TaskActions):
             "log_in": self.trust,
             "trust": self.trust,
             "edit": self.edit,
+            "start_seeding": self.seed,
+            "edit_seeding": self.seed,
             "save_to": self.save_to,
             "edit_schedule": self.edit_schedule,
             "share": partial(self.share, file=file),
@@ -285,6 +287,34 @@ class TaskDialogs(TaskActions):
         elif not (is_torrent or task.document):  # Torrents and Metalinks name their own files.
             fields.insert(0, text_field("out", t("add.file_name"), task.name))
         open_dialog(t("task.edit.title"), action=t("save"), submit=submit, fields=fields)
+
+    def seed(self, task: TaskResource) -> None:
+        """Open the dialog with the limits of a downloaded torrent's seeding. It starts the seeding, if that has ended."""
+        action = "edit_seeding" if task.seeding else "start_seeding"
+        client = self._layout.store.client
+
+        async def change(values: dict[str, Any]) -> TaskResource:
+            # An earlier try with limits that were too low has already changed the options.
+            options = (await client.task(task.id)).options
+            edited = await client.edit(task.id, TaskPatch(options=parse_limits(values, options)))
+            try:
+                return edited if task.seeding else await client.run_action(task.id, "start-seeding")
+            except InvalidTransition:
+                raise InvalidInput("task.seed.too_low", field="seed-ratio") from None
+
+        async def submit(values: dict[str, Any]) -> None:
+            await self._finish(change(values), t(f"task.done.{action}", name=task.name))
+
+        ratio = task.seeding_details.ratio if task.seeding_details else 0.0
+        has_limit = any(name in task.options for name in SEEDING_LIMITS)
+        shown = task.options if has_limit else {"seed-ratio": str(int(ratio) + 1)}
+        open_dialog(
+            t(f"task.do.{action}"),
+            t("task.seed.text", ratio=f"{ratio:.2f}"),
+            action=t("save" if task.seeding else "task.do.start_seeding"),
+            submit=submit,
+            fields=[_limit_field(name, shown) for name in SEEDING_LIMITS],
+        )
 
     def edit_schedule(self, task: TaskResource) -> None:
         """Open the dialog that sets how often a group is synced with its source."""

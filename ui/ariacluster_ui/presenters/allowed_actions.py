@@ -60,6 +60,8 @@ ACTIONS: dict[str, Action] = {
     "cancel": Action("ban", final=True),
     "cancel_copies": Action("ban", bulk=False, request="cancel"),
     "resume_seeding": Action("play", bulk=False, request="resume"),
+    "start_seeding": Action("arrow-up", form=True, bulk=False),
+    "edit_seeding": Action("pencil", form=True, bulk=False),
     "stop_seeding": Action("ban", bulk=False, request="stop-seeding"),
     "remove_copy": Action("log-out", form=True, request="remove-copy"),
     "remove": Action("list-x", final=True, delayed=True),
@@ -143,10 +145,7 @@ def _task_actions(task: TaskResource) -> list[str]:
         actions.insert(0, "cancel_copies")
     if waits_for_delivery(task) and task.locations:
         actions.insert(0, "keep_here")
-    if task.seeding:
-        actions.insert(0, "stop_seeding")
-    if task.seeding == "paused":
-        actions.insert(0, "resume_seeding")
+    actions = _with_seeding_actions(task, actions)
     if task.status == "canceled" and task.locations:
         actions.append("delete")
     if task.result and not task.result.file_count:  # The download was a dry run, which has no files.
@@ -156,6 +155,15 @@ def _task_actions(task: TaskResource) -> list[str]:
     if task.can_retry_copies:
         actions.insert(0, "redownload" if task.has_lost_files else "retry")
     return actions
+
+
+def _with_seeding_actions(task: TaskResource, actions: list[str]) -> list[str]:
+    """Return the actions together with those that start, change and stop the seeding of a downloaded torrent."""
+    if task.seeding == "paused":
+        return ["resume_seeding", "stop_seeding", "edit_seeding", *actions]
+    if task.seeding:
+        return ["stop_seeding", "edit_seeding", *actions]
+    return ["start_seeding", *actions] if task.seeding_details else actions
 
 
 def _group_actions(task: TaskResource, group: GroupResource, actions: list[str]) -> list[str]:

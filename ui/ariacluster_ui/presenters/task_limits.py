@@ -9,7 +9,8 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster_ui.presenters.settings import PARSERS
 
 DOWNLOAD_LIMIT = "max-download-limit"
-LIMITS = (DOWNLOAD_LIMIT, "max-upload-limit", "seed-ratio", "seed-time")
+SEEDING_LIMITS = ("seed-ratio", "seed-time")
+LIMITS = (DOWNLOAD_LIMIT, "max-upload-limit", *SEEDING_LIMITS)
 """The aria2 options that forms offer as limits. All but the first apply only to torrents. `option.NAME` is the label."""
 
 _NUMBER = re.compile(r"[0-9]{1,9}(\.[0-9]+)?")

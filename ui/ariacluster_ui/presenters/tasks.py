@@ -134,6 +134,7 @@ def list_row(task: TaskResource) -> dict[str, Any]:
         "priority": task.priority,
         "reason": reason,
         "node_reason": _node_reason(task),
+        "seeding": _seeding_row(task) if task.seeding else None,
         "attention": task.attention,
         "delivery": _delivery_row(task),
         "unsynced": task.unsynced,
@@ -171,6 +172,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "deliver_to": None if task.group and not lacks_target else task.deliver_to_name,
         "keepers": [node.name for node in task.group.keepers] if task.group else [],
         "advice": _advice(task),
+        "seeding": _seeding_row(task),
         "file_choice": task.file_choice,
         "links": task.urls,
         "secrets": task.secrets,
@@ -371,6 +373,18 @@ def _group_row(task: TaskResource) -> dict[str, Any] | None:
     return row | {"kept": True} if any(place.kept_files for place in task.locations) else row
 
 
+def _seeding_row(task: TaskResource) -> dict[str, Any] | None:
+    """Return the state of a downloaded torrent's seeding, with its messages; None for any other task."""
+    if (details := task.seeding_details) is None:
+        return None
+    return {
+        "status": task.seeding,
+        "seconds": details.seconds,
+        "text": message_or_text(details.text_code, details.text_values, details.text),
+        "note": message_or_text(details.note_code, details.note_values, details.note),
+    }
+
+
 def _sync_row(sync: SyncScheduleResource) -> dict[str, Any]:
     return {
         "every": sync.every,
@@ -410,6 +424,8 @@ def _reason(task: TaskResource) -> str:
     cause = cause_of(task.reason_code)
     if cause in (Cause.NODE_CHOSEN, Cause.COPYING):
         return ""
+    if task.seeding_details and task.seeding_details.text == task.reason:
+        return ""  # `_seeding_row` has this sentence.
     if cause is Cause.COPY_BLOCKED and task.transfers:
         # The page already names the node, so show only why it waits.
         blocked = max(task.transfers, key=lambda transfer: transfer.reachable)

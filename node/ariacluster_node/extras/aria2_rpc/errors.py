@@ -75,8 +75,13 @@ class RpcUnavailable(RpcError):
         return 503
 
 
-def error_fields(task: Task) -> dict[str, str]:
-    """Return `errorCode` and `errorMessage` for `tellStatus`. A task that will be retried has only a message."""
+def error_fields(task: Task, obstacle: str = "") -> dict[str, str]:
+    """Return `errorCode` and `errorMessage` for `tellStatus`. A task that will be retried has only a message.
+
+    So has a torrent whose seeding waits because of the message `obstacle`. It stays `active`, so that Sonarr imports it.
+    """
+    if obstacle and task.state is TaskState.COMPLETED:
+        return {"errorMessage": to_text(obstacle)}
     last = task.failures[-1] if task.failures else None
     if task.state is TaskState.FAILED:
         code, text = _describe(task, last, task.reason or last.message) if last else (1, to_text(task.reason))

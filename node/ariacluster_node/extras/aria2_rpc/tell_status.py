@@ -30,6 +30,7 @@ from ariacluster_node.extras.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.extras.aria2_rpc.options import shown_urls
 from ariacluster_node.extras.aria2_rpc.task_lists import STOPPED, WAITING, TaskLists, aria2_status, is_active
 from ariacluster_node.peers.status_report import Progress
+from ariacluster_node.state.api_resources import really_seeds
 from ariacluster_node.state.file_locations import Folders, folders_of, target_folders
 from ariacluster_node.tasks.contained_files import (
     FETCH_TIMEOUT_S,
@@ -38,6 +39,7 @@ from ariacluster_node.tasks.contained_files import (
     TaskContents,
     has_more_files,
 )
+from ariacluster_node.tasks.seeding_status import SeedingStatus
 
 Struct = dict[str, Any]
 
@@ -111,6 +113,7 @@ class StatusReader:
         self._live_details = services.live_details
         self._status_reporter = services.status_reporter
         self._replica = services.replica
+        self._node_status = services.node_status
         self._lists = lists
         self._contents = contents
         self._active: dict[tuple[str, ...], tuple[float, list[Struct]]] = {}
@@ -128,12 +131,14 @@ class StatusReader:
         folders = folders_of(self._replica.state.members)
         tasks = [_at_destination(task, folders) if len(task.copies) > 1 else task for task in tasks]
         contents = await self._contents_of(tasks) if not keys or not CONTENT_KEYS.isdisjoint(keys) else {}
-        wanted = frozenset(keys)
+        wanted, seeding = frozenset(keys), SeedingStatus(self._replica, self._node_status, folders)
 
         def describe(task: Task) -> Struct:
             if not task.attempt:  # A task that has never started has no progress to look up.
                 return status_of(task, None, contents.get(task.id), None, wanted)
-            return status_of(task, self._lists.progress(task), contents.get(task.id), self.latest(task), wanted)
+            progress = self._lists.progress(task)
+            obstacle = seeding.obstacle(task) if task.seeder and not really_seeds(task, progress) else ""
+            return status_of(task, progress, contents.get(task.id), self.latest(task), wanted, obstacle)
 
         return LazyList(lambda: map(describe, tasks))
 
@@ -229,10 +234,11 @@ def status_of(
     contents: Contents | None = None,
     live: LiveResource | None = None,
     wanted: frozenset[str] = frozenset(),
+    obstacle: str = "",
 ) -> Struct:
     """Return the answer of `tellStatus`, with the `wanted` keys, or with all if none is given.
 
-    `live` has the last details from the aria2c that runs the task.
+    `live` has the last details from the aria2c that runs the task. `obstacle` is a message if a torrent should seed but can't.
     """
     state = aria2_status(task)
     progress = progress or _NO_PROGRESS
@@ -240,14 +246,14 @@ def status_of(
     torrent = contents.torrent if contents else None
     total, completed = _lengths(task, progress)
     info_hash = task.info_hash
-    piece_length, piece_count, shown_count = _piece_layout(info_hash, torrent, live, total)
+    piece_length, piece_count = _piece_layout(info_hash, torrent, live, total)
     status: Struct = {
         "completedLength": str(completed),
         "connections": str(current.connections),
         "dir": client_dir(task),
         "downloadSpeed": str(current.speed),
         "gid": gid_of(task),
-        "numPieces": str(shown_count),
+        "numPieces": str(piece_count),
         "pieceLength": str(piece_length),
         "status": state,
         "totalLength": str(total),
@@ -255,7 +261,7 @@ def status_of(
         "uploadSpeed": str(current.upload_speed),
     }
     if task.failures or state not in WAITING:
-        status |= error_fields(task)
+        status |= error_fields(task, obstacle)
     keys = wanted or CONTENT_KEYS  # A client that names no keys gets the costly ones, too.
     if "files" in keys:
         status["files"] = _file_list(task, contents, live, total, completed)
@@ -270,7 +276,7 @@ def status_of(
     if info_hash:
         status |= {"infoHash": info_hash, "numSeeders": str(current.seeders)}
         if state not in STOPPED:
-            status["seeder"] = _flag(task.state is TaskState.COMPLETED)
+            status["seeder"] = _flag(task.state is TaskState.COMPLETED and not obstacle)
         if "bittorrent" in keys:
             status["bittorrent"] = _bittorrent(task, torrent)
     return _only(status, wanted)
@@ -314,19 +320,14 @@ def _arrived(task: Task, downloaded: int, length: int) -> int:
     return downloaded if task.state is TaskState.COMPLETED or not length else min(downloaded, length - 1)
 
 
-def _piece_layout(
-    info_hash: str, torrent: Torrent | None, live: LiveResource | None, total: int
-) -> tuple[int, int, int]:
-    """Return the piece length, the number of pieces that follows from it, and `numPieces`, which may come from aria2c."""
+def _piece_layout(info_hash: str, torrent: Torrent | None, live: LiveResource | None, total: int) -> tuple[int, int]:
+    """Return the piece length and the number of pieces. A torrent's pieces include those of its unselected files."""
     if torrent is not None:
-        count = -(-torrent.size // torrent.piece_length)
-        return torrent.piece_length, count, count
+        return torrent.piece_length, -(-torrent.size // torrent.piece_length)
     length = METADATA_PIECE_LENGTH if info_hash else PIECE_LENGTH
     if live and live.piece_length:
         length = live.piece_length
-    count = -(-total // length)
-    shown_count = live.piece_count if live and live.piece_count else count
-    return length, count, shown_count
+    return length, live.piece_count if live and live.piece_count else -(-total // length)
 
 
 def _bitfield(task: Task, live: LiveResource | None, piece_count: int) -> str | None:

@@ -87,7 +87,10 @@ class Assign(msgspec.Struct, frozen=True, tag="assign"):
 
 
 class Move(msgspec.Struct, frozen=True, tag="move"):
-    """Take a task from its current node, and assign it to another node in one step. The fields are as in `Assign`."""
+    """Take a task from its current node, and assign it to another node in one step. The fields are as in `Assign`.
+
+    For a torrent that seeds, it changes the seeder. `attempt` is then the task's last attempt, and no new one begins.
+    """
 
     task: str
     attempt: int
@@ -262,6 +265,8 @@ class Resume(msgspec.Struct, frozen=True, tag="resume"):
     """Continue a paused task, or the paused seeding of its torrent."""
 
     task: str
+    starts_seeding: bool = False
+    """Whether to seed a downloaded torrent instead, even if a user has stopped that. "Resume all" must not do this."""
 
 
 class Retry(msgspec.Struct, frozen=True, omit_defaults=True, tag="retry"):
@@ -367,8 +372,7 @@ class RecordSyncCheck(msgspec.Struct, frozen=True, tag="record_sync_check"):
 class Edit(msgspec.Struct, frozen=True, tag="edit"):
     """Change the spec of a task, except its links.
 
-    For a completed task, only the delivery can change, and its options while it seeds. The link of a group may get another
-    login.
+    For a completed task, only the delivery can change, and how a torrent seeds. The link of a group may get another login.
     """
 
     task: str
@@ -408,5 +412,3 @@ class StopSeeding(msgspec.Struct, frozen=True, tag="stop_seeding"):
     task: str
     attempt: int | None = None
     """The attempt whose seeding ends; None matches any."""
-    reason: str = ""
-    """A message that says why the node can't seed any more; empty if nothing went wrong."""

@@ -64,6 +64,7 @@ from ariacluster_node.state.file_locations import (
     is_awaited,
     is_awaited_in,
     is_delivered,
+    is_seeded_from,
     keepers_of,
     may_drop,
     short_hash,
@@ -401,6 +402,8 @@ def _finish_delivery(state: ClusterState, task: Task, _command: FinishDelivery, 
 def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> Outcome:
     if (copy := task.copy_in(command.folder)) is None or not may_drop(task, command.folder, command.kept):
         return Refusal("conflict", message("file_error.last_copy", name=name_of(task)))
+    if is_seeded_from(task, copy.folder, state.members):
+        return Refusal("conflict", message("copy.stays_seeding", id=task.id))
     if copy.state is not CopyState.PARTIAL:
         # The state `DROPPING` keeps this copy from counting as proof if a user makes its folder a keeper again.
         # A partial copy needs no such mark, because it never counts as proof.

@@ -11,7 +11,7 @@ from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.file_selection import same_selection
-from ariacluster.domain.seeding import wants_seeding
+from ariacluster.domain.seeding import asks_for_more, can_seed, ratio_of, wants_seeding
 from ariacluster.domain.task import (
     DOWNLOADED,
     FINAL,
@@ -62,6 +62,7 @@ from ariacluster_node.state.delivery_rules import with_defaults
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_locations import (
     Folders,
+    able_seeders,
     accepts_moved_files,
     folders_of,
     followers_of,
@@ -185,6 +186,8 @@ def _assign(state: ClusterState, task: Task, command: Assign, at: int) -> Outcom
 
 
 def _move(state: ClusterState, task: Task, command: Move, at: int) -> Outcome:
+    if task.seeding and command.attempt == task.attempt:
+        return _change_seeder(state, task, command.node)
     if refusal := _refuse_assignment(state, command, task):
         return refusal
     if task.assigned_to == command.node:
@@ -194,6 +197,14 @@ def _move(state: ClusterState, task: Task, command: Move, at: int) -> Outcome:
     if task.state is TaskState.PENDING and state.downloads_left() <= 0:
         return Refusal("conflict", message("waiting.max_downloads", n=state.settings.max_downloads))
     return state.transition(task, "move", at, **_assignment_fields(state, task, command, at))
+
+
+def _change_seeder(state: ClusterState, task: Task, node: str) -> Outcome:
+    if all(member.id != node for member in able_seeders(task, folders_of(state.members), state.settings)):
+        return Refusal("conflict", message_about(task, "refused.wrong_node", node=state.name_of(node)))
+    if node != task.node:
+        state.put(msgspec.structs.replace(task, node=node))
+    return None
 
 
 def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) -> Outcome:
@@ -317,7 +328,7 @@ def _use_spare(state: ClusterState, task: Task, command: UseSpare, at: int) -> O
 
 
 def _record_seeding(state: ClusterState, task: Task, command: RecordSeeding, _at: int) -> Outcome:
-    # The task need not be seeding any more: the final numbers arrive after a user has paused or stopped the seeding.
+    # The sender need not be the seeder any more: its final numbers arrive after the seeding has moved, paused or stopped.
     if task.attempt != command.attempt or task.result is None:
         return state.stale_attempt(task, command.attempt)
     uploaded, seeded_s = max(task.uploaded, command.uploaded), max(task.seeded_s, command.seeded_s)
@@ -331,11 +342,39 @@ def _stop_seeding(state: ClusterState, task: Task, command: StopSeeding, at: int
         return state.stale_attempt(task, command.attempt)
     if not task.seeding:
         return Refusal("invalid_transition", message_about(task, "refused.not_seeding"))
-    return _set_seeding(state, msgspec.structs.replace(task, reason=command.reason or task.reason), Seeding.NONE, at)
+    return _set_seeding(state, task, Seeding.NONE, at)
+
+
+def _start_seeding(state: ClusterState, task: Task, at: int) -> Outcome:
+    if task.seeding is Seeding.ACTIVE:
+        return None
+    if task.result and task.has_metalink:
+        return Refusal("conflict", "seeding.metalink")
+    if not can_seed(task):
+        return Refusal("conflict", message_about(task, "refused.cannot_seed"))
+    if not asks_for_more(task):
+        ratio = int(ratio_of(task, task.uploaded)) + 1
+        return Refusal("invalid_transition", message_about(task, "refused.seeded_enough", ratio=ratio))
+    if others := state.torrents.get(task.info_hash, set()) - {task.id}:
+        return Refusal("conflict", message_about(task, "refused.same_torrent", other=min(others)))
+    return _set_seeding(state, task, Seeding.ACTIVE, at)
+
+
+def _put_edited(state: ClusterState, before: Task, task: Task, at: int) -> Outcome:
+    """Store an edited task. A downloaded torrent starts or stops seeding if the edit has moved its limits past its counts.
+
+    A torrent that a user has stopped below its limits stays stopped.
+    """
+    if task.seeding and not asks_for_more(task):
+        return _set_seeding(state, task, Seeding.NONE, at)
+    if can_seed(task) and not task.seeding and asks_for_more(task) and not asks_for_more(before):
+        return _start_seeding(state, task, at)
+    state.put(task)
+    return None
 
 
 def _set_seeding(state: ClusterState, task: Task, seeding: Seeding, at: int) -> Outcome:
-    state.put(msgspec.structs.replace(task, seeding=seeding, updated_at=at))
+    state.put(msgspec.structs.replace(task, seeding=seeding, hidden=False, updated_at=at))
     return None
 
 
@@ -345,7 +384,9 @@ def _pause(state: ClusterState, task: Task, _command: Pause, at: int) -> Outcome
     return state.transition(task, "pause", at, reason="", not_before=0)
 
 
-def _resume(state: ClusterState, task: Task, _command: Resume, at: int) -> Outcome:
+def _resume(state: ClusterState, task: Task, command: Resume, at: int) -> Outcome:
+    if command.starts_seeding:
+        return _start_seeding(state, task, at)
     if task.seeding is Seeding.PAUSED:
         return _set_seeding(state, task, Seeding.ACTIVE, at)
     due = _not_before(task.spec.not_before, at)
@@ -509,7 +550,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     has_ended = task.state in FINAL or task.result is not None
     # A group can change in any state, because a retry or a sync may run it again.
     if has_ended and not (task.is_group or _may_edit_finished(task, new)):
-        return Refusal("invalid_transition", message_about(task, "refused.not_editable", state=task.state))
+        return _refuse_edit(task, new)
     if old == new:
         return None
     has_same_links = _is_same_group(old, new) if old.group else old.urls == new.urls
@@ -541,26 +582,31 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         fields["size"] = 0  # The proposing node didn't know the torrent yet, so it sent no new size.
     if task.assigned_to is not None and _must_restart(state, task, new):
         return state.transition(task, "edit", at, reason="", not_before=_not_before(new.not_before, at), **fields)
-    state.put(msgspec.structs.replace(task, updated_at=at, **fields))
-    return None
+    return _put_edited(state, task, msgspec.structs.replace(task, updated_at=at, **fields), at)
+
+
+def _refuse_edit(task: Task, new: TaskSpec) -> Refusal:
+    """Return the refusal of an edit that comes too late for a task."""
+    if task.result and task.has_metalink and wants_seeding(new.options):
+        return Refusal("conflict", "seeding.metalink")
+    return Refusal("invalid_transition", message_about(task, "refused.not_editable", state=task.state))
 
 
 def _may_edit_finished(task: Task, new: TaskSpec) -> bool:
     """Return whether an edit is allowed for a task whose download has ended.
 
-    It may change only the delivery, the options for seeding, and limits that no longer matter.
+    It may change only the delivery, how and where a torrent seeds, and limits that no longer matter.
     """
     old = task.spec
     # A new proxy could read the tracker passkeys in the task's torrent.
     is_safe = not (task.torrent and task.torrent.has_secrets) or credential_detection.has_same_route(old, new)
-    if task.seeding:
+    if can_seed(task):
         is_allowed = have_same_files(old.options, new.options)
+        old = msgspec.structs.replace(old, node=new.node, tags=new.tags)
     else:
-        # aria2 clients see a delivery as an active download, so they may change its limits. But it is too late to seed.
+        # aria2 clients see a delivery as an active download, so they may change its limits.
         is_same = start_options(old.options) == start_options(new.options)
-        is_allowed = (
-            task.state is TaskState.DELIVERING and is_same and not (task.torrent and wants_seeding(new.options))
-        )
+        is_allowed = task.state is TaskState.DELIVERING and is_same
     options = new.options if is_allowed and is_safe else old.options
     permitted = msgspec.structs.replace(
         old, deliver_to=new.deliver_to, copies=new.copies, client_paths=new.client_paths, options=options

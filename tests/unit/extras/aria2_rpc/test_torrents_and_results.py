@@ -250,7 +250,9 @@ async def test_limit_can_change_during_delivery(site: FakeSite, rpc: RpcClient) 
     await follow(site, {"a": 4})
     await site.commit(complete({"a": 4}))
     assert await rpc.call("changeOption", C, {"max-download-limit": "1M"}) == "OK"
-    assert await rpc.call("changeOption", C, {"seed-ratio": "2"}) != "OK"
+    assert await rpc.call("changeOption", C, {"seed-ratio": "2"}) == "OK"
+    assert site.nodes["m"].replica.state.tasks[T].seeder == NODE
+    assert await rpc.call("changeOption", C, {"select-file": "2"}) != "OK"
 
 
 async def test_error_13_has_the_path_that_is_taken(site: FakeSite, rpc: RpcClient) -> None:

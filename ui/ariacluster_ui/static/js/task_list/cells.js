@@ -44,6 +44,8 @@ export const actionText = (action, task) => t(`task.do.${action}`, { node: nodeN
 
 export function statusPill(task, icon, tone) {
   if (isStranded(task)) return { icon: "cloud-off", tone: "warn", text: t("tasks.stranded") };
+  if (task.status === "completed" && task.seeding?.status === "active")
+    return { icon: "arrow-up", tone: "seeding", text: t("state.seeding") };
   if (isLost(task)) return { icon: "triangle-alert", tone: "error", text: t("files.missing") };
   if (task.status === "completed" && isAway(task))
     return { icon: "cloud-off", tone: "plain", text: t("state.completed") };
@@ -91,9 +93,10 @@ export const TaskRow = {
     // Dimming is enough, because the page's banner names that node.
     isDimmed: ({ task }) => isAway(task) || isStranded(task),
     reason({ task, isDimmed }) {
+      const seeding = task.seeding ? translate(task.seeding.text) : "";
       // The reason of a stranded download says when it goes on.
-      if (isDimmed && !task.attention && !isStranded(task)) return "";
-      return [task.delivery?.waits && deliveryText(task), translate(task.reason)].filter(Boolean).join(" ");
+      if (isDimmed && !task.attention && !isStranded(task)) return seeding;
+      return [task.delivery?.waits && deliveryText(task), translate(task.reason), seeding].filter(Boolean).join(" ");
     },
     repair: ({ task }) => REPAIRS.find((action) => task.actions.includes(action)),
     nodeReason: ({ task, reason }) => translate(task.node_reason) || reason || null,
@@ -108,7 +111,7 @@ export const TaskRow = {
       return t("sync.every.row", { time: format.duration(task.sync_every) });
     },
     hasTwoLines: ({ task, showCopies, hasError, reason, schedule }) =>
-      showCopies || hasError || schedule || ((task.delivery || isStranded(task)) && reason),
+      showCopies || hasError || schedule || ((task.delivery || task.seeding || isStranded(task)) && reason),
     hasError: ({ task }) => task.attention || isLost(task),
     fileLink() {
       return downloadUrl(this.task);

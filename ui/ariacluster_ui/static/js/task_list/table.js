@@ -48,7 +48,9 @@ const MAX_MENU_ITEMS = 7;
 // A download's page has them all.
 const RARE_ACTIONS = [
   "download_first", // The row has a button for it.
+  "edit_seeding",
   "verify",
+  "start_seeding",
   "edit_schedule",
   "move",
   "relink",

@@ -37,7 +37,15 @@ import template from "ariacluster/task_page/task_page.vue";
 
 const VISIBLE_ACTIONS = 2; // At most this many actions get a button. The others are in the menu.
 // The only actions that get a button once a download is finished. Its main button then downloads its files.
-const BESIDE_DOWNLOAD = ["keep_here", "retry", "cancel_copies", "sync", "resume_seeding", "stop_seeding"];
+const BESIDE_DOWNLOAD = [
+  "keep_here",
+  "retry",
+  "cancel_copies",
+  "sync",
+  "start_seeding",
+  "resume_seeding",
+  "stop_seeding",
+];
 const VISIBLE_ROWS = 12; // how many files or links are listed until the user clicks "Show all"
 const SEARCH_DELAY_MS = 250;
 const SPEED_POINTS = 120;
@@ -161,6 +169,7 @@ export default {
     },
     pill: ({ task }) => statusPill(task, task.icon, task.tone),
     reason: ({ task }) => translate(task.reason),
+    seeding: ({ task }) => [task.seeding?.text, task.seeding?.note].filter(Boolean).map(translate).join(" "),
     sizeText() {
       const { done, total, status } = this.task;
       if (status === "completed" || this.task.delivery?.waits) return format.size(total);

@@ -97,6 +97,10 @@
           <Icon name="info" />
           <span>{{ away || reason }}</span>
         </p>
+        <p v-if="seeding" class="ac-task-reason">
+          <Icon name="arrow-up" />
+          <span>{{ seeding }}</span>
+        </p>
         <NodeShares v-if="task.status === 'downloading' && live?.nodes.length" :nodes="live.nodes" />
         <template v-if="task.status === 'downloading' && task.speed >= 1">
           <h2>
