@@ -265,11 +265,11 @@ async def test_node_that_stays_drained_is_not_offered_and_says_what_to_do(site: 
 async def test_cancel_of_a_seeding_torrent_names_the_option(
     site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ariacluster_node.state.handlers.file_handlers.will_seed", lambda task, is_seeding: is_seeding)
+    monkeypatch.setattr("ariacluster_node.state.handlers.file_handlers.will_seed", lambda task: True)
     [task] = await site.put("pending", options={"seed-time": "60"})
     beta = await site.add("beta")
     await site.stop_services("beta")
-    await site.commit(Assign(task, 1, beta.me.id, ""), Complete(task, 1, RESULT, is_seeding=True))
+    await site.commit(Assign(task, 1, beta.me.id, ""), Complete(task, 1, RESULT))
     ran = await run("cancel", task)
     assert ran.code == 1 and "cancel --seeding" in " ".join(ran.err.split())
 

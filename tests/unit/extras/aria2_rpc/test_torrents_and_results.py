@@ -54,12 +54,12 @@ async def follow(site: FakeSite, lengths: dict[str, int]) -> None:
     )
 
 
-def complete(lengths: dict[str, int], folder: str = "Pack", *, is_seeding: bool = False) -> c.Complete:
+def complete(lengths: dict[str, int], folder: str = "Pack") -> c.Complete:
     listed = sorted(lengths)[:100]
     files = tuple(FileEntry(f"Pack/{name}", lengths[name]) for name in listed)
     result = Result(total_bytes=sum(lengths.values()), file_count=len(lengths), files=files)
     copy = Copy(folder=NODE, paths={number: f"{folder}/{name}" for number, name in enumerate(listed, 1)})
-    return c.Complete(T, 1, result, copy=copy, is_seeding=is_seeding)
+    return c.Complete(T, 1, result, copy=copy)
 
 
 async def test_magnet_link_is_followed_by_its_content(site: FakeSite, rpc: RpcClient) -> None:
@@ -101,7 +101,7 @@ async def test_seeding_torrent_is_active_and_completes_afterwards(site: FakeSite
     async with rpc.session.ws_connect(f"{rpc.url}/jsonrpc") as socket:
         await rpc.call("addUri", [MAGNET], {"gid": T, "seed-ratio": "1.0"})
         await follow(site, {"a": 4})
-        await site.commit(complete({"a": 4}, is_seeding=True))
+        await site.commit(complete({"a": 4}))
         await rpc.call("purgeDownloadResult")
         assert await rpc.call("tellActive", ["seeder", "errorCode"]) == [{"seeder": "true"}]
         stat = await rpc.call("getGlobalStat")
