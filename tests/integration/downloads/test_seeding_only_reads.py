@@ -92,7 +92,8 @@ async def test_aria2_leaves_changed_files_alone_although_a_peer_has_the_original
         storage = stack.enter_context(closing(LocalDownloadStorage(root, "e" * 16, data)))
         assert await storage.problem() == ""
         tracker = await stack.enter_async_context(torrent.tracker())
-        jobs, torrents = [], {}
+        jobs: list[Job] = []
+        torrents = {}
         for shape, options in SHAPES.items():
             for name, change in CHANGES.items():
                 made = torrents[shape, name] = create(shape, source / f"{shape} {name}", tracker.announce)

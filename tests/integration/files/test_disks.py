@@ -37,6 +37,7 @@ from tests.integration.files.steps import (
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
 from tests.support.servers import torrent
+from tests.support.servers.libtorrent_peer import libtorrent_peer
 from tests.support.servers.origin import Origin
 from tests.support.waiting import until
 
@@ -130,6 +131,32 @@ async def check_album(task: Any, node: Node, folder: Path) -> None:
 async def delete(task: Any, node: Node, folder: Path) -> None:
     await ask(node, "DELETE", f"/tasks/{task['id']}?data=true")
     await until(lambda: not user_files(folder), "all files are deleted")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("place", PLACES)
+async def test_torrent_seeds_from_a_copy_only_on_a_disk_without_hard_links(
+    cluster: Cluster, tmp_path: Path, place: str
+) -> None:
+    name, folder = PLACES[place]
+    node = next(node for node in cluster.nodes if node.name == name)
+    (content := tmp_path / "Part 2: Why?").mkdir()
+    for file in ("a", "b?"):
+        (content / file).write_bytes(os.urandom(400_000))
+    async with torrent.swarm(content, tmp_path / "swarm") as swarm:
+        create = {
+            "torrent": b64encode(swarm.torrent.data).decode(),
+            "node": name,
+            "dir": f"{folder}/seeds".lstrip("./"),
+        }
+        task = await ask(node, "POST", "/tasks", create | {"options": {"seed-ratio": "0"}})
+        task = await task_when(node, task, lambda found: found["seeding"] == "active", "it seeds")
+        assert task["seeding_details"]["note_code"] == ("seeding.from_copy" if "exfat" in place else "")
+        swarm.seeder.kill()
+        async with libtorrent_peer(swarm.torrent, tmp_path / "peer") as peer:
+            await until(lambda: peer.is_complete, "the peer has the files")
+    await delete(task, node, node.downloads / create["dir"])
+    assert not list(node.downloads.glob("**/.ariacluster/*/views/*"))
 
 
 @pytest.mark.slow

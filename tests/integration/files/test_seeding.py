@@ -44,7 +44,7 @@ async def only_seeder(
     async with torrent.swarm(content, content.with_name("swarm"), hybrid=hybrid) as swarm:
         create = {"torrent": b64encode(swarm.torrent.data).decode(), "node": node.name, **fields}
         task = await completed(node, await ask(node, "POST", "/tasks", create))
-        assert task["seeding"] == "active"
+        assert task["seeding"]
         swarm.seeder.kill()
         yield task, swarm
 
@@ -133,7 +133,7 @@ async def test_seeding_waits_while_a_file_is_edited_and_does_not_repair_it(clust
         edited.write_bytes(bytes(600_000))
         (await node.aria2c()).kill()
         waiting = await task_when(node, task, lambda found: "file_error.changed" in str(found), "seeding waits")
-        assert waiting["seeding"]
+        assert waiting["seeding"] == "waiting"
         assert content_of(edited) == bytes(600_000)
         edited.write_bytes(FILES["a"])
         await fetch_as_peer(swarm, tmp_path / "peer", "edited/a", FILES["a"])

@@ -33,7 +33,9 @@ def test_signs_that_fat_refuses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
     assert accepts_file(tmp_path, "a: b?.mkv") is accepts
 
 
-def test_folder_is_removed_although_macos_deletes_two_files_at_once(tmp_path: Path) -> None:
+def test_folder_is_removed_although_macos_deletes_two_files_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def unlink_on_exfat(path: str) -> None:
         os.unlink(path)
         Path(path).with_name(f"._{Path(path).name}").unlink()
@@ -41,5 +43,6 @@ def test_folder_is_removed_although_macos_deletes_two_files_at_once(tmp_path: Pa
     (folder := tmp_path / "folder").mkdir()
     (folder / "film").touch()
     (folder / "._film").touch()
-    remove(folder, unlink_on_exfat)
+    monkeypatch.setattr("ariacluster.host.files.delete", unlink_on_exfat)
+    remove(folder)
     assert not folder.exists()
