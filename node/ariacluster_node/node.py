@@ -300,6 +300,7 @@ class Node:
             settings, adapters, self._create_member(), self._saved_membership, self._saved_permissions
         )
         set_up_extras(self._wiring)
+        self._wiring.home_networks.on_private.append(discovery.mute)
         self._wiring.replica.knows_time.clear()
         if self._saved_membership is not None:
             # A node that is already a member accepts downloads as soon as its API is up. Setting the fallback now, before

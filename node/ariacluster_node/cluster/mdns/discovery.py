@@ -4,6 +4,7 @@ import asyncio
 import ipaddress
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
 
 import structlog
 from zeroconf import (
@@ -123,6 +124,21 @@ class _AddressListener(RecordUpdateListener):
                 self._report(node_id, ipaddress.IPv4Address(record.address))
 
 
+class _MutingZeroconf(Zeroconf):
+    """A `Zeroconf` that sends only queries while `is_muted` returns true.
+
+    Removing a service is not enough to be silent, because zeroconf delays some answers by more than a second.
+    """
+
+    def __init__(self, interfaces: list[address_choice.Interface], is_muted: Callable[[], bool]) -> None:
+        self._is_muted = is_muted
+        super().__init__(interfaces=address_choice.sending_interfaces(interfaces))
+
+    def async_send(self, out: DNSOutgoing, *args: Any, **kwargs: Any) -> None:
+        if out.is_query() or not self._is_muted():
+            super().async_send(out, *args, **kwargs)
+
+
 class ZeroconfDiscovery:
     """Implements `Discovery` with the zeroconf library: announces this node over mDNS, and lists the other nodes."""
 
@@ -133,6 +149,7 @@ class ZeroconfDiscovery:
         self._is_private = is_private
         """Returns whether this node is a laptop away from home. Such a node only listens, and announces nothing."""
         self._withdrawn = False
+        """Whether this node is private, and so sends no record of itself."""
         self._own: NodeInfo | None = None
         self._interfaces: list[address_choice.Interface] = []
         self._interface_cache = address_choice.InterfaceCache()
@@ -170,6 +187,10 @@ class ZeroconfDiscovery:
         self._own = own
         async with self._changing:
             await self._announce()
+
+    def mute(self) -> None:
+        """Stop answering for this node at once, because it has become private. `update` announces it again at home."""
+        self._withdrawn = True
 
     def nodes(self) -> list[NodeInfo]:
         """Return the other nodes that are announced now, sorted by id."""
@@ -242,7 +263,7 @@ class ZeroconfDiscovery:
 
     async def _open(self, interfaces: list[address_choice.Interface]) -> None:
         self._require_any(interfaces)
-        self._zeroconf = AsyncZeroconf(interfaces=address_choice.sending_interfaces(interfaces))
+        self._zeroconf = AsyncZeroconf(zc=_MutingZeroconf(interfaces, lambda: self._withdrawn))
         try:
             await self._zeroconf.zeroconf.async_wait_for_start()
             if not self._zeroconf.zeroconf.engine.senders:

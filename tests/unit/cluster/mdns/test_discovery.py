@@ -210,7 +210,19 @@ async def test_unavailable_multicast_warns_once(bind: str, monkeypatch: pytest.M
     assert warnings(logs) == ["multicast unavailable"]
 
 
-@pytest.mark.parametrize("what", ["AsyncZeroconf", "AsyncServiceBrowser"])
+async def test_muted_node_answers_nobody_until_it_is_announced_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "REFRESH_INTERVAL_S", 3600)
+    laptop, other = node(), node()
+    async with announced(laptop) as muted, announced(other):
+        muted.mute()
+        async with announced(node()) as listener:
+            await until(hears(listener, other.node_id))
+            assert not hears(listener, laptop.node_id)()
+            await muted.update(laptop)
+            await until(hears(listener, laptop.node_id))
+
+
+@pytest.mark.parametrize("what", ["_MutingZeroconf", "AsyncServiceBrowser"])
 async def test_failed_start_is_retried(monkeypatch: pytest.MonkeyPatch, what: str) -> None:
     monkeypatch.setattr(module, "REFRESH_INTERVAL_S", 0.05)
     real, failed_attempts = getattr(module, what), 0
