@@ -155,6 +155,9 @@ class Option(NamedTuple):
 KEEP_PAGE = "keep-page"
 """The option to keep a file that looks like an error page. The node adds it to those of aria2."""
 
+CHECK_INTEGRITY = "check-integrity"
+"""The option with which a torrent uses the files at its destination, if they match its pieces."""
+
 TRUSTED_HOSTS = "trusted-hosts"
 """The option that lists further hosts that get the task's login. The node adds it to those of aria2."""
 
@@ -177,7 +180,7 @@ OPTIONS: dict[str, Option] = {
     "parameterized-uri": Option(NODE, FLAG, "false"),
     "index-out": Option(NODE, INDEXED_PATH, scope=SINGLE),
     "select-file": Option(ARIA2, FILE_NUMBERS, scope=SINGLE),
-    "check-integrity": Option(ARIA2, FLAG, "false"),
+    CHECK_INTEGRITY: Option(ARIA2, FLAG, "false"),
     "realtime-chunk-checksum": Option(ARIA2, FLAG, "true"),
     "remote-time": Option(ARIA2, FLAG, "false"),
     # Requests. The gateway makes them, and decides which server gets a login.

@@ -18,6 +18,7 @@ class Kind(StrEnum):
     TASK_MOVED = "task_moved"
     TASK_CONTINUED = "task_continued"
     TASK_RESTARTED = "task_restarted"
+    TASK_NOT_REUSED = "task_not_reused"
     TASK_PAUSED = "task_paused"
     TASK_RESUMED = "task_resumed"
     TASK_RETRIED = "task_retried"

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ariacluster.domain.aria2_options import CHECK_INTEGRITY
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
@@ -584,6 +585,13 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     def needs_bittorrent(self) -> bool:
         """Whether the task is known to be a torrent. A link may turn out to be one while it runs."""
         return bool(self.info_hash)
+
+    @property
+    def checks_existing_files(self) -> bool:
+        """Whether the task is a known torrent that is downloaded only if its files are not at its destination already."""
+        options = self.spec.options
+        wants_files = "true" not in (options.get("dry-run"), options.get("bt-metadata-only"))
+        return self.torrent is not None and options.get(CHECK_INTEGRITY) == "true" and wants_files
 
     @property
     def result_bytes(self) -> int:

@@ -98,6 +98,8 @@ class Torrent(NamedTuple):
     single: bool
     """Whether the torrent is one file called `name`. Otherwise, its files are in a folder of that name."""
     piece_length: int
+    pieces: bytes = b""
+    """The SHA-1 digests of all pieces, concatenated."""
     created: int = 0
     comment: str = ""
     trackers: tuple[tuple[str, ...], ...] = ()
@@ -137,6 +139,7 @@ def read_torrent(data: bytes) -> Torrent:
         files=files,
         single=single,
         piece_length=piece_length,
+        pieces=pieces,
         created=created if isinstance(created, int) and created > 0 else 0,
         comment=comment.decode(errors="replace")[:1000] if isinstance(comment, bytes) else "",
         trackers=_trackers(top),

@@ -125,7 +125,7 @@ from ariacluster_node.worker.incidents import Incidents
 from ariacluster_node.worker.incoming_transfers import IncomingTransfers
 from ariacluster_node.worker.plan_execution import ActionRunner
 from ariacluster_node.worker.relays import RelayClient, RelayServer
-from ariacluster_node.worker.reuse import ContentSearch
+from ariacluster_node.worker.reuse import ContentSearch, ExistingFiles
 from ariacluster_node.worker.seeder import Seeder
 from ariacluster_node.worker.staging_index import StagingIndex
 from ariacluster_node.worker.status_reporting import OwnReport, OwnSpeeds, StatusReporter
@@ -539,6 +539,7 @@ class Wiring:
         search = ContentSearch(
             replica, storage, lookup, bandwidth, lambda task: LinkCheck(lookup, probe, servers_of(task)), spec_of
         )
+        existing = ExistingFiles(replica, storage, self.documents, self._peers)
         aria2 = Aria2State(
             downloads, now, self.credentials, self.logins, self.documents, servers_of, bandwidth, space.reserve
         )
@@ -549,7 +550,9 @@ class Wiring:
             staging=StagingIndex(storage, self.check_schedule),
             health=HealthMonitor(storage, machine, self.check_schedule, lambda: account.evictable.get("", 0)),
             checks=BackgroundChecks(probe, storage, servers_of, wake, spec_of),
-            transfers=IncomingTransfers(replica, storage, self._peers, bandwidth, search, errors, on_end=wake),
+            transfers=IncomingTransfers(
+                replica, storage, self._peers, bandwidth, search, existing, errors, on_end=wake
+            ),
             errors=errors,
             wake=wake,
         )

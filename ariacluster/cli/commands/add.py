@@ -107,6 +107,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster add hf://ORG/MODEL --every 1d --replace",
         "ariacluster add --input-file list.txt --dir isos --not-before 22:00",
         "ariacluster add debian.torrent 'magnet:?xt=urn:btih:…' --paused",
+        "ariacluster add old.torrent --dir films --option check-integrity=true --option seed-ratio=2",
         "ariacluster add --as-folder papers https://a.example/1.pdf https://b.example/2.pdf",
     ]
     command(app, "add", examples=examples)(add)

@@ -14,6 +14,7 @@ EVENT_ICONS = {
     "task_command_succeeded": ("✓", "green"),
     "task_command_failed": ("!", "red"),
     "task_outdated": ("!", "yellow"),
+    "task_not_reused": ("!", "yellow"),
     "files_kept": ("!", "yellow"),
     "task_copied": ("→", "cyan"),
     "task_lost": ("↻", "bright_black"),

@@ -1,76 +1,87 @@
-"""Compare files with the pieces of their torrent. The node does that itself, because aria2 repairs the files that it checks."""
+"""Compare files in the download folder with the pieces of a torrent (BEP 3).
+
+The node does this itself, because aria2 would overwrite the bytes that differ. The files are only ever opened for reading.
+"""
 
 import hashlib
+import os
 from bisect import bisect_right
-from collections.abc import Collection, Container, Iterator, Mapping
-from itertools import accumulate, chain
+from collections.abc import Collection, Generator, Sequence
+from contextlib import ExitStack
+from itertools import accumulate
 from pathlib import Path
 
-from ariacluster.domain.torrent import SHA1_BYTES, Bencode, Torrent, read_torrent
-from ariacluster_node.storage.checked_files import read_in_thread
+from ariacluster.domain.errors import Conflict
+from ariacluster.domain.torrent import SHA1_BYTES, Torrent
+from ariacluster.host.files import fstat, read_at
+from ariacluster_node.storage.safe_paths import fingerprint_of, open_regular
+from ariacluster_node.system.check_meter import count_checked
 
-_STEP_BYTES = 16 << 20
-"""The bytes that one call in a thread compares, or else one piece. A check can only be cancelled between such calls."""
-
-_READ_BYTES = 1 << 20
-
-
-def whole_pieces(torrent: Torrent, present: Container[int]) -> Iterator[range]:
-    """Yield the numbers of the pieces that lie wholly in padding or in the files whose numbers are `present`."""
-    first, end = 0, 0
-    for number, file in enumerate(torrent.files, 1):
-        start, end = end, end + file.length
-        if file.length and not (file.padding or number in present):
-            yield range(first, start // torrent.piece_length)
-            first = -(-end // torrent.piece_length)
-    yield range(first, -(-end // torrent.piece_length))
+READ_BYTES = 1 << 20
+"""The most bytes that are read at a time, because a piece may have 2 GB."""
 
 
-async def check_pieces(data: bytes, paths: Mapping[int, Path], numbers: Collection[int]) -> set[int] | None:
-    """Compare the files with these `numbers` with the torrent `data`. `paths` has all files that are there, by number.
+def fingerprint_if_sized(root: Path, path: str, size: int) -> str:
+    """Return the fingerprint of the file `path` below `root`. Raises `Conflict` unless it has `size` bytes. Blocking."""
+    descriptor = _open(root, path, "existing.missing")
+    try:
+        status = fstat(descriptor)
+    finally:
+        os.close(descriptor)
+    if status.st_size != size:
+        raise Conflict("existing.size", path=path, found=status.st_size, wanted=size)
+    return fingerprint_of(status)
 
-    Return None if a piece differs. Otherwise return the files of which every byte was compared, which leaves out those that
-    share a piece with an absent file. Raises `Unavailable` if a file can't be read.
+
+def compare_pieces(
+    torrent: Torrent, root: Path, paths: Sequence[str], selected: Collection[int]
+) -> Generator[int, None, None]:
+    """Check every piece that has bytes of the `selected` files (by number, from 1). Blocking.
+
+    `paths` has the path below `root` of each file of the torrent. After each read, its length is yielded, so that the
+    caller can stop. Raises `Conflict` at the first piece that differs, or that reaches into a missing file.
     """
-    pieces = await read_in_thread(_Pieces, data, paths)
-    wanted = await read_in_thread(lambda: sorted(pieces.whole.intersection(chain(*map(pieces.of_file, numbers)))))
-    step = max(1, _STEP_BYTES // pieces.length)
-    for start in range(0, len(wanted), step):
-        if not await read_in_thread(all, map(pieces.matches, wanted[start : start + step])):
-            return None
-    return {number for number in numbers if pieces.whole.issuperset(pieces.of_file(number))}
+    offsets = list(accumulate((file.length for file in torrent.files), initial=0))
+    with ExitStack() as open_file:
+        open_index, descriptor = None, -1
+        for piece in _pieces_of(selected, offsets, torrent.piece_length):
+            position = piece * torrent.piece_length
+            end = min(position + torrent.piece_length, offsets[-1])
+            digest = hashlib.sha1(usedforsecurity=False)
+            read_paths: dict[str, None] = {}
+            while position < end:
+                index = bisect_right(offsets, position) - 1
+                length = min(end, offsets[index + 1], position + READ_BYTES) - position
+                if torrent.files[index].padding:
+                    digest.update(bytes(length))
+                else:
+                    if index != open_index:
+                        open_file.close()
+                        # The caller has found the selected files, so a missing one is not selected.
+                        open_index, descriptor = index, _open(root, paths[index], "existing.neighbor_missing")
+                        open_file.callback(os.close, descriptor)
+                    digest.update(read_at(descriptor, length, position - offsets[index]))
+                    read_paths[paths[index]] = None
+                    count_checked(length)
+                position += length
+                yield length
+            if digest.digest() != torrent.pieces[piece * SHA1_BYTES : (piece + 1) * SHA1_BYTES]:
+                code = "existing.differs" if len(read_paths) == 1 else "existing.differs_or_next"
+                raise Conflict(code, path=next(iter(read_paths)))
 
 
-class _Pieces:
-    """The pieces of a torrent over the files at `paths`. All methods block."""
+def _pieces_of(numbers: Collection[int], offsets: Sequence[int], piece_length: int) -> list[int]:
+    """Return the sorted indices of the pieces that have bytes of these files."""
+    pieces: set[int] = set()
+    for number in numbers:
+        start, stop = offsets[number - 1], offsets[number]
+        if start < stop:
+            pieces.update(range(start // piece_length, (stop - 1) // piece_length + 1))
+    return sorted(pieces)
 
-    def __init__(self, data: bytes, paths: Mapping[int, Path]) -> None:
-        torrent = read_torrent(data)
-        self.length = torrent.piece_length
-        self.whole = set(chain.from_iterable(whole_pieces(torrent, paths)))
-        self._paths = paths
-        self._offsets = list(accumulate((file.length for file in torrent.files), initial=0))
-        self._hashes: bytes = Bencode(data).read()[b"info"][b"pieces"]
 
-    def of_file(self, number: int) -> range:
-        """Return the numbers of the pieces that have bytes of a file."""
-        start, end = self._offsets[number - 1 : number + 1]
-        return range(start // self.length, -(-end // self.length)) if start < end else range(0)
-
-    def matches(self, piece: int) -> bool:
-        """Return whether a whole piece has its hash."""
-        hashed = hashlib.sha1(usedforsecurity=False)
-        at, end = piece * self.length, min((piece + 1) * self.length, self._offsets[-1])
-        while at < end:
-            number = bisect_right(self._offsets, at)
-            size = min(end - at, self._offsets[number] - at, _READ_BYTES)
-            hashed.update(self._read(number, at - self._offsets[number - 1], size))
-            at += size
-        return hashed.digest() == self._hashes[piece * SHA1_BYTES : (piece + 1) * SHA1_BYTES]
-
-    def _read(self, number: int, offset: int, size: int) -> bytes:
-        if number not in self._paths:
-            return bytes(size)  # In a whole piece, only padding has no file.
-        with self._paths[number].open("rb") as file:
-            file.seek(offset)
-            return file.read(size)
+def _open(root: Path, path: str, error_if_missing: str) -> int:
+    try:
+        return open_regular(root, path)
+    except FileNotFoundError:
+        raise Conflict(error_if_missing, path=path) from None

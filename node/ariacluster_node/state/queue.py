@@ -138,7 +138,8 @@ def requirements_of(task: Task) -> Requirements:
     login = awaited_login(task)
     if not (task.size or task.needed_space or names_nodes or task.spec.from_rpc or task.spec.dir or login):
         return NO_REQUIREMENTS
-    room = room_for(task.size)
+    # Files that are there already need no room. If they aren't, the node reports the space that it lacks.
+    room = 0 if task.checks_existing_files else room_for(task.size)
     keepers = [copy.folder for copy in task.copies if copy.is_keeper] if task.is_group else task.following_folders
     return Requirements(
         tuple(sorted(task.spec.tags.items())),

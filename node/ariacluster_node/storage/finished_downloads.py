@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
 from ariacluster.host.files import boot_id, is_in_use, open_no_link, sync_path
 from ariacluster_node.storage.disk_account import DiskAccount, Reservation
@@ -262,18 +262,34 @@ class FinishedDownloads:
             )
             for file, name, size, hashed in zip(staged, names, sizes, digests, strict=True)
         )
-        manifest = Manifest(
+        return _Described(self._new_manifest(request, tuple(files)), staged)
+
+    def borrow(self, request: PublishRequest, files: Sequence[ManifestFile]) -> None:
+        """Save a manifest with files that are at their destination already; see `DownloadStorage.borrow`."""
+        manifest, folder = self._new_manifest(request, ()), self._folder.work_folder(request.task_id)
+        rows: list[ManifestFile] = []
+        reserved: set[str] = set()
+        # The files get the same numbers as those of a download.
+        for file in sorted(files, key=lambda file: file.name.split("/")):
+            alone = msgspec.structs.replace(manifest, files=(file,))
+            if (planned := self._publisher.plan_borrowing(alone, file.fingerprint, folder, reserved)) is None:
+                raise Conflict("existing.taken", path=file.name)
+            manifest = planned
+            rows += planned.files
+        self._publisher.finish(msgspec.structs.replace(manifest, files=tuple(rows)))
+
+    def _new_manifest(self, request: PublishRequest, files: tuple[ManifestFile, ...]) -> Manifest:
+        return Manifest(
             id=secrets.token_hex(8),
             task=request.task_id,
             attempt=request.attempt,
             dir=request.dir,
-            files=tuple(files),
+            files=files,
             downloader=self._folder.staging.name,
             content=request.content_hash,
             files_hash=request.files_hash,
             naming=request.naming,
         )
-        return _Described(manifest, staged)
 
     def _plan(
         self, request: PublishRequest, manifest: Manifest, files: list[StagedFile], reserved: set[str]

@@ -287,6 +287,8 @@ class RowsRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     The path is relative to the download folder. The group need not exist yet.
     """
+    size_of: str = ""
+    """If set, ask for no rows, but for the size of the file at this path (`Rows.measured_bytes`)."""
 
 
 class Rows(msgspec.Struct, frozen=True):
@@ -300,7 +302,7 @@ class Rows(msgspec.Struct, frozen=True):
     running: dict[int, InventoryFile] = {}
     """For a request with a cursor: the files that aria2 is downloading, with their paths in the staging folder."""
     measured_bytes: int = 0
-    """For a request with `measure`: the disk space that the files below that path take."""
+    """For a request with `measure`: the disk space that the files below that path take. With `size_of`: the size."""
 
 
 class BatchRequest(msgspec.Struct, frozen=True):
@@ -547,6 +549,12 @@ class DownloadStorage(Protocol):
         If the disk fails, the complete files stay and can be published later. Nothing is published if the disk has lost
         data. If another attempt has published files, and the staging folder was not opened or discarded since, the receipt
         is that attempt's.
+        """
+
+    async def borrow(self, request: PublishRequest, files: Sequence[ManifestFile]) -> None:
+        """Record files that are in the request's `dir` already as the task's published ones, in place of its download.
+
+        `files` have their `name`, `size` and `fingerprint`. Raises `Conflict` if one has changed, or belongs to another task.
         """
 
     async def is_intact(self, task_id: str) -> bool:

@@ -22,6 +22,7 @@ from ariacluster_node.storage.interface import (
     DownloadStorage,
     Incoming,
     Inventory,
+    ManifestFile,
     OpenRequest,
     PublishRequest,
     Receipt,
@@ -242,6 +243,15 @@ class LocalDownloadStorage(DownloadStorage):
         published = await self._batch(task_ids, "storage.cannot_publish", lambda: self._finished.publish_all(ready))
         results |= {request.task_id: result for request, result in zip(ready, published, strict=True)}
         return [results[request.task_id] for request in requests]
+
+    async def borrow(self, request: PublishRequest, files: Sequence[ManifestFile]) -> None:
+        def borrow() -> None:
+            with self._task_locks.of((request.task_id,)):
+                self._finished.borrow(request, files)
+
+        # Only a task with a staging folder has a receipt.
+        await self.open(request.task_id, discard_existing=True, dir=request.dir)
+        await in_thread("storage.cannot_publish", borrow)
 
     async def is_intact(self, task_id: str) -> bool:
         manifest = await in_thread("storage.cannot_read", self._finished.receipt_of, task_id)

@@ -320,6 +320,8 @@ class StoredFiles(CheckedFiles):
         """Answer a `RowsRequest` from this folder. The rows include their files' faults, unless the request has a cursor."""
         if request.measure:
             return Rows({}, measured_bytes=await read_in_thread(self._bytes_below, request.measure))
+        if request.size_of:
+            return Rows({}, measured_bytes=await read_in_thread(self._size_of, request.size_of))
         last = await read_in_thread(self._manifests.last_number, request.task)
         if request.after is not None:
             files, cursor = await read_in_thread(
@@ -454,6 +456,11 @@ class StoredFiles(CheckedFiles):
             return Forecast()
         await self.check_in_the_way("", [path for path, _ in in_the_way.values()])
         return await read_in_thread(self._parts.forecast, head, wanted, in_the_way)
+
+    def _size_of(self, path: str) -> int:
+        with suppress(FileNotFoundError), open(open_regular(self._root, path), "rb", 0) as file:
+            return os.fstat(file.fileno()).st_size
+        return 0
 
     def _bytes_below(self, path: str) -> int:
         split_path(path)  # This refuses a path that leaves the download folder.

@@ -1,7 +1,7 @@
 """Run the transfers that bring a task's data from another node instead of from its server, and track their progress.
 
 A transfer is either a hand-off of a partial download (`handoff.py`) or the reuse of a finished file (`reuse.py`), which may
-have to be searched for first.
+have to be searched for first. The check of a torrent's existing files counts as such a search.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from ariacluster_node.system.check_meter import CheckMeter
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.worker.handoff import HandoffTarget
 from ariacluster_node.worker.reconcile import StartTransfer, Transfer
-from ariacluster_node.worker.reuse import ContentSearch, FileReuse, can_search
+from ariacluster_node.worker.reuse import ContentSearch, ExistingFiles, FileReuse, can_search
 
 log = structlog.get_logger()
 
@@ -43,6 +43,7 @@ class IncomingTransfers:
         peers: PeerClient,
         bandwidth: Bandwidth,
         search: ContentSearch,
+        existing: ExistingFiles,
         errors: TaskErrors,
         on_end: Callable[[], None],
     ) -> None:
@@ -52,6 +53,7 @@ class IncomingTransfers:
         self._handoff = HandoffTarget(replica, storage, peers)
         self._reuse = FileReuse(replica, storage, peers, bandwidth)
         self._search = search
+        self._existing = existing
         self._searched: set[tuple[str, int]] = set()
         """The attempts that have not found their content at home, each as task id and number."""
         self._bandwidth = bandwidth
@@ -76,8 +78,13 @@ class IncomingTransfers:
             task_id: msgspec.structs.replace(self._states[task_id], waits_for=turn.waits_for)
             for task_id, turn in self._search.turns.items()
         }
+        checking = {
+            task_id: msgspec.structs.replace(self._states[task_id], checked=meter.checked)
+            for task_id, meter in self._checks.items()
+        }
         return (
             self._states
+            | checking
             | waiting
             | {
                 task_id: msgspec.structs.replace(
@@ -97,7 +104,7 @@ class IncomingTransfers:
 
     def searches(self, task: Task) -> bool:
         """Return whether the task's attempt has yet to look for its content at home, or is doing so."""
-        return (task.id, task.attempt) not in self._searched and can_search(task)
+        return (task.id, task.attempt) not in self._searched and (can_search(task) or task.checks_existing_files)
 
     def end_search(self, task: Task) -> None:
         """Note that the task's attempt has not found its content at home."""
@@ -121,7 +128,8 @@ class IncomingTransfers:
         `name` is the name under which a reused file will be published.
         """
         assert self._group is not None  # The worker calls `attach` before it begins any transfer.
-        self._states[task.id] = Transfer(attempt=task.attempt)
+        # With a total, the task is reported as started. That keeps the leader from moving it to a node with a free slot.
+        self._states[task.id] = Transfer(attempt=task.attempt, total=task.size if task.checks_existing_files else 0)
         self._work[task.id] = self._group.create_task(self._run(task, name))
 
     async def drop(self, task_id: str) -> None:
@@ -165,6 +173,8 @@ class IncomingTransfers:
             with self._checks[task.id].measuring():
                 if task.source:
                     return await self._reuse.fetch(task, name, receive)
+                if task.holder is None and task.checks_existing_files:
+                    return await self._existing.borrow(task)
                 if task.holder is None:
                     return await self._search.fetch(task, partial(self._transfer, task))
                 return await self._handoff.fetch(task, receive)

@@ -379,6 +379,7 @@ class ActionRunner:
         if transfer.refusal:
             return [attempt_failed(task, retry.WRONG_CHECKSUM, transfer.refusal, permanent=True)]
         if transfer.succeeded:
+            self._staging.entries[task.id] = StagingFolder(None)  # An earlier receipt may have been rejected.
             self._staging.invalidate()  # The next scan finds the complete download, which is then published.
         elif task.source:
             return [UseOrigin(task.id, task.attempt, "failure.copy")]

@@ -1,40 +1,58 @@
-"""Take a task's file from a disk at home: that of another task with the same request, or any with the same checksum."""
+"""Take a task's file from a disk at home: that of another task with the same request, or any with the same checksum.
+
+A torrent can use the files that are at its destination already.
+"""
 
 import asyncio
 import posixpath
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from itertools import islice
 
 from msgspec.structs import replace
 
 from ariacluster.domain import aria2_options
 from ariacluster.domain.checksums import identifies_content
 from ariacluster.domain.errors import AriaClusterError, NotFound
+from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Task
+from ariacluster.domain.name_conflicts import naming_of
+from ariacluster.domain.task import Task, may_run
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import is_one_file
+from ariacluster.domain.torrent import Torrent, read_torrent
+from ariacluster.messages import message
+from ariacluster_node.aria2.piece_check import compare_pieces, fingerprint_if_sized
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.content_copies import copy_content
 from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Holder, Turn
 from ariacluster_node.files.link_check import Choice, LinkCheck, name_without_server
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.state.commands import Move, RecordIncident
 from ariacluster_node.state.file_locations import folders_of, senders_of
+from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage import transfer
+from ariacluster_node.storage.checked_files import read_in_thread
 from ariacluster_node.storage.interface import (
     DownloadStorage,
     Holding,
     Incoming,
     Inventory,
     InventoryFile,
+    ManifestFile,
     PublishRequest,
+    RowsRequest,
     Source,
     StagedFile,
 )
+from ariacluster_node.storage.safe_paths import parts_of
+from ariacluster_node.system.check_meter import checking
 from ariacluster_node.system.concurrency import Throttle
+from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.worker.reconcile import content_hash
 
 _STAGED_PATH = "file"
@@ -42,6 +60,9 @@ _STAGED_PATH = "file"
 
 USUAL_BYTES = 300_000_000
 """The size that a search assumes for a file whose server has not been asked yet; see `ContentLookup.find`."""
+
+READS_PER_STEP = 64
+"""The reads of one call in a thread. Between such calls, a check of pieces can be cancelled, and others get their turn."""
 
 _RunTransfer = Callable[[Source, Incoming, tuple[Throttle, ...]], Awaitable[Inventory]]
 """A function that runs a task's transfer within the given speed limits."""
@@ -103,10 +124,8 @@ class ContentSearch:
         Raises `GatewayError` if the server has another file than the one with the task's checksum.
         """
         checksum = task.spec.checksum or ""
-        # A partial download is resumed, because a copy would replace it and might turn out to be damaged.
-        with suppress(AriaClusterError):
-            if task.data_node and await self.storage.completed_bytes(task.id):
-                return None
+        if await _has_partial_download(self.storage, task):
+            return None
         # A token gives access to the downloads, but not to the other files in their folder.
         is_open = self.replica.state.lock is None
         paths = {checksum: posixpath.join(task.spec.dir, name_without_server(task.spec))} if is_open else None
@@ -141,6 +160,113 @@ class ContentSearch:
         named = transfer.whole_file(choice.name, file.size)
         await _stage(self.storage, task, named, checksum=None, home_note=choice.note_about(holder))
         return file.size
+
+
+@dataclass(frozen=True)
+class ExistingFiles:
+    """Completes a torrent with the files that are at its destination already, if they match its pieces."""
+
+    replica: Replica
+    storage: DownloadStorage
+    documents: Documents
+    peers: PeerClient
+    _reading: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
+    """Lets one check read at a time, because a hard disk is much slower if it has to jump between files."""
+    _passed_on: set[str] = field(default_factory=set, init=False)
+    """The ids of the tasks that this node has moved to their files. If the leader sends one back, it is downloaded here."""
+
+    async def borrow(self, task: Task) -> int | None:
+        """Record the files as the task's published ones, and return their size in bytes.
+
+        Return None if the task has moved to a node with its files, or must be downloaded. The history then says why.
+        """
+        if await _has_partial_download(self.storage, task):
+            return None
+        try:
+            return await self._check_and_borrow(task)
+        except AriaClusterError as error:
+            # The history belongs to the cluster, so a node without a leader can't add to it.
+            if not self.replica.standalone:
+                event = RecordIncident(Kind.TASK_NOT_REUSED, self.replica.node_id, error.message, task=task.id)
+                with suppress(AriaClusterError):
+                    await self.replica.change(event)
+            return None
+
+    async def _check_and_borrow(self, task: Task) -> int | None:
+        assert task.torrent is not None  # Only a task that `checks_existing_files` gets here.
+        document = await self.documents.file_of(task.torrent, task.spec.options)
+        torrent = await asyncio.to_thread(read_torrent, document.data)
+        selected = set(selected_numbers(task.spec.options, len(torrent.files))) - document.padding
+        if not selected:
+            return None
+        names = [file.name for file in document.files]
+        # For aria2's clients, `out` names the torrent behind a link, and not its content.
+        out = None if task.spec.from_rpc and task.linked_document else task.spec.out
+        if out and torrent.single and "/" not in names[0]:
+            names = [out]
+        folder = "".join(f"{part}/" for part in parts_of(task.spec.dir))
+        paths = [folder + name for name in names]
+        largest = max(selected, key=lambda number: torrent.files[number - 1].length)
+        if await self._move_to_file(task, paths[largest - 1], torrent.files[largest - 1].length):
+            return None
+
+        def describe(number: int) -> ManifestFile:
+            size = torrent.files[number - 1].length
+            fingerprint = fingerprint_if_sized(self.storage.root, paths[number - 1], size)
+            return ManifestFile(
+                name=names[number - 1], size=size, modified=0, fingerprint=fingerprint, is_from_home=True
+            )
+
+        # The fingerprints are taken first, so that they reveal an edit during the check.
+        files = await read_in_thread(lambda: list(map(describe, sorted(selected))))
+        await self._compare(torrent, paths, selected)
+        request = PublishRequest(task.id, task.attempt, task.spec.dir, content_hash(task.spec))
+        naming = naming_of(task, is_destination=True)
+        await self.storage.borrow(request._replace(files_hash=files_hash(task.spec), naming=naming), files)
+        return sum(file.size for file in files)
+
+    async def _compare(self, torrent: Torrent, paths: list[str], selected: set[int]) -> None:
+        with checking(), closing(compare_pieces(torrent, self.storage.root, paths, selected)) as reads:
+            has_more = True
+            while has_more:
+                async with self._reading:
+                    has_more = bool(await read_in_thread(sum, islice(reads, READS_PER_STEP)))
+
+    async def _move_to_file(self, task: Task, path: str, size: int) -> bool:
+        """Move the task to a node that has a file of this size at `path`, unless this one has. Return whether it has moved."""
+
+        async def has_file(member: Member) -> bool:
+            with suppress(AriaClusterError):
+                rows = await self.peers.fetch_rows(member, RowsRequest(task=task.id, size_of=path))
+                return rows.measured_bytes == size
+            return False
+
+        if not size or task.id in self._passed_on or self.replica.standalone:
+            return False
+        with suppress(AriaClusterError):
+            await read_in_thread(fingerprint_if_sized, self.storage.root, path, size)
+            return False
+        state = self.replica.state
+        others = [
+            member
+            for member in state.members.values()
+            if member.folder != self.replica.folder and member.drain_until is None and not member.lost_since
+            if may_run(member, task, state.settings)
+        ]
+        for member, is_there in zip(others, await asyncio.gather(*map(has_file, others)), strict=True):
+            if is_there:
+                self._passed_on.add(task.id)
+                reason = message("placement.chosen", node=member.name, reasons=["placement.files"])
+                await self.replica.change(Move(task.id, task.attempt + 1, member.id, reason, task.connections))
+                return True
+        return False
+
+
+async def _has_partial_download(storage: DownloadStorage, task: Task) -> bool:
+    """Return whether this node has bytes of the task. They are resumed, because other files might turn out to be damaged."""
+    with suppress(AriaClusterError):
+        return bool(task.data_node and await storage.completed_bytes(task.id))
+    return False
 
 
 def can_search(task: Task) -> bool:

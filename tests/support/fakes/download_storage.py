@@ -14,6 +14,7 @@ from ariacluster_node.storage.interface import (
     Arrived,
     Generation,
     Inventory,
+    ManifestFile,
     InventoryFile,
     OpenRequest,
     PublishRequest,
@@ -204,6 +205,9 @@ class FakeDownloadStorage:
             if isinstance(result, Receipt):
                 self._manifests[request.task_id] = (result, request.naming.added_at)
         return results
+
+    async def borrow(self, request: PublishRequest, files: Sequence[ManifestFile]) -> None:
+        raise NotImplementedError("Pieces are checked only on a real disk.")
 
     async def is_intact(self, task_id: str) -> bool:
         moved = self._moved.get(task_id)

@@ -8,7 +8,7 @@ import msgspec
 from nicegui import ui
 
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.aria2_options import TRUSTED_HOSTS
+from ariacluster.domain.aria2_options import CHECK_INTEGRITY, TRUSTED_HOSTS
 from ariacluster.domain.causes import Cause, causes_in, refused_key_in
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
@@ -368,6 +368,7 @@ def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
     if password and not user:
         raise InvalidInput("add.no_user", field="user")
     login = _login_options(user, password, ["http", "ftp"])
+    check = {CHECK_INTEGRITY: "true"} if values.get("check_existing") else {}
     options: dict[str, Any] = {
         "out": str(values.get("out", "")).strip() or None,
         "dir": str(values.get("dir", "")).strip(),
@@ -381,7 +382,7 @@ def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
         "checksum": str(values.get("checksum", "")).strip() or None,
         "not_before": values.get("not_before") or None,
         "paused": bool(values.get("paused")),
-        "options": parse_limits(values, {}) | login | ({TRUSTED_HOSTS: ",".join(hosts)} if hosts else {}),
+        "options": parse_limits(values, {}) | login | check | ({TRUSTED_HOSTS: ",".join(hosts)} if hosts else {}),
         "force": force,
     }
     try:

@@ -32,6 +32,7 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "task_removed": ("trash-2", "plain"),
     "task_command_succeeded": ("play", "ok"),
     "task_command_failed": ("triangle-alert", "error"),
+    "task_not_reused": ("triangle-alert", "warn"),
     "task_outdated": ("triangle-alert", "warn"),
     "files_kept": ("shield", "warn"),
     "node_joined": ("log-in", "ok"),

@@ -38,7 +38,12 @@ def _record_leader(state: ClusterState, command: RecordLeader, _at: int) -> Outc
 
 
 def _record_incident(state: ClusterState, command: RecordIncident, _at: int) -> Outcome:
-    state.note(command.kind, command.node, command.detail, max(0, command.age_ms), state.tasks.get(command.task))
+    task = state.tasks.get(command.task)
+    state.note(command.kind, command.node, command.detail, max(0, command.age_ms), task)
+    if task and command.kind is Kind.TASK_NOT_REUSED and task.assigned_to == command.node:
+        # The user expects no download, so the task itself says why there is one.
+        reason = message("existing.unused", node=state.name_of(command.node), reason=command.detail)
+        state.put(msgspec.structs.replace(task, reason=reason))
     return None
 
 

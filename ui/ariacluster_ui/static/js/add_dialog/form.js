@@ -34,6 +34,7 @@ const DEFAULTS = {
   not_before: "",
   paused: false,
   choose_files: false,
+  check_existing: false,
 };
 const ALWAYS_VISIBLE = [null, undefined, "text", "deliver_to", "dir"]; // the fields outside "More options"
 // The label of the submit button, by the status of the folder's preview.

@@ -166,6 +166,10 @@
               <input type="checkbox" v-model="values.choose_files" name="choose_files">
               <span>{{ t('add.choose_if_torrent') }}</span>
             </label>
+            <label v-if="offered.seeding || values.check_existing" class="ac-check">
+              <input type="checkbox" v-model="values.check_existing" name="check_existing">
+              <span>{{ t('add.check_existing') }}</span>
+            </label>
             <label class="ac-check">
               <input type="checkbox" v-model="values.paused" name="paused">
               <span>{{ t('add.paused') }}</span>
