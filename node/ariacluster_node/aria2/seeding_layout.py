@@ -5,18 +5,19 @@ pieces that the view has, a selection without any file (`download_options.py`), 
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Container, Iterator, Mapping
 from pathlib import Path
 
 from msgspec.structs import replace
 
+from ariacluster.domain.errors import Conflict
 from ariacluster.domain.file_selection import selected_numbers
-from ariacluster.domain.torrent import read_torrent
+from ariacluster.domain.torrent import Torrent, read_torrent
 from ariacluster.host.files import allow_holes, truncate
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.aria2.interface import ForbiddenName
-from ariacluster_node.aria2.piece_check import check_pieces, whole_pieces
+from ariacluster_node.aria2.piece_check import check_pieces, pieces_by_file
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.partial_downloads import SUFFIX, control_file
 
@@ -36,7 +37,7 @@ def lay_out(job: Aria2Job) -> DocumentFile:
     document = job.document
     assert document is not None  # Only a task with a torrent seeds.
     torrent, published = read_torrent(document.data), published_numbers(document, job.options)
-    paths = [str(published.get(number, f"stand-in-{number}")) for number in range(1, len(torrent.files) + 1)]
+    paths = _paths_in_view(torrent, published)
     # A view of copies needs no protection, and on its disk a stand-in would take the space of the unselected file.
     is_linked = any((job.folder / str(number)).stat().st_nlink > 1 for number in published.values())
     for number, (file, path) in enumerate(zip(torrent.files, paths, strict=True), 1):
@@ -45,7 +46,7 @@ def lay_out(job: Aria2Job) -> DocumentFile:
     if document.has_control_file:
         control = job.folder / ((document.folder.rstrip("/") or paths[0]) + SUFFIX)
         control.parent.mkdir(parents=True, exist_ok=True)
-        total, pieces = sum(file.length for file in torrent.files), whole_pieces(torrent, published)
+        total, pieces = sum(file.length for file in torrent.files), _whole_pieces(torrent, published)
         control.write_bytes(
             control_file(torrent.piece_length, total, pieces, bytes.fromhex(torrent.info_hash), job.uploaded)
         )
@@ -55,17 +56,42 @@ def lay_out(job: Aria2Job) -> DocumentFile:
     return replace(document, files=files, moved=frozenset(range(1, len(files) + 1)))
 
 
+def _paths_in_view(torrent: Torrent, published: Mapping[int, int]) -> list[str]:
+    return [str(published.get(number, f"stand-in-{number}")) for number in range(1, len(torrent.files) + 1)]
+
+
 def _write_stand_in(path: Path, size: int) -> None:
     with path.open("ab") as file:
         allow_holes(file.fileno())
     truncate(path, size)
 
 
+def _whole_pieces(torrent: Torrent, published: Container[int]) -> Iterator[range]:
+    """Yield the pieces that lie wholly in published files or padding."""
+    first = end = 0
+    for number, pieces in pieces_by_file(torrent):
+        end = max(end, pieces.stop)
+        if pieces and not (number in published or torrent.files[number - 1].padding):
+            yield range(first, pieces.start)
+            first = pieces.stop
+    yield range(first, end)
+
+
 async def check_view(
-    document: DocumentFile, options: Mapping[str, str], folder: Path, numbers: set[int]
+    document: DocumentFile, options: Mapping[str, str], turn: asyncio.Lock, folder: Path, numbers: set[int]
 ) -> set[int] | None:
-    """Do a `views.PieceCheck` for the view `folder` of a torrent with these options."""
-    published = await asyncio.to_thread(published_numbers, document, options)
-    paths = {number: folder / str(own) for number, own in published.items()}
-    proven = await check_pieces(document.data, paths, [number for number, own in published.items() if own in numbers])
-    return None if proven is None else {published[number] for number in proven}
+    """Do a `views.PieceCheck` for the view `folder` of a torrent with these options. `turn` is as in `check_pieces`."""
+
+    def plan() -> tuple[Torrent, list[str], set[int], set[int]]:
+        torrent, published = read_torrent(document.data), published_numbers(document, options)
+        whole = set().union(*_whole_pieces(torrent, published))
+        doubtful = {published[n]: pieces for n, pieces in pieces_by_file(torrent) if published.get(n) in numbers}
+        covered = {number for number, pieces in doubtful.items() if whole.issuperset(pieces)}
+        return torrent, _paths_in_view(torrent, published), whole & set().union(*doubtful.values()), covered
+
+    torrent, paths, pieces, covered = await asyncio.to_thread(plan)
+    try:
+        await check_pieces(torrent, folder, paths, pieces, turn)
+    except Conflict:
+        return None
+    return covered

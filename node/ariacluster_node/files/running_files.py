@@ -100,7 +100,9 @@ class RunningFile:
         ):
             raise self._stopped()
         if task.result:
-            if self._replica.node_id != task.node:  # Another node has completed the task.
+            # The node of a torrent changes with its seeder, so only the folder tells where it was completed.
+            is_own = task.result.folder == self._replica.folder if task.seeding else task.node == self._replica.node_id
+            if not is_own:  # Another node has completed the task.
                 raise self._stopped()
             return self._entry.length
         entry = next((file for file in detail.files if file.path == self._entry.path), None) if detail else None

@@ -6,9 +6,8 @@ A torrent can use the files that are at its destination already.
 import asyncio
 import posixpath
 from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import islice
 
 from msgspec.structs import replace
 
@@ -22,9 +21,9 @@ from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import Task, may_run
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import is_one_file
-from ariacluster.domain.torrent import Torrent, read_torrent
+from ariacluster.domain.torrent import read_torrent
 from ariacluster.messages import message
-from ariacluster_node.aria2.piece_check import compare_pieces, fingerprint_if_sized
+from ariacluster_node.aria2.piece_check import check_pieces, fingerprint_if_sized, pieces_of
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.content_copies import copy_content
 from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Holder, Turn
@@ -50,7 +49,6 @@ from ariacluster_node.storage.interface import (
     StagedFile,
 )
 from ariacluster_node.storage.safe_paths import parts_of
-from ariacluster_node.system.check_meter import checking
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.worker.reconcile import content_hash
@@ -60,9 +58,6 @@ _STAGED_PATH = "file"
 
 USUAL_BYTES = 300_000_000
 """The size that a search assumes for a file whose server has not been asked yet; see `ContentLookup.find`."""
-
-READS_PER_STEP = 64
-"""The reads of one call in a thread. Between such calls, a check of pieces can be cancelled, and others get their turn."""
 
 _RunTransfer = Callable[[Source, Incoming, tuple[Throttle, ...]], Awaitable[Inventory]]
 """A function that runs a task's transfer within the given speed limits."""
@@ -171,7 +166,6 @@ class ExistingFiles:
     documents: Documents
     peers: PeerClient
     _reading: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
-    """Lets one check read at a time, because a hard disk is much slower if it has to jump between files."""
     _passed_on: set[str] = field(default_factory=set, init=False)
     """The ids of the tasks that this node has moved to their files. If the leader sends one back, it is downloaded here."""
 
@@ -219,18 +213,12 @@ class ExistingFiles:
 
         # The fingerprints are taken first, so that they reveal an edit during the check.
         files = await read_in_thread(lambda: list(map(describe, sorted(selected))))
-        await self._compare(torrent, paths, selected)
+        pieces = await asyncio.to_thread(pieces_of, torrent, selected)
+        await check_pieces(torrent, self.storage.root, paths, pieces, self._reading)
         request = PublishRequest(task.id, task.attempt, task.spec.dir, content_hash(task.spec))
         naming = naming_of(task, is_destination=True)
         await self.storage.borrow(request._replace(files_hash=files_hash(task.spec), naming=naming), files)
         return sum(file.size for file in files)
-
-    async def _compare(self, torrent: Torrent, paths: list[str], selected: set[int]) -> None:
-        with checking(), closing(compare_pieces(torrent, self.storage.root, paths, selected)) as reads:
-            has_more = True
-            while has_more:
-                async with self._reading:
-                    has_more = bool(await read_in_thread(sum, islice(reads, READS_PER_STEP)))
 
     async def _move_to_file(self, task: Task, path: str, size: int) -> bool:
         """Move the task to a node that has a file of this size at `path`, unless this one has. Return whether it has moved."""

@@ -104,6 +104,7 @@ class Seeder:
         self._usage = usage
         self._check_copies = check_copies
         self._seeds: dict[str, _Seed] = {}
+        self._reading = asyncio.Lock()
         self._recorded_at = -math.inf
         self._listed_at = -math.inf
         self._with_views: set[str] = set()
@@ -207,7 +208,7 @@ class Seeder:
         async def check_pieces(folder: Path, numbers: set[int]) -> set[int] | None:
             assert task.torrent is not None  # Only a task with a torrent seeds.
             document = await self._aria2.documents.file_of(task.torrent, task.spec.options)
-            return await check_view(document, task.spec.options, folder, numbers)
+            return await check_view(document, task.spec.options, self._reading, folder, numbers)
 
         assert task.result is not None  # Only a finished task seeds.
         return await self._views.refresh(task.id, task.result.manifest, check_pieces)

@@ -5,6 +5,7 @@ import os
 from collections import Counter
 from collections.abc import Callable
 from contextlib import AsyncExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -74,7 +75,7 @@ async def published(
     [receipt] = await storage.publish_all([PublishRequest(gid, 1, "", files=files)])
     assert isinstance(receipt, Receipt)
     view = await storage.files.views.refresh(
-        gid, receipt.result.manifest, lambda folder, numbers: check_view(document, options, folder, numbers)
+        gid, receipt.result.manifest, partial(check_view, document, options, asyncio.Lock())
     )
     job = Job(gid=gid, urls=(), folder=view.folder, document=document, options=options, seed_only=True)
     return job, storage.root / receipt.paths[len(files) // 2]

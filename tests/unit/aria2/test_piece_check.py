@@ -1,7 +1,9 @@
 """Files on the disk are compared with the pieces of a torrent."""
 
+import asyncio
 import os
 from collections.abc import Callable, Collection
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -9,7 +11,9 @@ import pytest
 from ariacluster.domain.errors import Conflict, NotFound
 from ariacluster.domain.torrent import Torrent, read_torrent
 from ariacluster.messages import split
-from ariacluster_node.aria2.piece_check import compare_pieces, fingerprint_if_sized
+from ariacluster_node.aria2.document_file import file_of
+from ariacluster_node.aria2.piece_check import check_pieces, fingerprint_if_sized, pieces_of
+from ariacluster_node.aria2.seeding_layout import check_view
 from tests.support.servers import torrent as torrents
 
 PIECE = 1 << 14
@@ -26,7 +30,8 @@ def written(root: Path, make: Callable[..., torrents.Torrent] = torrents.make_to
 def verdict(torrent: Torrent, root: Path, selected: Collection[str]) -> tuple[str, object] | None:
     paths = [file.path for file in torrent.files]
     try:
-        sum(compare_pieces(torrent, root, paths, [paths.index(name) + 1 for name in selected]))
+        pieces = pieces_of(torrent, [paths.index(name) + 1 for name in selected])
+        asyncio.run(check_pieces(torrent, root, paths, pieces, asyncio.Lock()))
     except Conflict as error:
         code, values = split(error.message)
         return code, values["path"]
@@ -66,3 +71,19 @@ def test_longer_file_and_symlink_are_refused(tmp_path: Path) -> None:
         fingerprint_if_sized(tmp_path, "file", 2)
     with pytest.raises(NotFound):
         fingerprint_if_sized(tmp_path, "link", 3)
+
+
+async def test_view_is_compared_only_with_the_pieces_that_it_offers(tmp_path: Path) -> None:
+    """The view has `b` and `d` as its files 1 and 2, and lacks the beginning of the first piece of `b`."""
+    (content := tmp_path / "content").mkdir()
+    written(content)
+    data, options = (
+        torrents.make_torrent(content, "http://tracker.invalid/", piece_length=PIECE).data,
+        {"select-file": "2,4"},
+    )
+    check = partial(check_view, file_of("torrent", data, options), options, asyncio.Lock(), tmp_path)
+    (content / "b").rename(tmp_path / "1")
+    (content / "d").rename(tmp_path / "2")
+    assert await check({1, 2}) == {2}
+    (tmp_path / "1").write_bytes(bytes(SIZES["b"]))
+    assert (await check({1}), await check({2})) == (None, {2})
