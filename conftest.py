@@ -51,6 +51,7 @@ MAX_NEW_DESCRIPTORS = 20
 NEW_OBJECTS_PER_COLLECTION = 20_000
 """With Python's default, a tenth of the unit tests' time goes to garbage collections that find little."""
 
+os.environ["ARIACLUSTER_DHT_ENTRY"] = ""  # No node that a test starts may look up the public entry point.
 os.environ.setdefault("TEST_FORK", "1")  # see tests/support/fork_server.py
 
 

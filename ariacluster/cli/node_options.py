@@ -30,6 +30,7 @@ SECTIONS: dict[str, dict[str, str | None]] = {
         "ca_certificate": "FILE",
         "check_certificate": None,
         "dht": None,
+        "dht_entry": "HOST:PORT",
         "aria2c": "FILE",
     },
     "Ports": {
@@ -39,6 +40,7 @@ SECTIONS: dict[str, dict[str, str | None]] = {
         "ui": None,
         "ui_port": "PORT",
         "rpc_port": "PORT",
+        "torrent_port": "PORT",
     },
     "Access": {
         "password_file": "FILE",

@@ -134,6 +134,8 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The node's TLS certificate (DER), which never changes."""
     has_password: bool = False
     """Whether the node's own settings have a password. Such a node never serves an open cluster, so it prevents unlocking."""
+    has_proxy: bool = False
+    """Whether the node's settings or environment have a proxy for its downloads."""
     joining: bool = False
     """Whether the node was admitted to the cluster, but has not registered yet."""
     removing: bool = False

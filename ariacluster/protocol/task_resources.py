@@ -44,6 +44,9 @@ class BatchResult(msgspec.Struct, frozen=True, kw_only=True):
     accepted: int
     refused: int
     results: list[BatchItem]
+    warning: str = ""
+    """The first `warning` of the added downloads."""
+    warning_code: str = ""
     """One result for each download, in the order of the request."""
 
 
@@ -431,6 +434,9 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """`torrent` or `metalink` if such a file was uploaded."""
     secrets: list[str] = []
     """The names of the download's secret values. The values themselves are never shown."""
+    warning: str = ""
+    """Something that you may not expect of this download, such as that a torrent's peers bypass your proxy."""
+    warning_code: str = ""
     reason_code: str = ""
     reason_values: Values = {}
     unsynced: bool = False

@@ -254,6 +254,7 @@ class Node:
             version=__version__,
             drain_until=DRAINED_AT_START if settings.drained else None,
             has_password=bool(settings.password),
+            has_proxy=bool(self._proxies),
             machine=self._kind,
             booted_at=self._booted_at,
             command_version=COMMAND_VERSION,
@@ -327,7 +328,13 @@ class Node:
         self._downloader = Aria2Downloader(
             settings.data_folder,
             network,
-            flags=Aria2Flags(slots=settings.slots, dht=settings.dht, lpd=settings.dht),
+            flags=Aria2Flags(
+                slots=settings.slots,
+                dht=settings.dht,
+                dht_entry=settings.dht_entry,
+                lpd=settings.dht,
+                listen_port=settings.torrent_port or None,
+            ),
             aria2c=settings.aria2c_path,
             clock=clock,
             balancer=balancer,
@@ -340,6 +347,8 @@ class Node:
     async def _start_downloader(self) -> None:
         await self._downloader.start()
         self._cleanup.push_async_callback(self._downloader.stop)
+        # This comes after the start, which ends an aria2c that a killed node has left on the port.
+        listening_sockets.check_torrent_port(self._settings)
 
     async def _start_api(self) -> None:
         try:

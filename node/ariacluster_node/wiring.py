@@ -541,7 +541,15 @@ class Wiring:
         )
         existing = ExistingFiles(replica, storage, self.documents, self._peers)
         aria2 = Aria2State(
-            downloads, now, self.credentials, self.logins, self.documents, servers_of, bandwidth, space.reserve
+            downloads,
+            now,
+            self.credentials,
+            self.logins,
+            self.documents,
+            servers_of,
+            bandwidth,
+            space.reserve,
+            self.settings.dht,
         )
         return WorkerContext(
             replica=replica,

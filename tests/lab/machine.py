@@ -181,6 +181,7 @@ class Machine:
         return {
             **kept,
             "ARIACLUSTER_MACHINE": "server",  # the hosts would see the battery of this machine
+            "ARIACLUSTER_DHT_ENTRY": "",  # no test may look up a public host
             "HOME": str(self.files),
             "XDG_CONFIG_HOME": str(self.files / ".config"),
             "XDG_DATA_HOME": str(self.files / ".local/share"),

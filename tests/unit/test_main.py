@@ -44,6 +44,8 @@ EXAMPLES: dict[str, tuple[list[str], Any]] = {
     "forget_after": (["--forget-after", "3600"], 3600.0),
     "node_timeout": (["--node-timeout", "7.5"], 7.5),
     "dht": (["--no-dht"], False),
+    "dht_entry": (["--dht-entry", "router.example:6881"], "router.example:6881"),
+    "torrent_port": (["--torrent-port", "51820"], 51820),
     "aria2c": (["--aria2c", "/z"], "/z"),
     "proxy": (["--proxy", "http://me:pw@proxy:3128"], "http://me:pw@proxy:3128"),
     "ca_certificate": (["--ca-certificate", __file__], __file__),

@@ -455,6 +455,7 @@ async def submit(
             except AriaClusterError as error:
                 report.interrupted(error, count, batch)
                 return Added(tasks, exit_code(error), targets)
+            report.warn(response.warning)
             ids = [item.id for item in response.results if item.id is not None]
             known = [result.problem.task for result in response.results if result.problem and result.problem.task]
             duplicates = await client.tasks_by_id(known) if known else {}
@@ -513,6 +514,8 @@ async def _submit_one(
             return await _handle_duplicate(client, item, output, error, accept=accept_duplicates)
         output.problem(_with_hint(error), about={"url": item.source}, arguments=ARGUMENTS)
         return Added([], exit_code(error))
+    if task.warning:
+        output.note(f"Warning: {task.warning}", style="yellow")
     if task.unsynced and output.for_people:
         output.note("This node works on its own right now. The cluster takes the download over later.", style="dim")
     if task.source and output.for_people:
@@ -579,6 +582,7 @@ class _SubmitReport:
         """Whether each added task is printed."""
         self.refusals = 0
         self._duplicates = 0
+        self._warnings: set[str] = set()
         self._bar: Progress | None = None
 
     def __enter__(self) -> None:
@@ -593,6 +597,11 @@ class _SubmitReport:
     def advance(self, number: int) -> None:
         if self._bar is not None:
             self._bar.advance(self._bar.task_ids[0], number)
+
+    def warn(self, warning: str) -> None:
+        if warning and warning not in self._warnings:
+            self._warnings.add(warning)
+            self._output.note(f"Warning: {warning}", style="yellow")
 
     def added(self, tasks: list[TaskResource]) -> None:
         if not self.lists_tasks:

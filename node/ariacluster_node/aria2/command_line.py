@@ -20,6 +20,8 @@ class Aria2Flags(msgspec.Struct, frozen=True, kw_only=True):
     """The most downloads that run at once."""
     dht: bool = True
     """Whether torrents use the public DHT."""
+    dht_entry: str = ""
+    """The `HOST:PORT` of a node of the DHT. Without one, aria2 knows only those that it has met before."""
     lpd: bool = True
     """Whether torrents look for peers on the LAN (Local Peer Discovery)."""
     listen_port: int | None = None
@@ -72,6 +74,7 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
         "--seed-time=0",
         f"--enable-dht={_format_bool(flags.dht)}",
         f"--dht-file-path={data / 'dht.dat'}",
+        *([f"--dht-entry-point={flags.dht_entry}"] if flags.dht_entry else []),
         f"--dht-listen-port={bt_ports}",
         f"--listen-port={bt_ports}",
         f"--bt-enable-lpd={_format_bool(flags.lpd)}",

@@ -9,7 +9,7 @@ from ariacluster.domain.aria2_options import ARIA2, OPTIONS, size
 from ariacluster.domain.file_names import DEFAULT_NAME, staging_name, to_file_name
 from ariacluster.domain.file_selection import SELECT_FILE, exclude_padding
 from ariacluster.domain.task import name_of_url
-from ariacluster.domain.url_parser import split
+from ariacluster.domain.url_parser import fields, split
 from ariacluster_node.aria2.interface import Job
 
 CONNECTIONS, SPLIT = 16, 8
@@ -124,6 +124,23 @@ def unusable_name(job: Job) -> str:
     if "." in names or ".." in names:
         return DEFAULT_NAME
     return next((name for name in map(to_file_name, names) if staging_name(name) != name), "")
+
+
+def needs_dht(job: Job) -> bool:
+    """Return whether the job is a torrent or magnet link that finds no peers without the DHT.
+
+    aria2 reaches UDP trackers only through the socket of its DHT, so they don't count.
+    """
+    document = job.document or job.linked_document
+    if document and document.kind == "torrent":
+        links, peers = list(document.links), document.peers
+    elif job.urls and split(job.urls[0]).scheme == "magnet":
+        query = split(job.urls[0]).query
+        links, peers = fields(query, "tr"), tuple(fields(query, "x.pe"))
+    else:
+        return False
+    links += job.options.get("bt-tracker", "").split(",")
+    return not peers and not any(link.strip().lower().startswith(("http", "ftp", "sftp")) for link in links)
 
 
 def speed_option(job: Job, name: str) -> int:

@@ -45,6 +45,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """The id of another task that is downloading the same content, if this one only waits for that."""
     repeat_s: float | None = None
     """The seconds that fetching the `completed` bytes again would take; None unless the download `is_repeatable`."""
+    lacks_dht: bool = False
+    """Whether the download is a torrent that needs the DHT to find peers, on a node that has turned it off."""
 
 
 class Disk(msgspec.Struct, frozen=True, array_like=True, kw_only=True):

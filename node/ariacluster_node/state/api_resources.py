@@ -10,13 +10,14 @@ from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.member import UNKNOWN_FREE, Member
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskState, name_of
+from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskState, may_run, name_of
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message, text_fields, to_text
 from ariacluster.protocol.cluster_resources import DiskResource, NodeResource
 from ariacluster.protocol.task_resources import AttemptResource, FileResource, ResultResource, ServerKey, TaskResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.peers.status_report import NodeView, Progress
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.retry import (
     LOCAL_SERVER,
     SSH_REFUSED,
@@ -106,6 +107,21 @@ def _seeding_status(task: Task, progress: Progress | None) -> str | None:
 def really_seeds(task: Task, progress: Progress | None) -> bool:
     """Return whether the task's seeder reports that it seeds. `progress` is the result of `NodeStatuses.last_progress`."""
     return task.seeder is not None and progress is not None and progress.seeding
+
+
+def proxy_warning(state: ClusterState, task: Task) -> str:
+    """Return a message if the task is a torrent whose user may rely on a proxy: its own, or that of a node that may run it."""
+    if task.is_group or task.state in (TaskState.FAILED, TaskState.CANCELED) or (task.result and not task.seeding):
+        return ""
+    # The warning must come before a link is fetched, so its name has to do.
+    is_torrent_link = name_of(task).lower().endswith(".torrent") and task.spec.options.get("follow-torrent") != "false"
+    if not (task.info_hash or is_torrent_link):
+        return ""
+    own = [value for name, value in task.spec.options.items() if name.endswith("-proxy") and name != "no-proxy"]
+    nodes = (member for member in state.members.values() if member.has_proxy and may_run(member, task, state.settings))
+    # An empty option turns off the node's proxy.
+    has_proxy = any(own) if own else any(nodes)
+    return "proxy.not_for_peers" if has_proxy else ""
 
 
 def _spec_fields(spec: TaskSpec, names: dict[str, str]) -> dict[str, Any]:

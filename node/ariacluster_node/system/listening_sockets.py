@@ -75,6 +75,26 @@ def choose_ports(settings: Settings) -> Settings:
     return settings
 
 
+def check_torrent_port(settings: Settings) -> None:
+    """Raise `StartFailed` if the user has chosen a port for BitTorrent that aria2 can't use.
+
+    aria2 opens it only for its first torrent, and would then report a failed connection. It listens on all addresses.
+    """
+    if not (port := settings.torrent_port):
+        return
+    listen("::", port, "BitTorrent", "--torrent-port").close()
+    if not settings.dht:
+        return
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
+            trial.bind(("0.0.0.0", port))
+    except OSError as error:
+        raise StartFailed(
+            f"Can't use UDP port {port} (BitTorrent): {error.strerror}. Stop the program that uses it, or choose another port "
+            "with --torrent-port."
+        ) from None
+
+
 def listen_for_https(settings: Settings) -> socket.socket:
     """Listen on the chosen port of the API over HTTPS, or on the first free default port. Raise `StartFailed`."""
     port = settings.tls_port or find_free_port(settings.bind, range(DEFAULT_TLS_PORT, DEFAULT_TLS_PORT + 10))

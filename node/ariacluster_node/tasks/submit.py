@@ -49,6 +49,7 @@ from ariacluster.domain.task_spec import (
     spec_hash,
     spec_size,
 )
+from ariacluster.messages import to_text
 from ariacluster.protocol import input_file
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch, TrustRequest
@@ -58,6 +59,7 @@ from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.access import ANONYMOUS
+from ariacluster_node.state.api_resources import proxy_warning
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -358,7 +360,16 @@ class Submissions:
             if isinstance(outcome, Refusal):
                 results[position] = BatchItem(problem=problem_of(_refused(outcome)), line=results[position].line)
         refused = sum(item.problem is not None for item in results)
-        return BatchResult(accepted=len(results) - refused, refused=refused, results=results)
+        state = self.replica.state
+        added = (state.tasks[item.id] for item in results if item.id and item.id in state.tasks)
+        warning = next(filter(None, (proxy_warning(state, task) for task in added)), "")
+        return BatchResult(
+            accepted=len(results) - refused,
+            refused=refused,
+            results=results,
+            warning=to_text(warning),
+            warning_code=warning,
+        )
 
     async def _validate_batch(
         self, items: Sequence[tuple[int, _Item]], key: str | None, field: str

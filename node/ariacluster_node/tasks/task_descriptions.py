@@ -20,7 +20,7 @@ from ariacluster.domain.task import (
     name_of,
 )
 from ariacluster.domain.task_spec import GroupSpec, sync_delay_ms
-from ariacluster.messages import message, text_fields
+from ariacluster.messages import message, text_fields, to_text
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.task_resources import (
     GroupResource,
@@ -36,7 +36,7 @@ from ariacluster_node.peers.status_report import RECONNECT_S, Progress
 from ariacluster_node.scheduler import decisions, placement, takeover
 from ariacluster_node.scheduler.attention import Judge, concern_of, why_outdated
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
-from ariacluster_node.state.api_resources import task_resource
+from ariacluster_node.state.api_resources import proxy_warning, task_resource
 from ariacluster_node.state.file_locations import (
     Folders,
     folders_of,
@@ -104,6 +104,8 @@ class TaskResources:
         if task.state is TaskState.QUEUED and cause_of(reason) is Cause.SERVER_UNREACHABLE:
             # While a node only tests whether the server is back, users see the task as still pending.
             fields |= {"status": TaskState.PENDING.value, "node_id": None, "node_name": None, "worker_id": None}
+        if warning := proxy_warning(self._state, task):
+            fields |= {"warning": to_text(warning), "warning_code": warning}
         resource = task_resource(task, progress, self._names, reason, self._state.settings)
         return replace(resource, **fields) if fields else resource
 
@@ -175,6 +177,8 @@ class TaskResources:
             return message("home.taken", files=task.result.home_notes)
         if task.assigned_to and progress and (other := self._state.tasks.get(progress.waits_for)):
             return message("waiting.same_content", name=name_of(other), id=other.id)
+        if task.assigned_to and progress and progress.lacks_dht and not progress.connections:
+            return message("waiting.no_dht", node=self._state.name_of(task.assigned_to))
         if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
             return stall_reason(60 * progress.stalled_for, progress.connections)
         if (node := task.assigned_to) and (problem := next((c.problem for c in self._candidates if c.id == node), "")):

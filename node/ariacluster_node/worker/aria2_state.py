@@ -22,6 +22,7 @@ from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import Document
 from ariacluster_node.aria2.crash_isolation import AttemptRef, CrashingTask, CrashTracker
 from ariacluster_node.aria2.document_file import DocumentFile
+from ariacluster_node.aria2.download_options import needs_dht
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
 from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.logins.remembered import RememberedLogins
@@ -73,12 +74,15 @@ class Aria2State:
     bandwidth: Bandwidth
     reserve: Callable[[Task, int, bool, int], Awaitable[None]]
     """Reserves disk space for a task (`DownloadSpace.reserve`)."""
+    has_dht: bool = True
 
     def __post_init__(self) -> None:
         self.downloads: dict[str, Download] = {}
         """aria2's downloads at the last poll, by GID (which is the task's id)."""
         self.attempts: dict[str, int] = {}
         """For each download, by GID, the number of the task's attempt for which it was added."""
+        self.lacking_dht: set[str] = set()
+        """The GIDs of the torrents that can find no peers, because this node's DHT is off."""
         self.down = False
         """Whether aria2 failed to answer the last poll."""
         self._seen: dict[str, Download] = {}
@@ -125,6 +129,7 @@ class Aria2State:
         if not fault:
             self._seen = downloads
             self.attempts = {gid: attempt for gid, attempt in self.attempts.items() if gid in downloads}
+            self.lacking_dht.intersection_update(downloads)
         return fault
 
     def _sample(self, download: Download) -> _SpeedSample:
@@ -190,6 +195,9 @@ class Aria2State:
                 errors[job.gid] = refusal
             if isinstance(refusal, InvalidInput):
                 self.attempts.pop(job.gid, None)
+            self.lacking_dht.discard(job.gid)
+            if not self.has_dht and needs_dht(job):
+                self.lacking_dht.add(job.gid)
             if job.seed_only and refusal is None:
                 self.downloads[job.gid] = Download(gid=job.gid, status="waiting", seeding=True)
         return [errors.get(task.id) for task, *_ in prepared_tasks]

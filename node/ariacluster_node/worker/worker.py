@@ -146,6 +146,7 @@ class Worker:
                 completed_files=download.completed_files,
                 failed_files=download.failed_files,
                 waits_for=download.waits_for,
+                lacks_dht=gid in self._aria2.lacking_dht,
                 repeat_s=self._aria2.repeat_s(gid),
                 stalled_for=int(self._stalls.stalled_for(AttemptRef(gid, self._aria2.attempts[gid]), now) // 60),
             )

@@ -11,7 +11,8 @@ HEAD = """\
 This page lists every option of aria2 1.37, and the cluster's own `keep-page` and `trusted-hosts`. aria2's manual explains them.
 
 - **honored**: the option takes effect, on whichever node the download runs.
-- **ignored**: tuning, or a setting of the aria2c process. [aria2 clients](clients.md) may send it, and get the same files.
+- **ignored**: tuning, or a setting of the aria2c process. [aria2 clients](clients.md) may send it with a download, and get
+  the same files. `changeGlobalOption` refuses a new value.
 - **refused**: the call fails with the reason, unless the value is empty or the default.
 
 The REST API and `--option` are stricter: they refuse every option that has a reason in the table. An imported list reports

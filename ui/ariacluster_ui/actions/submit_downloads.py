@@ -153,13 +153,16 @@ class AddDialog:
         key = str(form.get("key", "")) or None  # With this idempotency key, a repeated click adds nothing twice.
         added: list[str] = []
         rejected: dict[str, BatchItem] = {}
+        warnings: set[str] = set()
         remaining = ""  # The rejected part of the text stays in the dialog.
         pause = {PAUSE_METADATA: "true"} if form.get("values", {}).get("choose_files") else {}
         if text.strip():
             for_links = msgspec.structs.replace(options, options=options.options | pause)
             results, rest = await add_hub_files(client, text, for_links, self._hub)
             if rest.strip():
-                results += (await client.submit_list(rest, for_links, key=key and f"{key}-list")).results
+                batch = await client.submit_list(rest, for_links, key=key and f"{key}-list")
+                results += batch.results
+                warnings.add(batch.warning_code)
             added += [item.id for item in results if item.id]
             rejected_by_line = {item.line: item for item in results if item.problem is not None}
             lines = text.split("\n")
@@ -177,12 +180,15 @@ class AddDialog:
             )
             result = await client.submit_all([task], key=key and f"{key}-{token}")
             [item] = result.results
+            warnings.add(result.warning_code)
             if item.problem is None:
                 added.append(item.id or "")
                 self._uploads.discard(token)
             else:
                 rejected[file.name] = item
         await self._report(added, rejected, remaining)
+        for warning in filter(None, warnings):
+            self._layout.toast(translate(warning), seconds=HINT_S)
         if pause and added and not rejected:
             ui.navigate.to(f"/downloads/{added[0]}" if len(added) == 1 else "/downloads")
 

@@ -11,7 +11,7 @@ from ariacluster.credential_detection import (
     restore_headers,
     secret_fields,
 )
-from ariacluster.domain.aria2_options import DOWNLOAD, GLOBAL, OPTIONS, PROCESS, SINGLE
+from ariacluster.domain.aria2_options import DOWNLOAD, GLOBAL, IGNORED, OPTIONS, PROCESS, SINGLE
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES, shorten_trackers, validate_task
 from ariacluster_node.api.services import Services
@@ -33,6 +33,16 @@ LIMITS = {
     "max-overall-upload-limit": "upload_limit",
 }
 """Maps each global option of aria2 that the cluster keeps as a setting of its own to the name of that setting."""
+
+NODE_FLAGS = {
+    "ca-certificate": "--ca-certificate",
+    "check-certificate": "--no-check-certificate",
+    "dht-entry-point": "--dht-entry",
+    "dht-listen-port": "--torrent-port",
+    "enable-dht": "--no-dht",
+    "listen-port": "--torrent-port",
+}
+"""The flags of a node that take the place of aria2's options."""
 
 MAX_LIMIT = 2**50
 """Larger limits are lowered to this value, because aria2 accepts larger numbers than the cluster settings do."""
@@ -79,6 +89,7 @@ class GlobalOptions:
         }
         if single := [name for name, value in changes.items() if value and OPTIONS[name].scope is SINGLE]:
             raise RpcError(f"The option '--{single[0]}' applies to one download. Send it when you add that.")
+        self._refuse_ignored(changes)
         if folder := changes.get("dir"):
             resolve(folder, self._replica.state)
         limits = {field: min(int(options[name] or 0), MAX_LIMIT) for name, field in LIMITS.items() if name in changes}
@@ -93,6 +104,14 @@ class GlobalOptions:
             return merged
 
         await self._settings.change_rpc_options(apply, **limits)
+
+    def _refuse_ignored(self, changes: Mapping[str, str | None]) -> None:
+        """Raise `RpcError` for a new value of an option that has no effect. A client may send back what it was shown."""
+        shown = self.show()
+        for name, value in changes.items():
+            if OPTIONS[name].handling is IGNORED and value and value != shown.get(name):
+                advice = f"Start the nodes with {NODE_FLAGS[name]} instead." if name in NODE_FLAGS else "Leave it out."
+                raise RpcError(f"The option '--{name}' has no effect in a cluster, so no option was changed. {advice}")
 
     def add_to(
         self, options: Mapping[str, str], urls: Sequence[str], *, is_admin: bool, is_retry: bool

@@ -57,6 +57,20 @@ async def test_retry_gives_the_same_task(rpc: Client, options: dict[str, Any]) -
         assert (again.options, again.headers) == (first.options, first.headers)
 
 
+@pytest.mark.parametrize(
+    ("name", "value"), [("peer-id-prefix", "-qB4650-"), ("listen-port", "51820"), ("log", "/x"), ("use-head", "true")]
+)
+async def test_global_option_without_effect_is_refused_unless_it_is_unchanged(
+    rpc: Client, name: str, value: str
+) -> None:
+    shown = await rpc.call("getGlobalOption")
+    for others in ({"split": "2"}, shown | {"split": "2"}):
+        assert f"'--{name}' has no effect" in await rpc.call("changeGlobalOption", others | {name: value})
+        assert await rpc.call("getGlobalOption") == shown
+    await rpc.set({name: shown.get(name, "")})
+    await rpc.set(shown | {"split": "2"})
+
+
 async def test_retry_tells_downloads_apart_that_look_the_same(rpc: Client) -> None:
     gids = [await rpc.call("addUri", [f"{URL}?token={n}", f"{URL}?token={n}b"]) for n in "12"]
     gids += [await rpc.call("addUri", [URL], {"header": f"Cookie: {n}"}) for n in "12"]
