@@ -155,7 +155,7 @@ async def queue(client: Client, _: Origin) -> None:
         ("unknown method", "explode"),
         ("version", "getVersion"),
         ("save the session", "saveSession"),
-        ("global options", "changeGlobalOption", {"max-overall-download-limit": "1M", "y": "z"}),
+        ("global options", "changeGlobalOption", {"max-overall-download-limit": "1M", "log": "/x", "y": "z"}),
         ("wrong global option", "changeGlobalOption", {"max-concurrent-downloads": "0"}),
         ("no global options", "changeGlobalOption"),
     ]

@@ -11,7 +11,7 @@ from ariacluster.credential_detection import (
     restore_headers,
     secret_fields,
 )
-from ariacluster.domain.aria2_options import DOWNLOAD, GLOBAL, IGNORED, OPTIONS, PROCESS, SINGLE
+from ariacluster.domain.aria2_options import DOWNLOAD, GLOBAL, OPTIONS, PROCESS, SINGLE
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES, shorten_trackers, validate_task
 from ariacluster_node.api.services import Services
@@ -34,15 +34,19 @@ LIMITS = {
 }
 """Maps each global option of aria2 that the cluster keeps as a setting of its own to the name of that setting."""
 
-NODE_FLAGS = {
-    "ca-certificate": "--ca-certificate",
-    "check-certificate": "--no-check-certificate",
+NETWORK_OPTIONS = {
     "dht-entry-point": "--dht-entry",
     "dht-listen-port": "--torrent-port",
     "enable-dht": "--no-dht",
     "listen-port": "--torrent-port",
+    **dict.fromkeys(
+        ("peer-agent", "peer-id-prefix", "disable-ipv6", "enable-dht6", "dht-entry-point6", "dht-listen-addr6"), ""
+    ),
 }
-"""The flags of a node that take the place of aria2's options."""
+"""aria2's options for how it appears to peers and trackers, each with the flag of a node that takes its place, if any.
+
+Users rely on these, so they are refused. Options that only tune aria2 are ignored, because many clients send them unasked.
+"""
 
 MAX_LIMIT = 2**50
 """Larger limits are lowered to this value, because aria2 accepts larger numbers than the cluster settings do."""
@@ -89,7 +93,7 @@ class GlobalOptions:
         }
         if single := [name for name, value in changes.items() if value and OPTIONS[name].scope is SINGLE]:
             raise RpcError(f"The option '--{single[0]}' applies to one download. Send it when you add that.")
-        self._refuse_ignored(changes)
+        self._refuse_network_options(changes)
         if folder := changes.get("dir"):
             resolve(folder, self._replica.state)
         limits = {field: min(int(options[name] or 0), MAX_LIMIT) for name, field in LIMITS.items() if name in changes}
@@ -105,12 +109,16 @@ class GlobalOptions:
 
         await self._settings.change_rpc_options(apply, **limits)
 
-    def _refuse_ignored(self, changes: Mapping[str, str | None]) -> None:
-        """Raise `RpcError` for a new value of an option that has no effect. A client may send back what it was shown."""
+    def _refuse_network_options(self, changes: Mapping[str, str | None]) -> None:
+        """Raise `RpcError` for a new value of one of `NETWORK_OPTIONS`. A client may send back what it was shown."""
         shown = self.show()
         for name, value in changes.items():
-            if OPTIONS[name].handling is IGNORED and value and value != shown.get(name):
-                advice = f"Start the nodes with {NODE_FLAGS[name]} instead." if name in NODE_FLAGS else "Leave it out."
+            if name in NETWORK_OPTIONS and value and value != shown.get(name):
+                advice = (
+                    f"Start the nodes with {NETWORK_OPTIONS[name]} instead."
+                    if NETWORK_OPTIONS[name]
+                    else "Leave it out."
+                )
                 raise RpcError(f"The option '--{name}' has no effect in a cluster, so no option was changed. {advice}")
 
     def add_to(

@@ -324,7 +324,7 @@ async def test_global_options_apply_to_all_nodes(site: FakeSite, rpc: RpcClient)
     assert await rpc.call("changeGlobalOption", {"max-concurrent-downloads": str(2**62)}) == "OK"
     assert (await rpc.call("getGlobalOption"))["max-concurrent-downloads"] == str(2**50)
     changes = {"max-concurrent-downloads": "7", "max-overall-download-limit": "1M", "split": "3", "dir": "/downloads/all",
-               "http-passwd": "secret", "log": "", "save-session": ""}  # fmt: skip
+               "http-passwd": "secret", "log": "/etc/x", "save-session": "/etc/x"}  # fmt: skip
     assert await rpc.call("changeGlobalOption", changes) == "OK"
     assert site.nodes["m"].replica.state.settings.max_downloads == 7
     assert site.nodes["m"].replica.state.settings.speed_limit == 1024 * 1024

@@ -58,9 +58,9 @@ async def test_retry_gives_the_same_task(rpc: Client, options: dict[str, Any]) -
 
 
 @pytest.mark.parametrize(
-    ("name", "value"), [("peer-id-prefix", "-qB4650-"), ("listen-port", "51820"), ("log", "/x"), ("use-head", "true")]
+    ("name", "value"), [("peer-id-prefix", "-qB4650-"), ("listen-port", "51820"), ("disable-ipv6", "true")]
 )
-async def test_global_option_without_effect_is_refused_unless_it_is_unchanged(
+async def test_global_option_for_the_network_is_refused_unless_it_is_unchanged(
     rpc: Client, name: str, value: str
 ) -> None:
     shown = await rpc.call("getGlobalOption")
