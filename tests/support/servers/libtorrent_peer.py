@@ -1,6 +1,5 @@
 """A peer on loopback that runs libtorrent, as qBittorrent and Deluge do. It counts bytes independently of aria2."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -86,7 +85,12 @@ async def libtorrent_peer(
         await until(lambda: peer.handle.status().state in ready, "libtorrent has checked its files")
         yield peer
     finally:
-        # A session ends with its last reference, and then waits for its tracker, which may run on this event loop.
-        last_reference = [session]
+        # The end of a session blocks all threads until its tracker has answered, which may run on this event loop.
+        session.pause()
+        await until(lambda: not any(map(_is_announcing, session.get_torrents())), "libtorrent has signed off")
         del session
-        await asyncio.to_thread(last_reference.clear)
+
+
+def _is_announcing(handle: Any) -> bool:
+    endpoints = (endpoint for tracker in handle.trackers() for endpoint in tracker["endpoints"])
+    return any(state["updating"] for endpoint in endpoints for state in endpoint["info_hashes"])
