@@ -8,6 +8,7 @@ import msgspec
 from ariacluster.domain.member import DEFAULT_SLOTS
 from ariacluster_node.aria2.download_options import CONNECTIONS, SPLIT
 from ariacluster_node.aria2.interface import Aria2Limits
+from ariacluster_node.aria2.removal import COMPLETION_S
 
 BT_PORTS = "6881-6999"
 """The usual BitTorrent ports. aria2 picks a free one for its first torrent, so several nodes can share a machine."""
@@ -71,7 +72,8 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
         # which loses its peers.
         "--bt-prioritize-piece=head=6M,tail=2M",
         "--follow-metalink=false",  # The node must first replace a Metalink's links by the gateway's addresses.
-        "--seed-time=0",
+        f"--seed-time={(COMPLETION_S + 0.5) / 60:.3f}",  # in minutes, which aria2 rounds down to whole seconds
+        "--seed-ratio=0",  # A ratio that is reached during the download would cut that time short.
         f"--enable-dht={_format_bool(flags.dht)}",
         f"--dht-file-path={data / 'dht.dat'}",
         *([f"--dht-entry-point={flags.dht_entry}"] if flags.dht_entry else []),

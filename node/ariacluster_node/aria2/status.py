@@ -29,6 +29,7 @@ KEYS = [
     "errorCode",
     "errorMessage",
     "dir",
+    "infoHash",
     "seeder",
     "verifiedLength",
     "verifyIntegrityPending",
@@ -65,6 +66,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     error_code: int = 0
     error_message: str = ""
     dir: str = ""
+    info_hash: str = ""
+    """Empty unless the download is a torrent or magnet link."""
     seeder: bool = False
     verified_length: int | None = None
     """The bytes that aria2's running check of the files has read; None without one."""

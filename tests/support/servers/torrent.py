@@ -4,7 +4,7 @@ import asyncio
 import hashlib
 import os
 import shutil
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -51,7 +51,7 @@ class Torrent(msgspec.Struct, frozen=True):
         return f"magnet:?xt=urn:btih:{self.infohash}&dn={quote(self.name)}&tr={quote(self.announce, safe='')}"
 
 
-def make_torrent(content: Path, announce: str, *, piece_length: int = 1 << 18) -> Torrent:
+def make_torrent(content: Path, announce: str, *, piece_length: int = 1 << 18, private: bool = False) -> Torrent:
     """The torrent of a file, or of a folder with all the files in it. Blocks: it hashes the content."""
     paths = sorted(path for path in content.rglob("*") if path.is_file()) if content.is_dir() else [content]
     info: dict[str, Bencodable] = {
@@ -59,6 +59,8 @@ def make_torrent(content: Path, announce: str, *, piece_length: int = 1 << 18) -
         "piece length": piece_length,
         "pieces": b"".join(hashlib.sha1(piece).digest() for piece in _pieces(paths, piece_length)),
     }
+    if private:
+        info["private"] = 1
     if content.is_dir():
         info["files"] = [
             {"length": path.stat().st_size, "path": list(path.relative_to(content).parts)} for path in paths
@@ -158,6 +160,9 @@ class Announce(msgspec.Struct, frozen=True):
     left: int
     event: str
     uploaded: int = 0
+    downloaded: int = 0
+    peer_id: str = ""
+    passkey: str = ""
 
 
 class Tracker:
@@ -166,6 +171,10 @@ class Tracker:
     def __init__(self, port: int) -> None:
         self.port = port
         self.announces: list[Announce] = []
+        self.answers: dict[str, Callable[[], web.Response]] = {}
+        """The answer to announces with a passkey, in place of the peers."""
+        self.hangs = False
+        """Whether it records announces, but doesn't answer them."""
         self._torrents: dict[str, Torrent] = {}
         self._peers: dict[str, dict[tuple[str, int], Announce]] = {}
 
@@ -173,6 +182,24 @@ class Tracker:
     def announce(self) -> str:
         """The URL for torrents."""
         return f"http://127.0.0.1:{self.port}/announce"
+
+    def announce_with(self, passkey: str) -> str:
+        """Return the URL for the torrents of one user, as a private tracker has it."""
+        return f"http://127.0.0.1:{self.port}/{passkey}/announce"
+
+    def sums(self, passkey: str) -> tuple[int, int]:
+        """Return the bytes that a user has uploaded and downloaded, as private trackers add them up."""
+        uploaded = downloaded = 0
+        sessions: dict[tuple[str, str], tuple[int, int]] = {}
+        for one in (one for one in self.announces if one.passkey == passkey):
+            before = (0, 0) if one.event == "started" else sessions.get((one.infohash, one.peer_id), (0, 0))
+            uploaded, downloaded = uploaded + one.uploaded - before[0], downloaded + one.downloaded - before[1]
+            sessions[one.infohash, one.peer_id] = one.uploaded, one.downloaded
+        return uploaded, downloaded
+
+    def events(self, passkey: str) -> list[str]:
+        """Return the events that a user has announced."""
+        return [one.event for one in self.announces if one.passkey == passkey and one.event]
 
     def publish(self, torrent: Torrent) -> str:
         """Serve the .torrent and return its URL."""
@@ -195,10 +222,17 @@ class Tracker:
                 left=int(words.get("left", ["1"])[0]),
                 uploaded=int(words.get("uploaded", ["0"])[0]),
                 event=words.get("event", [""])[0],
+                downloaded=int(words.get("downloaded", ["0"])[0]),
+                peer_id=words.get("peer_id", [""])[0],
+                passkey=request.match_info.get("passkey", ""),
             )
         except (KeyError, ValueError) as error:
             return web.Response(body=bencode({"failure reason": f"bad announce: {error!r}"}))
         self.announces.append(received)
+        if self.hangs:
+            await until(lambda: not self.hangs, "the tracker answers again")
+        if received.passkey in self.answers:
+            return self.answers[received.passkey]()
         peers = self._peers.setdefault(received.infohash, {})
         requested_by = received.address, received.port
         if received.event == "stopped":
@@ -229,6 +263,7 @@ async def tracker() -> AsyncIterator[Tracker]:
     serving = Tracker(ports.free_port())
     app = web.Application()
     app.router.add_get("/announce", serving.serve_announce)
+    app.router.add_get("/{passkey}/announce", serving.serve_announce)
     app.router.add_get("/{name}.torrent", serving.serve_torrent)
     runner = web.AppRunner(app, access_log=None)
     await runner.setup()
@@ -236,6 +271,7 @@ async def tracker() -> AsyncIterator[Tracker]:
         await web.TCPSite(runner, "127.0.0.1", serving.port).start()
         yield serving
     finally:
+        serving.hangs = False
         await runner.cleanup()
 
 
