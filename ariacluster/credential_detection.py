@@ -15,8 +15,8 @@ import msgspec
 
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.domain.url_parser import decoded, has_token, lower, split
+from ariacluster.domain.task_spec import Document, TaskSpec
+from ariacluster.domain.url_parser import decoded, has_token, hide_path_keys, lower, server_of, split
 
 Change = Callable[[str], str]
 """A function that gets the text of a secret and returns its replacement, such as the encrypted text."""
@@ -269,12 +269,28 @@ def restore_headers(headers: Sequence[str], known: Sequence[str]) -> list[str]:
 
 def redact_url(url: str) -> str:
     """Return the URL without its password, tokens, signatures and the passkeys of trackers."""
-    return _url(url, _hide) if _may_have_secrets(url) else url
+    return hide_path_keys(_url(url, _hide) if _may_have_secrets(url) else url)
+
+
+def redact_link(url: str, torrent: Document | None) -> str:
+    """Return a task's link without its secrets. `torrent` is the one that the task has, if any.
+
+    A link that has led to a torrent with a passkey is a secret as a whole, because whoever has it can get that passkey.
+    """
+    if not (torrent and torrent.has_secrets) or url == torrent.link:
+        return redact_url(url)
+    return f"{server}/***" if (server := server_of(url)) else f"{torrent.link}&tr=***"
 
 
 def redact_tracker(url: str) -> str:
     """Return the URL of a tracker without its secrets."""
     return _tracker(redact_url(url), _hide)
+
+
+def has_passkey(tracker: str) -> bool:
+    """Return whether the URL of a tracker has a secret."""
+    without_host = tracker.replace(split(tracker).host, "host", 1)  # A long host name would pass for a passkey.
+    return redact_tracker(without_host) != without_host
 
 
 def redact_message(text: str) -> str:

@@ -11,7 +11,7 @@ from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec
-from ariacluster.domain.url_parser import PORTS, decoded, fields, info_hash_of, split
+from ariacluster.domain.url_parser import PORTS, decoded, fields, hide_path_keys, info_hash_of, split
 
 LATEST_MS = 253_402_300_799_000
 """The last second of the year 9999, in ms since the epoch. `datetime` cannot represent a later time."""
@@ -689,7 +689,7 @@ def name_of(task: Task) -> str:
         return task.spec.out
     if task.spec.document is not None:
         return task.spec.document.name
-    return name_of_url(task.spec.urls[0]) if task.spec.urls else task.id
+    return name_of_url(hide_path_keys(task.spec.urls[0])) if task.spec.urls else task.id
 
 
 def name_of_url(url: str) -> str:

@@ -107,6 +107,8 @@ class Torrent(NamedTuple):
     web_seeds: tuple[str, ...] = ()
     peers: tuple[str, ...] | None = None
     """The peers that the torrent's magnet link names, as `host:port`; None if it was not made from a magnet link."""
+    is_private: bool = False
+    """Whether peers may come only from the torrent's own trackers (BEP 27). aria2 then uses neither DHT, PEX nor LPD."""
 
 
 def read_torrent(data: bytes) -> Torrent:
@@ -145,6 +147,7 @@ def read_torrent(data: bytes) -> Torrent:
         trackers=_trackers(top),
         web_seeds=web_seeds,
         peers=_urls(top[_PEERS]) if _PEERS in top else None,
+        is_private=info.get(b"private") == 1,
     )
 
 

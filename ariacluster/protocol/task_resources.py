@@ -36,6 +36,8 @@ class BatchItem(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """For an import: the line of the download in the text, counted from 1."""
     skipped: list[str] = []
     """For an import: the options that were left out, because the cluster sets them itself."""
+    replaced_trackers: bool = False
+    """Whether no download was added, because the existing one with this `id` has taken over the private torrent's trackers."""
 
 
 class BatchResult(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,6 +1,7 @@
 """Handlers for tasks and the status of the cluster."""
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import (
     Conflict,
@@ -13,6 +14,7 @@ from ariacluster.domain.errors import (
 from ariacluster.domain.file_types import FILE_TYPES
 from ariacluster.domain.task import ATTENTION, INTACT, TaskState
 from ariacluster.domain.task_spec import MAX_TEXT
+from ariacluster.messages import message, text_fields
 from ariacluster.protocol import cluster_resources, task_resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import (
@@ -57,6 +59,7 @@ from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.system.concurrency import finish
 from ariacluster_node.tasks.bulk_actions import refuse_blank_filter
+from ariacluster_node.tasks.submit import TrackersReplaced
 
 routes = Routes()
 
@@ -117,10 +120,19 @@ async def status(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def submit(request: web.Request) -> web.Response:
-    """Add one task. The status is 201, or 202 if only this node has stored it because it has no leader."""
+    """Add one task. The status is 201, or 202 if only this node has stored it because it has no leader.
+
+    If a task has the uploaded private torrent with other trackers, it gets the new ones, and is returned with the status 200.
+    """
     services = request.app[SERVICES]
     create = await parse_body(request, TaskCreate, max_bytes=MAX_SUBMIT_BYTES)
-    task_id = await services.submissions.submit(create, _idempotency_key(request), by_owner=has_owner_header(request))
+    try:
+        task_id = await services.submissions.submit(
+            create, _idempotency_key(request), by_owner=has_owner_header(request)
+        )
+    except TrackersReplaced as replaced:
+        reason = text_fields("reason", message("tracker.replaced", id=replaced.task_id))
+        return json_response(replace(services.task_actions.show(replaced.task_id), **reason))
     task = services.task_actions.show(task_id)
     return json_response(
         task, status=202 if task.unsynced else 201, headers={"Location": paths.TASK.format(id=task.id)}

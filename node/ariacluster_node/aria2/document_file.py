@@ -50,6 +50,7 @@ class DocumentFile(msgspec.Struct, frozen=True, kw_only=True):
     ignored."""
     peers: tuple[str, ...] | None = None
     """The peers (`host:port`) that the torrent's magnet link has named; None if the torrent doesn't come from a magnet link."""
+    is_private: bool = False
 
 
 def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "") -> DocumentFile:
@@ -90,6 +91,7 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "
         padding_size=size,
         size=sum(torrent.files[number - 1].length for number in selected_numbers(options, len(files))) - size,
         peers=torrent.peers,
+        is_private=torrent.is_private,
         padding_seeds={number: torrent.files[number - 1].length for number in padding if torrent.web_seeds},
     )
 

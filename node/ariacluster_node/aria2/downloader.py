@@ -47,6 +47,7 @@ from ariacluster_node.aria2.status import (
     list_entries,
     member_files,
 )
+from ariacluster_node.aria2.tracker_answers import TrackerAnswers
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
 from ariacluster_node.gateway.connections import OriginNetwork
@@ -99,6 +100,7 @@ class _Running:
     """The job's own limit in bytes per second; 0 for none."""
     checksum: RunningChecksum | None
     job_content_id: str
+    trackers: TrackerAnswers
     split: frozenset[str] = frozenset()
     """The gateway addresses for which aria2 has been given further connections."""
     files: tuple[StagedFile, ...] = ()
@@ -217,12 +219,11 @@ class Aria2Downloader(Downloader):
         await self._supervisor.start()
 
     async def stop(self) -> None:
-        # Torrents make their last announce now, because aria2c is ended without one. An aria2c that hangs must not delay that.
+        # Torrents make their last announce first, while the gateway still runs. The timeout also covers an aria2c that hangs.
+        jobs = [running.job for running in self._running.values()]
         with suppress(TimeoutError):
             async with asyncio.timeout(removal.ANNOUNCE_S):
-                await self.remove_all(
-                    [gid for gid, one in self._running.items() if one.job.document or one.job.is_magnet]
-                )
+                await self.remove_all([job.gid for job in jobs if job.document or job.is_magnet])
         await self._supervisor.stop()
         self._forget_everything()
         await self._gateway.stop()
@@ -276,6 +277,7 @@ class Aria2Downloader(Downloader):
         uplinks = DownloadUplinks(
             self._balancer, job.group_id or job.gid, self._notify, has_connection_limit=job.connections > 0
         )
+        trackers = TrackerAnswers()
         gateway = GatewayDownload(
             session,
             job.folder,
@@ -286,10 +288,11 @@ class Aria2Downloader(Downloader):
             uplinks=uplinks,
             reserve=job.reserve,
             options_for=partial(gateway_jobs.order_options, job),
+            on_announce=trackers.record,
         )
         checksum = RunningChecksum(job.checksum, self._hashing_turn, self._notify) if job.checksum else None
         running: _Running = _Running(
-            job, gateway, speed_option(job, "max-download-limit"), checksum, content_id_for(job)
+            job, gateway, speed_option(job, "max-download-limit"), checksum, content_id_for(job), trackers
         )
         self._running[job.gid] = running
         return running
@@ -561,6 +564,10 @@ class Aria2Downloader(Downloader):
             relayed_bytes=gateway.uplinks.relayed_bytes,
             document=document,
             files=running.files,
+            tracker_message=running.trackers.describe(
+                needs_peers=not (job.seed_only or download.connections or download.speed),
+                has_udp_tracker=gateway.has_udp_tracker,
+            ),
         )
         if job.document is None and gateway.files:
             file = gateway.files[0]

@@ -13,6 +13,7 @@ from functools import cache
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from ariacluster.credential_detection import has_passkey
 from ariacluster.domain import metalink, torrent
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import staging_name, to_file_name
@@ -77,6 +78,8 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
     """
     download.session.is_for_document = job.document is not None
     options = options_of(job) | {"all-proxy": proxy}
+    is_private = _may_be_private(job)
+    options = _without_added_trackers(options) if is_private else options
     for name in ("bt-tracker", "bt-exclude-tracker"):
         if name in options:
             options[name] = ",".join(download.add_link(link.strip()) for link in options[name].split(","))
@@ -88,7 +91,7 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
         download.record.load()
         prepared = GatewayJob([], options, _metalink_for_aria2(job, download))
     elif job.is_magnet:
-        prepared = GatewayJob([_magnet_for_aria2(url, download) for url in job.urls], options)
+        prepared = GatewayJob([_magnet_for_aria2(url, download, is_private=is_private) for url in job.urls], options)
     else:
         download.record.load()
         spec = FileSpec(
@@ -118,7 +121,26 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
     return prepared
 
 
-def _magnet_for_aria2(link: str, download: GatewayDownload) -> str:
+def _may_be_private(job: Aria2Job) -> bool:
+    """Return whether the job's torrent may be private, so that it must keep exactly its own trackers."""
+    if job.document:
+        return job.document.is_private or job.is_metalink  # A Metalink's torrents are not known yet.
+    # Only its metadata will show whether a magnet link is private, but a passkey suggests it.
+    excluded = {link.strip() for link in job.options.get("bt-exclude-tracker", "").split(",")}
+    trackers = (tracker for url in job.urls for tracker in fields(split(url).query, "tr"))
+    return any(has_passkey(tracker) for tracker in trackers if tracker not in excluded)
+
+
+def _without_added_trackers(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the options without `bt-tracker`, and without the exclusion of all trackers that makes room for it."""
+    replaces_all = "bt-tracker" in options and options.get("bt-exclude-tracker") == "*"
+    dropped = ("bt-tracker", "bt-exclude-tracker") if replaces_all else ("bt-tracker",)
+    return {name: value for name, value in options.items() if name not in dropped}
+
+
+def _magnet_for_aria2(link: str, download: GatewayDownload, *, is_private: bool = False) -> str:
+    if is_private:
+        link = _TRACKER_FIELD.sub(lambda tr: tr[0] if has_passkey(decoded(tr[0])) else "", link)
     link = _TRACKER_FIELD.sub(lambda tr: quote(download.add_link(decoded(tr[0])), ""), link)
     if tracker := _tracker_for(fields(split(link).query, "x.pe"), download):
         return link.replace("?", f"?tr={quote(tracker, '')}&", 1)

@@ -57,6 +57,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the download is that of a `Job.seed_only`, and has not ended."""
     uploaded: int = 0
     seeders: int = 0
+    tracker_message: str = ""
+    """A message if no tracker of the torrent works, or if one has sent a warning."""
     page: str = ""
     """The title of the error page that the file seems to be; else empty."""
     obstacle: Obstacle | None = None

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from ariacluster.credential_detection import is_trusted, redact_tracker, with_login, without_login
+from ariacluster.credential_detection import has_passkey, is_trusted, with_login, without_login
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.domain.file_selection import SELECT_FILE
 from ariacluster.domain.task import FileEntry
@@ -141,9 +141,12 @@ def _follow_magnet(job: Aria2Job) -> Verdict:
     # The file is small enough to read at once, because aria2 accepts at most 8 MiB of metadata.
     saved = path.read_bytes()
     path.unlink()
-    sources = (fields(query.replace("+", "%2B"), name) for name in ("tr", "ws", "x.pe"))
+    trackers, web_seeds, peers = (fields(query.replace("+", "%2B"), name) for name in ("tr", "ws", "x.pe"))
     try:
-        document = file_of("torrent", with_sources(saved, *sources), job.options)
+        if read_torrent(saved).is_private:
+            # Sites and programs append public trackers to magnet links. The user's own tracker is the one with a passkey.
+            trackers = list(filter(has_passkey, trackers)) or trackers
+        document = file_of("torrent", with_sources(saved, trackers, web_seeds, peers), job.options)
     except InvalidInput as error:
         return Fault(BAD_TORRENT, error.message)
     if job.is_set("bt-metadata-only"):
@@ -160,7 +163,7 @@ def _save_metadata(job: Aria2Job, document: DocumentFile) -> tuple[StagedFile, .
     if document.peers is None or not job.is_set("bt-save-metadata"):
         return ()
     torrent = read_torrent(document.data)
-    trackers = [url for tier in torrent.trackers for url in tier if redact_tracker(url) == url]
+    trackers = [url for tier in torrent.trackers for url in tier if not has_passkey(url)]
     name = f"{torrent.info_hash}.torrent"
     (job.folder / name).write_bytes(with_sources(document.data, trackers))
     return (StagedFile(name, name),)

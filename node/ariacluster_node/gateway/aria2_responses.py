@@ -7,7 +7,7 @@ import secrets
 import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -18,7 +18,7 @@ from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.connections import Route
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
-from ariacluster_node.gateway.origin_session import OriginSession, Response, name_of_server
+from ariacluster_node.gateway.origin_session import OriginSession, Response, is_announce, name_of_server
 from ariacluster_node.gateway.reader_priority import STALL_S, STEP_BYTES, ReaderPriority
 from ariacluster_node.gateway.remote_file import ByteRange, FetchVersion, FileSpec, Mirror, RemoteFile
 from ariacluster_node.gateway.response_headers import Extent
@@ -48,6 +48,9 @@ MIN_RESERVED_STEP, MAX_RESERVED_STEP = 256 << 10, 16 << 20
 
 MAX_HOLD_S = 5.0
 """The longest time for which the first response waits for aria2 to restart its download with new options."""
+
+MAX_ANNOUNCE_BYTES = 1 << 20
+"""The longest answer of a tracker. One with 50 peers has 400 bytes."""
 
 _ZEROS = bytes(64 * 1024)
 
@@ -116,6 +119,7 @@ class GatewayDownload:
         reserve: Reserves disk space before aria2 gets the bytes.
         options_for: Gets the file's size in bytes and the server's latency in seconds from the first response, and returns the
             options that aria2 should change for such a file; see `take_new_options`.
+        on_announce: Gets a tracker's link, and its answer to an announce or the error of that request.
     """
 
     def __init__(
@@ -130,6 +134,7 @@ class GatewayDownload:
         uplinks: DownloadUplinks | None = None,
         reserve: Reserve | None = None,
         options_for: Callable[[int, float], Mapping[str, str]] | None = None,
+        on_announce: Callable[[str, bytes | GatewayError], None] = lambda link, outcome: None,
     ) -> None:
         self.token = secrets.token_hex(16)
         self.session = session
@@ -138,6 +143,7 @@ class GatewayDownload:
         self.reader_priority = ReaderPriority(throttles)
         self.uplinks = uplinks or DownloadUplinks(UplinkBalancer(), "", on_change)
         self.files: list[RemoteFile] = []
+        self.has_udp_tracker = False
         self.ftp_links: list[str] = []
         """The download's FTP and SFTP links. If there are none, the gateway refuses to open a tunnel for aria2."""
         self.has_ftp_login = False
@@ -158,6 +164,7 @@ class GatewayDownload:
         self._last_error: GatewayError | None = None
         """The last error of any address. Web seeds and trackers have no `Mirror`, and a success clears a mirror's error."""
         self._on_change = on_change
+        self._on_announce = on_announce
         self._options_for = options_for
         self._new_options: Mapping[str, str] = {}
         self._held: dict[str, Response] = {}
@@ -199,7 +206,9 @@ class GatewayDownload:
         """Return the address for a web seed or tracker. Their responses need no check: a torrent has a hash for each piece."""
         if link not in self._shared:
             is_http = self.session.speaks_http(link)
-            self._shared[link] = self.add_handler(link, self._forward) if is_http else self._leave_to_aria2(link)
+            handler = partial(self._answer_link, link)
+            self._shared[link] = self.add_handler(link, handler) if is_http else self._leave_to_aria2(link)
+            self.has_udp_tracker |= split(link).scheme == "udp"
         return self._shared[link]
 
     def add_zeros(self, size: int) -> str:
@@ -368,6 +377,23 @@ class GatewayDownload:
                 length = await self.reader_priority.admit(len(block))
                 yield block[:length]
                 block = block[length:]
+
+    async def _answer_link(self, link: str, url: str, wanted: ByteRange) -> Reply:
+        """Answer a request for `url` at the web seed or tracker `link`, and pass a tracker's answer to `on_announce`."""
+        if not is_announce(url):
+            return await self._forward(url, wanted)
+        body = bytearray()
+        try:
+            with closing(await self._forward(url, wanted)) as reply:
+                async for block in reply.blocks:
+                    body += block
+                    if len(body) > MAX_ANNOUNCE_BYTES:
+                        raise GatewayError(retry.BAD_RESPONSE, "failure.response")
+        except GatewayError as error:
+            self._on_announce(link, error)
+            raise
+        self._on_announce(link, bytes(body))
+        return reply_with(bytes(body))._replace(headers=reply.headers)
 
     async def _forward(self, link: str, wanted: ByteRange) -> Reply:
         """Answer a request for a web seed or tracker with the server's response, without checking its version."""

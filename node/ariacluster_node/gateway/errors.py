@@ -89,6 +89,8 @@ class GatewayError(Exception):
         """The HTTP status that aria2 gets: the server's own, `GIVE_UP` or `TRY_AGAIN`."""
         self.retry_after = retry_after
         """The time that the server asks to wait before the next request, in ms; 0 if it doesn't."""
+        self.body = b""
+        """For an announce: the start of the response, in which a tracker may give its reason."""
         self.is_redirected = False
         """Whether the request failed at the target of a redirect, and not at the link itself."""
         self.is_logged_in = False

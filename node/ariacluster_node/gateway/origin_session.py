@@ -501,7 +501,10 @@ class OriginSession:
                     if raw.status == 403:
                         await self._check_portal(method, exposed, Response(raw, url, targets))
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
-                        raise self._refusal(link, url, raw, is_logged_in=login is not None)
+                        refusal = self._refusal(link, url, raw, is_logged_in=login is not None)
+                        with suppress(*LIBRARY_ERRORS):
+                            refusal.body = await raw.content.read(PAGE_BYTES) if is_announce(link) else b""
+                        raise refusal
                 except BaseException:
                     raw.release()
                     raise
@@ -759,6 +762,11 @@ def _may_ask_for(login: Login, error: GatewayError) -> bool:
 def _parse_lines(lines: Sequence[str]) -> CIMultiDict[str]:
     given = ((name.strip(), value.strip()) for name, _, value in (line.partition(":") for line in lines))
     return CIMultiDict((name, value) for name, value in given if name.lower() not in TRANSFER_HEADERS)
+
+
+def is_announce(url: str) -> bool:
+    """Return whether the URL is aria2's request to a tracker (BEP 3)."""
+    return "info_hash=" in url and "&peer_id=" in url
 
 
 def name_of_server(url: str) -> str:

@@ -47,6 +47,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """The seconds that fetching the `completed` bytes again would take; None unless the download `is_repeatable`."""
     lacks_dht: bool = False
     """Whether the download is a torrent that needs the DHT to find peers, on a node that has turned it off."""
+    tracker_message: str = ""
+    """As in `Download.tracker_message`."""
 
 
 class Disk(msgspec.Struct, frozen=True, array_like=True, kw_only=True):

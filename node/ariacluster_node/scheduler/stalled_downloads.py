@@ -7,6 +7,7 @@ from ariacluster.messages import message
 from ariacluster.units import format_wait
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Withdraw
 
@@ -14,9 +15,17 @@ MIN_PROGRESS_BYTES = 64 * 1024
 """A download must grow by this many bytes to count as making progress, because some servers send a byte per second."""
 
 
-def stall_reason(seconds: float, connections: int) -> str:
+def stall_reason(seconds: float, status: Download | Progress) -> str:
     """Return the message for a download that has made no progress for this long."""
-    return message("released.stalled" if connections else "released.no_peers", time=format_wait(seconds))
+    has_answer = status.connections or status.tracker_message
+    reason = message("released.stalled" if has_answer else "released.no_peers", time=format_wait(seconds))
+    return with_tracker_message(reason, status)
+
+
+def with_tracker_message(reason: str, status: Download | Progress | None) -> str:
+    """Return a message that has the one of the download's trackers, if any, after `reason`."""
+    tracker = status.tracker_message if status else ""
+    return message("tracker.after", reason=reason, tracker=tracker) if reason and tracker else reason or tracker
 
 
 class StallTracker:
@@ -54,9 +63,7 @@ class StallTracker:
             waiting = 1  # A task waits for `max_downloads`, so freeing a slot helps even if another node runs it.
         longest = sorted(stalled, key=lambda ref: (-stalled[ref], ref))[:waiting]
         return [
-            Withdraw(
-                ref.task_id, ref.attempt, stall_reason(stalled[ref], running[ref].connections), round(timeout * 1000)
-            )
+            Withdraw(ref.task_id, ref.attempt, stall_reason(stalled[ref], running[ref]), round(timeout * 1000))
             for ref in longest
         ]
 

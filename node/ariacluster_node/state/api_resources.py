@@ -60,7 +60,7 @@ def task_resource(
     """
     node = task.node if task.state is not TaskState.PENDING else None
     return TaskResource(
-        **_spec_fields(task.spec, names),
+        **_spec_fields(task, names),
         **_progress_fields(task, progress or _NO_PROGRESS),
         id=task.id,
         name=name_of(task),
@@ -124,9 +124,10 @@ def proxy_warning(state: ClusterState, task: Task) -> str:
     return "proxy.not_for_peers" if has_proxy else ""
 
 
-def _spec_fields(spec: TaskSpec, names: dict[str, str]) -> dict[str, Any]:
+def _spec_fields(task: Task, names: dict[str, str]) -> dict[str, Any]:
     """Return the fields of the API resource that show the user's request, without its secrets."""
-    urls = list(map(credential_detection.redact_url, spec.urls))
+    spec = task.spec
+    urls = [credential_detection.redact_link(url, task.torrent) for url in spec.urls]
     return {name: getattr(spec, name) for name in _COPIED} | {
         "url": urls[0] if urls else "",
         "urls": urls,

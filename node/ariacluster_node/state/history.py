@@ -117,6 +117,11 @@ class History:
                 longer.entries.appendleft(entry)
         return longer
 
+    def rename(self, task: Task) -> None:
+        """Put the task's current name into its earlier entries."""
+        for position in [position for position, entry in enumerate(self.entries) if entry.task == task.id]:
+            self.entries[position] = msgspec.structs.replace(self.entries[position], name=_short_name(task))
+
     def append(
         self, notes: Iterable[Note], *, at: int, requested_by: str, node_name_of: Callable[[str], str]
     ) -> tuple[Entry, ...]:

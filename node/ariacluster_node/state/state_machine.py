@@ -135,7 +135,11 @@ def _dispatch(state: ClusterState, command: Any, at: int) -> Outcome:
 def _append_history(state: ClusterState, at: int, requested_by: str, faults: list[Exception]) -> tuple[Entry, ...]:
     """Add the proposal's events to the history, and return the new entries. After an exception, there are none."""
     try:
-        return state.history.append(state.notes, at=at, requested_by=requested_by, node_name_of=state.name_of)
+        entries = state.history.append(state.notes, at=at, requested_by=requested_by, node_name_of=state.name_of)
+        for before, task in state.changes:
+            if before and task and task.torrent and task.torrent.has_secrets and not before.info_hash:
+                state.history.rename(task)  # So far it was named after the end of its link, which may be the passkey.
+        return entries
     except MemoryError:
         raise
     except Exception as error:

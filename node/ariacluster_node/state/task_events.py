@@ -146,7 +146,7 @@ def note_of(command: Command, before: Task | None, after: Task | None, members: 
     if kind is Kind.TASK_EDITED and before and after:
         old, new = before.spec, after.spec
         changed = [name for name in new.__struct_fields__ if getattr(old, name) != getattr(new, name)]
-        return Note(kind, task, detail=", ".join(changed))
+        return Note(kind, task, detail=", ".join(changed) or "document")  # A linked torrent is not part of the spec.
     if kind is Kind.TASK_RESTARTED and before:
         successor = members.get(task.node or "")
         return Note(kind, task, node=before.data_node or "", detail=successor.name if successor else "")

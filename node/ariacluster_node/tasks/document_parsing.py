@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from ariacluster.credential_detection import redact_tracker, redact_url
+from ariacluster.credential_detection import has_passkey, redact_url
 from ariacluster.domain import file_selection
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.metalink import MetalinkFile, read_metalink, with_base_uri
@@ -42,11 +42,12 @@ def describe_document(kind: str, data: bytes, options: Mapping[str, str], is_str
         name, info_hash = torrent.name, torrent.info_hash
         lengths = [0 if file.padding else file.length for file in torrent.files]
         links = [*torrent.web_seeds]
-        has_passkey = any(redact_tracker(url) != url for tier in torrent.trackers for url in tier)
+        # A passkey may have any form, so each private torrent counts as having one.
+        is_personal = torrent.is_private or any(has_passkey(url) for tier in torrent.trackers for url in tier)
     else:
         files = read_metalink(with_base_uri(data, options)).files
         name, lengths, info_hash = _display_name(file.name for file in files), [file.size for file in files], ""
-        links, has_passkey = [url for file in files for url in file.urls], False
+        links, is_personal = [url for file in files for url in file.urls], False
     size = file_selection.selected_size(lengths, options, is_strict=is_strict)
     return Document(
         kind=kind,
@@ -54,7 +55,7 @@ def describe_document(kind: str, data: bytes, options: Mapping[str, str], is_str
         name=name[:MAX_NAME_CHARS],
         size=min(size, 2**62),
         info_hash=info_hash,
-        has_secrets=has_passkey or any(redact_url(url) != url for url in links),
+        has_secrets=is_personal or any(redact_url(url) != url for url in links),
     )
 
 

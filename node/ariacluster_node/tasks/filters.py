@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from ariacluster.credential_detection import redact_url
+from ariacluster.credential_detection import redact_link
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.task import DOWNLOADED, CopyState, Task, TaskState, name_of
 from ariacluster_node.state.file_locations import HAS_FILES
@@ -121,4 +121,5 @@ class TaskSelector(NamedTuple):
 def search_text(task: Task) -> str:
     """Return the case-folded text that a search looks through, without passwords."""
     paths = (file.path for file in task.result.files) if task.result and task.result.file_count > 1 else ()
-    return "\n".join((name_of(task), task.info_hash, *paths, *map(redact_url, task.spec.urls))).casefold()
+    links = (redact_link(url, task.torrent) for url in task.spec.urls)
+    return "\n".join((name_of(task), task.info_hash, *paths, *links)).casefold()

@@ -64,7 +64,8 @@ from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_pin, check_target, resolve_here
-from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES
+from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, blocking_duplicates
+from ariacluster_node.state.handlers.private_torrents import outdated_task
 from ariacluster_node.state.proposals import CREDENTIAL, IS_TRUSTED
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.state.retry import awaited_login
@@ -110,6 +111,13 @@ The requests of an imported list are created one at a time, because each has a c
 """
 
 
+class TrackersReplaced(Exception):
+    """The successful end of a request that has added no task, because an existing one has taken over its torrent's trackers."""
+
+    def __init__(self, task_id: str) -> None:
+        self.task_id = task_id
+
+
 @dataclass(frozen=True)
 class Submissions:
     """Accepts new tasks and changes of tasks."""
@@ -128,7 +136,7 @@ class Submissions:
     async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "", by_owner: bool = False) -> str:
         """Submit a task, and return its id once it is committed.
 
-        Raises `Duplicate`, with the other task's id, if another task downloads the same file.
+        Raises `Duplicate`, with the other task's id, if another task downloads the same file, and `TrackersReplaced`.
 
         Args:
             key: The request's Idempotency-Key. Repeating a request with the same key returns the same task.
@@ -137,6 +145,7 @@ class Submissions:
         """
         spec = await self._with_document(create) or self.validate(create)
         await self._catch_up()
+        await self._replace_trackers(spec)
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
         await self._refresh_duplicates([submit])
@@ -387,7 +396,11 @@ class Submissions:
                     raise item
                 create = item if isinstance(item, TaskCreate) else item()
                 spec = await self._with_document(create) or self.validate(create)
+                await self._replace_trackers(spec)
                 submits[position] = self._command(task_id, spec, create, key)
+            except TrackersReplaced as replaced:
+                results.append(BatchItem(id=replaced.task_id, line=line, replaced_trackers=True))
+                continue
             except AriaClusterError as error:
                 # The errors must fit into the response: a huge, invalid default would be quoted once for each task.
                 if not budget.admit((error.message, error.field)):
@@ -400,6 +413,14 @@ class Submissions:
                 raise _too_large(field)
             results.append(BatchItem(id=task_id, line=line))
         return results, submits
+
+    async def _replace_trackers(self, spec: TaskSpec) -> None:
+        """If a task has the uploaded private torrent with other trackers, replace these and raise `TrackersReplaced`."""
+        state = self.replica.state
+        if spec.document and (task := outdated_task(state, spec.document, blocking_duplicates(state, spec))):
+            edited = msgspec.structs.replace(task.spec, document=spec.document)
+            await self.replica.change(Edit(task.id, edited, spec_hash(task.spec)))
+            raise TrackersReplaced(task.id)
 
     async def _permitted(self, submits: list[Submit], by_owner: bool) -> list[Submit]:
         return await self.localhost_permits.permit(submits) if by_owner and self.localhost_permits else submits

@@ -180,7 +180,9 @@ class TaskResources:
         if task.assigned_to and progress and progress.lacks_dht and not progress.connections:
             return message("waiting.no_dht", node=self._state.name_of(task.assigned_to))
         if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
-            return stall_reason(60 * progress.stalled_for, progress.connections)
+            return stall_reason(60 * progress.stalled_for, progress)
+        if task.state is TaskState.DOWNLOADING and progress and progress.tracker_message:
+            return progress.tracker_message
         if (node := task.assigned_to) and (problem := next((c.problem for c in self._candidates if c.id == node), "")):
             return message("waiting.node", problem=problem)
         return placement.server_wait_reason(self._state, task, self.now) or self._slot_reason(task) or task.reason

@@ -127,6 +127,8 @@ def download_failed(task: Task, download: Download) -> Fail:
     reason = meaning.message
     if parse(download.error_message):  # The text is a message code, so the node has found the error, not aria2.
         reason = download.error_message
+    elif download.tracker_message and download.error_code == retry.UNFINISHED:
+        reason = download.tracker_message  # aria2 has given up after `bt-stop-timeout`.
     elif download.error_message:
         # The sentence for users leaves out aria2's own text. The message carries that text only for aria2 clients and for the
         # list of failed attempts.

@@ -143,6 +143,7 @@ class Worker:
                 uploaded=download.uploaded,
                 upload_speed=download.upload_speed,
                 seeders=download.seeders,
+                tracker_message=download.tracker_message,
                 completed_files=download.completed_files,
                 failed_files=download.failed_files,
                 waits_for=download.waits_for,

@@ -18,6 +18,8 @@ from tests.support.waiting import until
 pytestmark = SHARED_NODES
 
 SIZE, PIECE = 3 << 20, 1 << 15
+IN_FLIGHT = 4 * PIECE
+"""The bytes that only one end may have counted, because they were on their way when a connection was closed."""
 PASSKEY = "0123456789abcdef0123456789abcdef"
 
 
@@ -65,7 +67,8 @@ async def test_sums_match_the_peers_over_pause_move_edit_and_restart(cluster: Cl
             seed.limit(0)
             await completed(leader, task)
             await until(lambda: "completed" in tracked_by.events(PASSKEY), "it has announced its completion")
-            sent = await until(lambda: seed.uploaded >= ours.total and seed.uploaded, "the peer has counted")
+            await until(lambda: seed.uploaded > ours.total - IN_FLIGHT, "the peer has counted")
+            sent = seed.uploaded
 
         received = 0
         for name in ("first", "second"):
@@ -86,8 +89,8 @@ async def test_sums_match_the_peers_over_pause_move_edit_and_restart(cluster: Cl
     assert events == ["started", "stopped"] * (len(events) // 2)
     uploaded, downloaded = tracked_by.sums(PASSKEY)
     assert uploaded == received
-    # The peer also counts the blocks that were on their way at a stop.
-    assert ours.total <= downloaded <= sent
+    assert downloaded >= ours.total
+    assert downloaded == pytest.approx(sent, abs=IN_FLIGHT)
 
 
 @pytest.mark.slow
@@ -143,3 +146,17 @@ async def test_tracker_that_hangs_delays_neither_a_pause_nor_the_completion(clus
             seed.limit(0)
             await until(lambda: (node.downloads / content.name).exists(), "it is published", timeout=20)
     assert (node.downloads / content.name).read_bytes() == content.read_bytes()
+
+
+@pytest.mark.slow
+async def test_node_stops_in_spite_of_a_tracker_that_hangs(cluster: Cluster, tmp_path: Path) -> None:
+    node, content = cluster.nodes[2], write_content(tmp_path / "seed")
+    async with tracker() as tracked_by:
+        torrent = make_torrent(content, tracked_by.announce_with(PASSKEY))
+        task = await upload(node, torrent, node=node.name, options={"bt-tracker-interval": "600"})
+        await until(lambda: tracked_by.events(PASSKEY), "it has started")
+        tracked_by.hangs = True
+        assert await node.stop() == 0
+        assert tracked_by.events(PASSKEY) == ["started", "stopped"]
+    await restart(cluster, node)
+    await ask(node, "DELETE", f"/tasks/{task['id']}")

@@ -87,7 +87,8 @@ async def libtorrent_peer(
     finally:
         # The end of a session blocks all threads until its tracker has answered, which may run on this event loop.
         session.pause()
-        await until(lambda: not any(map(_is_announcing, session.get_torrents())), "libtorrent has signed off")
+        handles = session.get_torrents()
+        await until(lambda: not any(map(_is_announcing, handles)), "libtorrent has signed off")
         del session
 
 

@@ -181,7 +181,10 @@ class AddDialog:
             result = await client.submit_all([task], key=key and f"{key}-{token}")
             [item] = result.results
             warnings.add(result.warning_code)
-            if item.problem is None:
+            if item.replaced_trackers:  # It doesn't count as added, or Undo would remove the existing download.
+                self._layout.toast(t("tracker.replaced", id=item.id), tone="ok", seconds=HINT_S)
+                self._uploads.discard(token)
+            elif item.problem is None:
                 added.append(item.id or "")
                 self._uploads.discard(token)
             else:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from ariacluster.credential_detection import redact_url
+from ariacluster.credential_detection import redact_link
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, Unavailable, UnknownOutcome
 from ariacluster.domain.pasted_links import with_scheme
 from ariacluster.domain.task import FINAL, TRANSITIONS, Seeding, Task, TaskState
@@ -356,7 +356,7 @@ class Aria2Methods:
             return None
         # A link that was copied from the REST API or the web app has `***` without a task id, so it is compared as text.
         stopped = await self._lists.stopped(-1, MAX_STOPPED)
-        found = [task for task in stopped if [redact_url(url) for url in task.spec.urls] == urls]
+        found = [task for task in stopped if [redact_link(url, task.torrent) for url in task.spec.urls] == urls]
         if len({task.spec.urls for task in found}) > 1:
             raise RpcError("Several downloads have a link that is shown like this. Enter the whole link.")
         return found[0] if found else None

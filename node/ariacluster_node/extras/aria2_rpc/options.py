@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ariacluster.credential_detection import display_option, public_options, redact_url, restore_headers
+from ariacluster.credential_detection import display_option, public_options, redact_link, restore_headers
 from ariacluster.domain.aria2_options import DECIMAL, DOWNLOAD, OPTIONS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import METALINK_FILTERS, SELECT_FILE, parse_ranges
@@ -178,7 +178,7 @@ def with_defaults(options: Mapping[str, str]) -> dict[str, str]:
 
 def shown_urls(task: Task) -> list[str]:
     """Return the task's links with placeholders instead of their passwords and tokens."""
-    return [_with_id(redact_url(url), url, task) for url in task.spec.urls]
+    return [_with_id(redact_link(url, task.torrent), url, task) for url in task.spec.urls]
 
 
 def _shown_options(task: Task) -> dict[str, str]:
@@ -216,7 +216,7 @@ def restore_secrets(
     own = REDACTED + task.id
     originals: dict[str, list[str]] = {}  # Several mirrors may look the same once their secrets are hidden.
     for url in request.urls:
-        originals.setdefault(redact_url(url), []).append(url)
+        originals.setdefault(redact_link(url, task.torrent), []).append(url)
     links = list(dict.fromkeys(link for url in urls for link in originals.get(url.replace(own, REDACTED), [url])))
     if repeated_id(links, {}):
         raise _unknown_secret("the link")

@@ -355,14 +355,21 @@ def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
     if torrent is None:
         links = fields(split(task.spec.urls[0]).query, "tr") if task.spec.urls else ()
         return described | {"announceList": [[redact_tracker(link)] for link in links]}
-    described["announceList"] = [[redact_tracker(url) for url in tier] for tier in torrent.trackers]
+    # The passkey of a private torrent may have any form, and some sites repeat it in the comment.
+    redact = _tracker_server if torrent.is_private else redact_tracker
+    described["announceList"] = [[redact(url) for url in tier] for tier in torrent.trackers]
     described["mode"] = "single" if torrent.single else "multi"
-    if torrent.comment:
+    if torrent.comment and not torrent.is_private:
         described["comment"] = torrent.comment
     # A creation date beyond 32 bits is left out, because XML-RPC can't encode it. Some torrents have it in milliseconds.
     if 0 < torrent.created < 2**31:
         described["creationDate"] = torrent.created
     return described
+
+
+def _tracker_server(url: str) -> str:
+    parts = split(url)
+    return f"{parts.scheme}://{parts.host}:{parts.port}/***"
 
 
 def _file_list(

@@ -373,6 +373,7 @@ class Edit(msgspec.Struct, frozen=True, tag="edit"):
     """Change the spec of a task, except its links.
 
     For a completed task, only the delivery can change, and how a torrent seeds. The link of a group may get another login.
+    A spec with another file of the task's private torrent replaces only that file, in any state.
     """
 
     task: str

@@ -18,6 +18,7 @@ from ariacluster_node.state.cluster_state import ClusterState, message_about
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release
 from ariacluster_node.state.commands.task_commands import Verdict
 from ariacluster_node.state.duplicates import active_torrent
+from ariacluster_node.state.handlers import private_torrents
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Hold, OriginAccess, Outage, hash_links, origins_of
 
 MAX_HOLD_MS = 24 * 3_600_000
@@ -172,14 +173,16 @@ def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdi
 def reject_duplicate(state: ClusterState, before: Task | None, task: Task | None, at: int) -> None:
     """Fail an aria2 client's task if its latest change has given it the same torrent as another active task.
 
-    aria2 does the same. The REST API instead refuses a duplicate link when it is added, unless the user forces it.
+    aria2 does the same. The REST API instead refuses a duplicate link when it is added, unless the user forces it. But any
+    task fails if it has brought new trackers for a private torrent, because the other task takes these over.
     """
-    if task is None or task.result or not task.spec.from_rpc:
+    if task is None or task.result or not (info_hash := active_torrent(task)):
         return
-    if not (info_hash := active_torrent(task)) or info_hash == active_torrent(before):
-        return
-    if others := state.torrents[info_hash] - {task.id}:
+    reason = private_torrents.hand_over_trackers(state, before, task, at)
+    is_new_for_rpc = task.spec.from_rpc and info_hash != active_torrent(before)
+    if not reason and is_new_for_rpc and (others := state.torrents[info_hash] - {task.id}):
         reason = message("failure.duplicate_torrent", id=min(others))
+    if reason:
         failure = Failure(
             attempt=task.attempt,
             node=task.node or "",

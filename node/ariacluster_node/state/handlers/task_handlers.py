@@ -25,6 +25,7 @@ from ariacluster.domain.task import (
     TaskState,
 )
 from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec, spec_hash, spec_size
+from ariacluster.domain.url_parser import has_token
 from ariacluster.messages import message
 from ariacluster_node.state import keepers, trust
 from ariacluster_node.state.cluster_state import ClusterState, message_about
@@ -71,7 +72,7 @@ from ariacluster_node.state.file_locations import (
     named_folders,
     target_folders,
 )
-from ariacluster_node.state.handlers import failure_handlers, file_handlers
+from ariacluster_node.state.handlers import failure_handlers, file_handlers, private_torrents
 from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
@@ -156,6 +157,10 @@ def _record_document(state: ClusterState, task: Task, command: RecordDocument, a
     fields: dict[str, Any] = {"linked_document": command.document, "size": max(0, command.size), "validator": ""}
     if command.document.kind == "torrent" and task.metadata is None:
         fields |= {"metadata": command.metadata, "checkpoint": None}
+        is_plain_name = command.metadata.path.endswith(".torrent") and not has_token(command.metadata.path)
+        if command.document.has_secrets and not (task.info_hash or is_plain_name):
+            # The torrent's file may be named after the end of the link, which may be the passkey.
+            fields["metadata"] = msgspec.structs.replace(command.metadata, path=f"{command.document.name}.torrent")
         # In aria2, a folder in the option `out` applies to the .torrent file, not to the torrent's content.
         if (paths := task.spec.client_paths) and paths.out:
             fields["spec"] = msgspec.structs.replace(task.spec, dir=paths.folder)
@@ -546,6 +551,15 @@ def _run_again(state: ClusterState, group: Task, at: int) -> Outcome:
 
 
 def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
+    document = command.spec.document
+    if document is None or not private_torrents.has_other_trackers(task, document):
+        return _edit_spec(state, task, command, at)
+    if spec_hash(task.spec) != command.expected_hash:
+        return Refusal("conflict", message_about(task, "refused.edited"))
+    return private_torrents.replace_trackers(state, task, document, at)
+
+
+def _edit_spec(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     old, new = task.spec, command.spec
     has_ended = task.state in FINAL or task.result is not None
     # A group can change in any state, because a retry or a sync may run it again.
