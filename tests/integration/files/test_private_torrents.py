@@ -83,7 +83,6 @@ async def test_seed_shows_the_trackers_words(cluster: Cluster, tmp_path: Path) -
         new.write_bytes(make_torrent(content, private.announce_with(NEW_PASSKEY), private=True).data)
         added = await cli.ariacluster("add", "--force", str(new), url=node.address)
         assert "now uses its new trackers" in " ".join(added.out.split())
-        (await cluster.node(task["node_name"]).aria2c()).kill()
         await until(lambda: private.events(NEW_PASSKEY), "it seeds with the new passkey")
         await ask(node, "DELETE", f"/tasks/{task['id']}")
 
