@@ -202,7 +202,13 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NO_REVISION: ("failure.hub_revision",),
     Cause.NOT_IN_REPOSITORY: ("failure.hub_path",),
     Cause.TOKEN_NOT_FOR_HUB_MIRROR: ("group.token_for_hub_mirror",),
-    Cause.NODE_CHOSEN: ("placement.chosen", "placement.moved", "placement.by_user", "released.completed"),
+    Cause.NODE_CHOSEN: (
+        "placement.chosen",
+        "placement.moved",
+        "placement.by_user",
+        "placement.bittorrent",
+        "released.completed",
+    ),
     Cause.SERVER_UNREACHABLE: ("waiting.unknown_host", "waiting.no_connection", _SUSPECT_WAIT),
     Cause.TAKEN_FROM_HOME: ("home.taken",),
     Cause.AWAITS_TURN: ("waiting.busy", "waiting.slot", "waiting.max_downloads", "waiting.limit"),
@@ -257,6 +263,9 @@ _CAUSE_BY_CODE = {code: cause for cause, codes in CODES.items() for code in code
 OLDER_FILES_CODES = ("copy.kept_older", "storage.no_room_beside_older")
 """The codes of the messages that advise replacing the files of an earlier download."""
 
+BITTORRENT_CODES = ("released.bittorrent", "placement.bittorrent")
+"""The codes of the reasons that only a download which needs BitTorrent gets."""
+
 
 def cause_of(message: str) -> Cause | None:
     """Return the cause that a message or its bare code reports; None if it has none. Quoted errors don't count."""
@@ -281,6 +290,11 @@ def waits_after_suspect_answer(message: str) -> bool:
 def blames_older_files(message: str) -> bool:
     """Return whether a message or its bare code says that a folder keeps the files of an earlier download."""
     return _code_of(message) in OLDER_FILES_CODES
+
+
+def shows_torrent(message: str) -> bool:
+    """Return whether a message says that a download has left its node, or has got one, because it needs BitTorrent."""
+    return _code_of(message) in BITTORRENT_CODES
 
 
 def quoted_error(message: str) -> str:

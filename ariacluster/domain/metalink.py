@@ -128,6 +128,22 @@ def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile
     return ElementTree.tostring(root, encoding="unicode").encode()
 
 
+def without_torrents(data: bytes) -> bytes:
+    """Return a Metalink that `read_metalink` has accepted, without any link that could make aria2 start a torrent."""
+    from xml.etree import ElementTree
+
+    root = ElementTree.fromstring(data)
+    for parent in list(root.iter()):
+        parent[:] = [child for child in parent if not _is_torrent(child.tag, child.attrib)]
+    return ElementTree.tostring(root, encoding="unicode").encode()
+
+
+def _is_torrent(tag: str, attributes: Mapping[str, str]) -> bool:
+    # In version 3, a torrent is a `url` with the type `bittorrent` or `torrent`. aria2 ignores the attribute's namespace.
+    types = (value.lower() for name, value in attributes.items() if name.endswith("type"))
+    return tag.endswith("metaurl") or (tag.endswith("url") and any("torrent" in kind for kind in types))
+
+
 def with_base_uri(data: bytes, options: Mapping[str, str], address: str = "") -> bytes:
     """Return the Metalink with its relative links made absolute.
 

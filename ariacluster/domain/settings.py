@@ -199,7 +199,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     torrent_nodes: Annotated[
         str, Setting("the only nodes that may use BitTorrent: a node, or KEY=VALUE for a tag; empty: all", "text")
     ] = ""
-    """It is not marked as sensitive, because locking the cluster would then reset it, and allow all nodes."""
+    """The nodes that may use BitTorrent. Locking the cluster must not allow all again, so this is not marked as sensitive."""
     path_aliases: Annotated[
         str,
         Setting(

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ariacluster.domain.aria2_options import CHECK_INTEGRITY
+from ariacluster.domain.causes import shows_torrent
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
@@ -583,8 +584,12 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def needs_bittorrent(self) -> bool:
-        """Whether the task is known to be a torrent. A link may turn out to be one while it runs."""
-        return bool(self.info_hash)
+        """Whether the task is known to be a torrent. A link may turn out to be one while it runs.
+
+        A redirect to a magnet link leaves no info hash, and neither does a Metalink with only torrents. Then the task's reason
+        tells, from the refusal of one node until the next node has fetched the torrent.
+        """
+        return shows_torrent(self.reason) or bool(self.info_hash)
 
     @property
     def checks_existing_files(self) -> bool:

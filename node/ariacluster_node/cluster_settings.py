@@ -11,6 +11,7 @@ from ariacluster.credential_detection import display_option
 from ariacluster.domain.errors import Forbidden, InvalidInput
 from ariacluster.domain.file_names import is_absolute
 from ariacluster.domain.hub_links import validate_hub
+from ariacluster.domain.member import Member
 from ariacluster.domain.settings import (
     MAX_ORIGIN_CHARS,
     MAX_ORIGINS,
@@ -122,6 +123,8 @@ class SettingsService:
             if changed.delivery_rules != current.delivery_rules:
                 for rule in delivery_rules.parse_rules(changed.delivery_rules):
                     delivery_rules.check_target(rule.deliver_to, members, "delivery_rules")
+            if changed.torrent_nodes != current.torrent_nodes:
+                _check_torrent_nodes(changed, members)
             self._check_hub(changed, patch)
             named = [name for name in patch.__struct_fields__ if getattr(patch, name) is not msgspec.UNSET]
             return self._update(changed, named)
@@ -201,6 +204,7 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: Crede
         "data_cap": _check_data_cap,
         "time_zone": _check_time_zone,
         "path_aliases": _normalize_path_aliases,
+        "torrent_nodes": str.strip,
         "hf_endpoint": lambda address: validate_hub(address, "hf_endpoint"),
         "hf_token": lambda text: _encrypt_hub_token(text, settings.hf_token, credentials),
         "notify": lambda text: _encrypt_notify_targets(text, settings.notify_targets, credentials),
@@ -264,6 +268,13 @@ def _normalize_path_aliases(text: str) -> str:
         if not (is_absolute(path) and path.isprintable() and names) or names & {".", ".."}:
             raise InvalidInput("input.path_alias", path=path, field="path_aliases")
     return ", ".join(path.rstrip("/\\") for path in paths)
+
+
+def _check_torrent_nodes(settings: ClusterSettings, members: Collection[Member]) -> None:
+    """Raise `InvalidInput` unless `torrent_nodes` names a member or is one tag, which a node may also get later."""
+    is_tag = re.fullmatch(r"[^=,\s]+=[^=,\s]+", settings.torrent_nodes) and settings.torrent_nodes.isprintable()
+    if settings.torrent_nodes and not (is_tag or any(map(settings.allows_bittorrent, members))):
+        raise InvalidInput("input.torrent_nodes", text=settings.torrent_nodes, field="torrent_nodes")
 
 
 def _check_time_zone(name: str) -> str:

@@ -26,6 +26,7 @@ from ariacluster_node import terminal_messages
 from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.api.server import client_limits, webapp_process, webapp_proxy
 from ariacluster_node.api.server.https import ServerCertificate
+from ariacluster_node.aria2.bittorrent_gate import BitTorrentGate
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.cluster.clock import ClusterClock
@@ -338,6 +339,7 @@ class Node:
             aria2c=settings.aria2c_path,
             clock=clock,
             balancer=balancer,
+            gate=BitTorrentGate(lambda: self._wiring.torrent_permission.is_granted()),
         )
         small_files = HttpSmallFiles(network, clock, balancer).open
         return Engine(

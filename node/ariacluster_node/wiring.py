@@ -26,6 +26,7 @@ from ariacluster_node.api.app import make_app
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.api.services import Services
+from ariacluster_node.aria2.bittorrent_gate import TorrentPermission
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
@@ -239,6 +240,7 @@ class Wiring:
         """Create aria2c, the gateway and the listers, with the keys, logins and relays that they get from the cluster."""
         replica, data_folder = self.replica, self.adapters.data_folder
         self.known_keys = KnownKeys(replica, data_folder.server_keys, data_folder.save_server_keys)
+        self.torrent_permission = TorrentPermission(replica, self.me)
         self.logins = RememberedLogins(replica, self.credentials, self.home_networks.is_private)
         relays = RelayClient(replica, self.node_status, self._peers, self.clock)
         self.engine = self.adapters.create_engine(self.known_keys, self.logins, relays)

@@ -174,3 +174,12 @@ async def test_notification_target_shows_only_its_server(site: FakeSite, url: st
     saved = await settings.change(SettingsPatch(notify=url))
     assert saved.notify[:-6] == shown
     assert await settings.change(SettingsPatch(notify=saved.notify)) == saved
+
+
+async def test_torrent_nodes_is_a_member_or_any_one_tag(site: FakeSite, policies: SettingsService) -> None:
+    for text in (site.nodes["m"].replica.node_id, " vpn=yes ", ""):
+        assert (await policies.change(SettingsPatch(torrent_nodes=text))).torrent_nodes == text.strip()
+    for text in ("nobody", "all", "vpn=", "=yes", "vpn=yes,fast=yes", "vpn = yes"):
+        with pytest.raises(InvalidInput) as refused:
+            await policies.change(SettingsPatch(torrent_nodes=text))
+        assert refused.value.field == "torrent_nodes"

@@ -13,9 +13,10 @@ from typing import Any
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
+from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable, explain
 from ariacluster_node.aria2 import gateway_jobs, removal
 from ariacluster_node.aria2.binary import Program, locate
+from ariacluster_node.aria2.bittorrent_gate import BitTorrentGate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.aria2.control_backups import BackupTimer
 from ariacluster_node.aria2.download_options import Aria2Job, speed_option, unusable_name
@@ -166,7 +167,9 @@ class Aria2Downloader(Downloader):
         timings: SupervisorTimings | None = None,
         clock: Clock | None = None,
         balancer: UplinkBalancer | None = None,
+        gate: BitTorrentGate | None = None,
     ) -> None:
+        self._gate = gate or BitTorrentGate()
         self._version = ""
         self._crash_count = self._exit_count = 0
         self._data = data.absolute()
@@ -253,9 +256,7 @@ class Aria2Downloader(Downloader):
             for running, answer in zip(batch, answers, strict=True):
                 if isinstance(answer, Refused):
                     self._forget(running.job.gid)
-                    reason = running.gateway.reveal(answer.message)
-                    refusal = ForbiddenName if answer.code == FILE_SYSTEM_LIMIT else InvalidInput
-                    errors[running.job.gid] = refusal("engine.download_refused", reason=reason)
+                    errors[running.job.gid] = gateway_jobs.refusal_of(answer, running.gateway)
         return [errors[gid] for gid in gids]
 
     def _register(self, job: Aria2Job, session: OriginSession | None) -> _Running:
@@ -304,7 +305,7 @@ class Aria2Downloader(Downloader):
         """
         job, rpc = batch[0].job, self._supervisor.rpc
         proxies = [await self._gateway.open(running.gateway) for running in batch]
-        prepared = await asyncio.to_thread(lambda: list(map(_prepare, batch, proxies)))
+        prepared = await asyncio.to_thread(lambda: list(map(partial(_prepare, self._gate), batch, proxies)))
         if job.document is None:
             calls = []
             for running, outcome in zip(batch, prepared, strict=True):
@@ -374,6 +375,9 @@ class Aria2Downloader(Downloader):
         await self._supervisor.rpc.multicall([Call("aria2.changePosition", (gid, 0, "POS_END")) for gid in waiting])
 
     async def poll(self) -> dict[str, Download]:
+        if self._gate.must_end_aria2:
+            await self._supervisor.restart()
+            self._forget_everything()
         if self._known_gids:
             self._needed_at = time.monotonic()
         elif time.monotonic() - self._needed_at > self._timings.idle_timeout:
@@ -670,6 +674,7 @@ class Aria2Downloader(Downloader):
         return aria2
 
     def _on_start(self, aria2: Aria2Process) -> None:
+        self._gate.on_aria2_start()
         self._version = aria2.version
         self._needed_at = time.monotonic()
         self._notify()
@@ -739,7 +744,7 @@ async def _apply_limits(rpc: Rpc, limits: Aria2Limits) -> None:
         raise Unavailable("engine.limits_refused", reason=refused.message) from None
 
 
-def _prepare(running: _Running, proxy: str) -> GatewayJob | Refused:
+def _prepare(gate: BitTorrentGate, running: _Running, proxy: str) -> GatewayJob | Refused:
     """Prepare a job for aria2 and register its links with the gateway.
 
     Any error is returned as a refusal of this job. Blocking.
@@ -749,7 +754,7 @@ def _prepare(running: _Running, proxy: str) -> GatewayJob | Refused:
             running.job = replace(running.job, document=adapt_to_disk(document, running.job.folder))
         if running.job.seed_only:
             running.job = replace(running.job, document=lay_out(running.job))
-        return gateway_jobs.prepare(running.job, running.gateway, proxy)
+        return gateway_jobs.prepare(gate.admit(running.job), running.gateway, proxy)
     except Exception as error:
         log.warning("download not prepared", task=running.job.gid, error=type(error).__name__)
         return Refused(FILE_SYSTEM_LIMIT if isinstance(error, ForbiddenName) else 1, explain(error))

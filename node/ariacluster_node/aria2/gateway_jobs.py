@@ -15,6 +15,7 @@ from urllib.parse import quote
 
 from ariacluster.credential_detection import has_passkey
 from ariacluster.domain import metalink, torrent
+from ariacluster.domain.causes import shows_torrent
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import staging_name, to_file_name
 from ariacluster.domain.task import name_of_url
@@ -24,12 +25,12 @@ from ariacluster.host.paths import is_valid_name
 from ariacluster_node.aria2.download_options import SPLIT, Aria2Job, options_of, unusable_name
 from ariacluster_node.aria2.file_lists import check_own_paths
 from ariacluster_node.aria2.interface import Download, ForbiddenName
-from ariacluster_node.aria2.rpc import Call
+from ariacluster_node.aria2.rpc import Call, Refused
 from ariacluster_node.gateway.aria2_responses import GatewayDownload, Reply, reply_with
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.peer_tracker import PeerTracker
 from ariacluster_node.gateway.remote_file import CLOCK_CHECKS, ByteRange, FileSpec
-from ariacluster_node.state.retry import BAD_TORRENT
+from ariacluster_node.state.retry import BAD_TORRENT, FILE_SYSTEM_LIMIT
 
 CONNECTION_OPTIONS = frozenset({"split", "max-connection-per-server"})
 """A task with one of these options opens all its connections at once."""
@@ -208,6 +209,14 @@ def add_calls(job: Aria2Job, prepared: GatewayJob) -> list[Call]:
         Call("aria2.addUri", (prepared.uris, {**prepared.options, "split": "1", "reuse-uri": "false"}, *position)),
         Call("aria2.changeOption", (job.gid, {"split": prepared.options.get("split", str(SPLIT))})),
     ]
+
+
+def refusal_of(answer: Refused, download: GatewayDownload) -> InvalidInput:
+    """Return the error for a job that aria2 has refused, or that could not be prepared for it."""
+    if shows_torrent(answer.message):
+        return InvalidInput(answer.message)
+    refusal = ForbiddenName if answer.code == FILE_SYSTEM_LIMIT else InvalidInput
+    return refusal("engine.download_refused", reason=download.reveal(answer.message))
 
 
 def order_options(job: Aria2Job, size: int, latency_s: float) -> dict[str, str]:

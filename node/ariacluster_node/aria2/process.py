@@ -376,6 +376,11 @@ class Aria2Supervisor:
         self._needed.set()
         await self._awake.wait()
 
+    async def restart(self) -> None:
+        """End aria2c without a last announce to any tracker, and start a new one. This doesn't count as an exit."""
+        self.stand_by()
+        await self.wake()
+
     async def _stand_by(self, aria2: Aria2Process) -> None:
         await aria2.end()
         self._aria2 = None

@@ -280,10 +280,11 @@ class ManualJoin:
         if state.tasks and other.locked and not is_locked:
             sentences.append("join.downloads_paused")
         sentences.append("join.history_lost")
-        if changed := state.settings.changed_fields(ClusterSettings()):
-            text = "join.settings_lost" if other.locked else "join.settings_combined"
-            sentences.append(message(text, names=changed, node=other.node_name))
-        if not other.locked and (lost := list(filter(needs_owner, changed))):
+        changed = state.settings.changed_fields(ClusterSettings())
+        # A locked cluster accepts only `torrent_nodes`; see `restrict_import`.
+        if combined := [name for name in changed if name == "torrent_nodes" or not other.locked]:
+            sentences.append(message("join.settings_combined", names=combined, node=other.node_name))
+        if lost := [name for name in changed if name not in combined or needs_owner(name)]:
             sentences.append(message("join.settings_lost", names=lost, node=other.node_name))
         if is_locked:
             sentences.append(message("join.password_lost", node=other.node_name))

@@ -19,7 +19,12 @@ from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, 
 from ariacluster.messages import message
 from ariacluster_node.peers.status_report import disk_problem
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
-from ariacluster_node.scheduler.placement import Candidate, missing_tags_reason
+from ariacluster_node.scheduler.placement import (
+    Candidate,
+    any_node_options,
+    missing_tags_reason,
+    no_torrent_node_reason,
+)
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.delivery_rules import parse_rules, targets
 from ariacluster_node.state.file_locations import HAS_FILES, folders_of, folders_with_files
@@ -211,7 +216,7 @@ class Judge:
             return concern.of_transfers
         requirements = concern.requirements
         nodes = [node for node in self._nodes if node.matches(requirements)]
-        if not nodes and (requirements.node or requirements.tags):
+        if not nodes and (requirements.node or requirements.tags or requirements.needs_bittorrent):
             return Trouble.NO_NODE
         if self._lack_paths(nodes, requirements):
             return Trouble.NO_PATH
@@ -286,8 +291,9 @@ def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
     if trouble is Trouble.NO_TARGET:
         values["node"] = state.name_of(task.spec.deliver_to or "")
     if trouble is Trouble.NO_NODE:
-        tags = (f"--set-tag {shlex.quote(f'{key}=')}" for key in task.spec.tags)
-        values["options"] = " ".join(["--set-node any", *tags])
+        if reason := no_torrent_node_reason(state, task):
+            return message("attention.advice.no_torrent_node", reason=reason, name=name_of(task))
+        values["options"] = any_node_options(task)
         if reason := missing_tags_reason(task, state.members.values()):
             return message(
                 "attention.advice.no_tags", reason=reason, id=task.id, name=name_of(task), options=values["options"]

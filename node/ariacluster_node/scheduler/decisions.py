@@ -15,7 +15,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from ariacluster.domain.errors import TaskGuard
-from ariacluster.domain.task import FailureKind, Task, TaskState
+from ariacluster.domain.task import FailureKind, Task, TaskState, may_run
 from ariacluster.messages import message
 from ariacluster_node.peers.status_report import MIN_GAP_S, OFFLINE_AFTER_S, NodeView, StatusReport, disk_for
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
@@ -89,7 +89,7 @@ def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate
     can_download_at_home = any(not (view.member.away or unavailable_reason(view, state.settings)) for view in views)
     paths = DeliveryPaths(views, can_download_at_home=can_download_at_home)
     fastest = max((view.report.peak_speed for view in views if view.report), default=0)
-    put_first = [state.tasks[task_id].spec for task_id in state.put_first]
+    put_first = [state.tasks[task_id] for task_id in state.put_first]
     return [
         build_candidate(
             view,
@@ -101,7 +101,7 @@ def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate
             unsized=state.unsized_count(view.member.id),
             paths=paths,
             unwritten_by_disk=_unwritten_by_disk(state, view),
-            makes_way=any(view.member.may_run(spec.node, spec.tags.items()) for spec in put_first),
+            makes_way=any(may_run(view.member, task, state.settings) for task in put_first),
         )
         for view in views
     ]

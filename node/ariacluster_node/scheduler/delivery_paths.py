@@ -26,11 +26,18 @@ class DeliveryPaths:
     def _folders(self) -> Folders:
         return folders_of({node: view.member for node, view in self._views.items()})
 
-    def obstacle(self, view: NodeView, requirements: Requirements) -> str:
-        """Return why a node that matches the requirements is in the wrong place for the task; empty if it may run it."""
+    def obstacle(self, view: NodeView, requirements: Requirements, *, is_chosen: bool = False) -> str:
+        """Return why a node that matches the requirements is in the wrong place for the task; empty if it may run it.
+
+        `is_chosen` means that a setting names the node for such tasks.
+        """
         if requirements.node is not None:
             return ""  # The user has chosen the node. If it can't deliver, the files wait there.
-        if view.member.away and not self._is_named(view.member, requirements) and self._can_download_at_home:
+        if (
+            view.member.away
+            and not (is_chosen or self._is_named(view.member, requirements))
+            and self._can_download_at_home
+        ):
             return message("unavailable.away", node=view.member.name)
         no_path_to = view.no_path_to | view.had_no_path_to
         if not no_path_to:

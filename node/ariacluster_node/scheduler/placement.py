@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from ariacluster.domain.causes import Cause, blames_older_files, cause_of, causes_in, quoted_error
 from ariacluster.domain.member import Member
-from ariacluster.domain.settings import ClusterSettings, RememberedLogin, Strategy
+from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
 from ariacluster.domain.url_parser import is_encrypted_scheme
 from ariacluster.messages import message
@@ -97,8 +97,8 @@ class Candidate(NamedTuple):
     """The cluster's setting of that name."""
     further_free: Mapping[str, int] = {}
     """The same as `free` for each further disk, by its path below the download folder."""
-    logins: Mapping[str, RememberedLogin] = {}
-    """The cluster's setting of that name."""
+    settings: ClusterSettings = ClusterSettings()
+    """The cluster's settings."""
     makes_way: bool = False
     """Whether the node gets no tasks beyond its slots, because its next free slot is for a task that a user has put first."""
 
@@ -146,20 +146,22 @@ class Candidate(NamedTuple):
         return self.open_slots > 0 or 0 < task.size <= self.open_bytes
 
     def matches(self, requirements: Requirements) -> bool:
-        """Return whether the node has the required tags and, for a pinned task, is that node."""
-        return self.view.member.may_run(requirements.node, requirements.tags)
+        """Return whether the node has the required tags, is the pinned node, and may use BitTorrent if that is needed."""
+        return requirements.are_met_by(self.view.member, self.settings)
 
     def obstacle(self, requirements: Requirements) -> str:
         """Return the message that the node can't log in for such a task, deliver it or store it; otherwise empty."""
         if reason := self.login_obstacle(requirements.login):
             return reason
-        return self.paths.obstacle(self.view, requirements) or self.disk_obstacle(requirements.dir)
+        # A node that was chosen for torrents runs them away from home, too.
+        is_chosen = requirements.needs_bittorrent and bool(self.settings.torrent_nodes)
+        return self.paths.obstacle(self.view, requirements, is_chosen=is_chosen) or self.disk_obstacle(requirements.dir)
 
     def login_obstacle(self, server: str) -> str:
         """Return the message that the node would not send this server's remembered login; otherwise empty."""
-        if server in self.logins and self.view.member.away and not is_encrypted_scheme(server):
+        if server in self.settings.logins and self.view.member.away and not is_encrypted_scheme(server):
             return message("login.away", server=server, node=self.view.member.name)
-        return refusal_message(server, self.logins.get(server))
+        return refusal_message(server, self.settings.logins.get(server))
 
     def disk_obstacle(self, dir: str | None) -> str:
         """Return the message that the node has several disks, and that of the folder `dir` takes no files; otherwise empty."""
@@ -292,7 +294,7 @@ def build_candidate(
         paths=paths or DeliveryPaths(),
         min_free=settings.min_free,
         further_free=further_free,
-        logins=settings.logins,
+        settings=settings,
         makes_way=makes_way,
     )
 
@@ -359,6 +361,9 @@ def choose(task: Task, candidates: Iterable[Candidate], strategy: Strategy = Str
     if not available:
         return None
     best, *others = sorted(available, key=lambda candidate: _rank(task, candidate, strategy))
+    if task.needs_bittorrent and best.settings.torrent_nodes:
+        # `Task.needs_bittorrent` may depend on this reason, which keeps a waiting task from moving to an excluded node.
+        return Choice(best.id, message("placement.bittorrent", node=best.view.member.name))
     why = _why_chosen(task, best, others[0] if others else None, strategy)
     return Choice(best.id, message("placement.chosen", node=best.view.member.name, reasons=[why]))
 
@@ -590,6 +595,31 @@ def missing_tags_reason(task: Task, members: Iterable[Member]) -> str:
     return message("waiting.pinned_tags", node=allowed[0].name, tags=tags, arguments=arguments)
 
 
+def _torrent_rule(settings: ClusterSettings) -> str:
+    """Return the clause that says which nodes may use BitTorrent. The setting must not be empty."""
+    if "=" in settings.torrent_nodes:
+        return message("waiting.torrent_tag", tag=settings.torrent_nodes)
+    return message("waiting.torrent_node", node=settings.torrent_nodes)
+
+
+def no_torrent_node_reason(state: ClusterState, task: Task) -> str:
+    """Return the message that only `torrent_nodes` keeps all members from running the task, with advice; otherwise empty."""
+    settings, members = state.settings, state.members.values()
+    suitable = [member for member in members if member.may_run(task.spec.node, task.spec.tags.items())]
+    if not (task.needs_bittorrent and suitable) or any(map(settings.allows_bittorrent, suitable)):
+        return ""
+    if not any(map(settings.allows_bittorrent, members)):
+        return message("waiting.no_torrent_node", rule=_torrent_rule(settings))
+    return message(
+        "waiting.other_than_torrent_node", rule=_torrent_rule(settings), id=task.id, options=any_node_options(task)
+    )
+
+
+def any_node_options(task: Task) -> str:
+    """Return the options of `ariacluster edit` that remove the task's pin and its required tags."""
+    return " ".join(["--set-node any", *(f"--set-tag {shlex.quote(f'{key}=')}" for key in task.spec.tags)])
+
+
 def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], now: int) -> str:
     """Return why a pending task has no node yet."""
     server = awaited_login(task)
@@ -614,10 +644,14 @@ def _node_wait_reason(state: ClusterState, task: Task, candidates: Sequence[Cand
     requirements = requirements_of(task)
     matching = [candidate for candidate in candidates if candidate.matches(requirements)]
     if not matching:
+        if reason := no_torrent_node_reason(state, task):
+            return reason
         members = (candidate.view.member for candidate in candidates)
         return missing_tags_reason(task, members) or message("waiting.pinned", node=state.name_of(task.spec.node or ""))
     reasons = {candidate.id: candidate.obstacle(requirements) or candidate.unavailable_reason for candidate in matching}
     usable = [candidate for candidate in matching if not reasons[candidate.id]]
+    if not usable and requirements.needs_bittorrent and state.settings.torrent_nodes:
+        return message("waiting.torrent_nodes", rule=_torrent_rule(state.settings), reasons=list(reasons.values()))
     if not usable:
         return message("waiting.unavailable", reasons=list(reasons.values()))
     if laptop := reserved_for(state, task, usable):

@@ -6,7 +6,7 @@ Nodes without the tag `uplink` take no part, because a tag on only one node ofte
 from collections.abc import Iterable
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Task
+from ariacluster.domain.task import Task, may_run
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler.placement import hold_for, unavailable_reason
 from ariacluster_node.state import retry
@@ -39,7 +39,7 @@ def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
     return (
         owner is not None
         and DEFAULT_UPLINK not in (uplink_of(owner), uplink_of(node))
-        and node.may_run(task.spec.node, task.spec.tags.items())
+        and may_run(node, task, state.settings)
         # Between a laptop that is away and its home, the bytes would pass both uplinks, so a relay gains nothing.
         and not (owner.away or state.members.get(node.id, node).away)
         and state.access_of(node.id, origins, now) is OriginAccess.FREE

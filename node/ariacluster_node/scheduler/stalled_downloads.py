@@ -79,4 +79,4 @@ def _count_waiting(state: ClusterState, member: Member) -> int:
 
 
 def _has_pending(state: ClusterState, member: Member) -> bool:
-    return any(member.may_run(requirements.node, requirements.tags) for requirements in state.queue.buckets)
+    return any(requirements.are_met_by(member, state.settings) for requirements in state.queue.buckets)

@@ -155,10 +155,10 @@ class LocalTable:
             return True
         if self.reach is None or task.state is not TaskState.PENDING:
             return False
-        if ownership.must_take_over(task, self._me, self._folders, self.reach):
+        if ownership.must_take_over(task, self._me, self._folders, self.reach, self.state.settings):
             return True
         servers = ownership.working_servers(self.state.members, self._me, self.reach)
-        return bool(servers) and ownership.is_share_of(task, self._me, servers, self._folders)
+        return bool(servers) and ownership.is_share_of(task, self._me, servers, self._folders, self.state.settings)
 
     def is_own(self, task: Task) -> bool:
         """Return whether this node may change the task without a leader."""
@@ -197,7 +197,7 @@ class LocalTable:
             task = state.tasks[task_id]
             if task.state is TaskState.PENDING:
                 continue
-            if ownership.must_take_over(task, self._me, self._folders, self.reach):
+            if ownership.must_take_over(task, self._me, self._folders, self.reach, self.state.settings):
                 found.abandoned.append(task_id)
             elif self._is_delivered_here(task):
                 found.delivered.append(task_id)

@@ -15,7 +15,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import ASSIGNED, CopyJob, Task, TaskState
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import ASSIGNED, CopyJob, Task, TaskState, may_run
 from ariacluster_node.state.file_locations import (
     HAS_FILES,
     Folders,
@@ -56,11 +57,11 @@ def is_kept_elsewhere(task: Task, me: Member, folders: Folders) -> bool:
     return task.is_group and not concerns(task, me, folders) and bool(other_holders(task, me, folders))
 
 
-def must_take_over(task: Task, me: Member, folders: Folders, reach: Reach) -> bool:
+def must_take_over(task: Task, me: Member, folders: Folders, reach: Reach, settings: ClusterSettings) -> bool:
     """Return whether this node should download a task that it waits for, because all nodes that have or run it are lost."""
     if task.state in (TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED) or task.assigned_to == me.id:
         return False
-    if not (is_wanted_in(task, me.folder, folders) and me.may_run(task.spec.node, task.spec.tags.items())):
+    if not (is_wanted_in(task, me.folder, folders) and may_run(me, task, settings)):
         return False
     holders = other_holders(task, me, folders)
     if not all(node in reach.lost_since for node in holders):
@@ -121,11 +122,11 @@ def working_servers(members: Mapping[str, Member], me: Member, reach: Reach) -> 
     return [server for server in servers if server.drain_until is None]
 
 
-def is_share_of(task: Task, me: Member, servers: list[Member], folders: Folders) -> bool:
+def is_share_of(task: Task, me: Member, servers: list[Member], folders: Folders, settings: ClusterSettings) -> bool:
     """Return whether this node is the one among `servers` that starts a pending task of which no other node has data."""
     if task.state is not TaskState.PENDING or task.data_node not in (None, me.id):
         return False
-    able = [server for server in servers if server.may_run(task.spec.node, task.spec.tags.items())]
+    able = [server for server in servers if may_run(server, task, settings)]
     if keepers := [server for server in able if is_wanted_in(task, server.folder, folders)]:
         able = keepers
     elif other_holders(task, me, folders):

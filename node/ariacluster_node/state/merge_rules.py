@@ -192,6 +192,8 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
     """
     restricted = ClusterState()
     restricted.members, restricted.usage, restricted.successor = state.members, state.usage, state.successor
+    # This setting only forbids something. Without it, the imported torrents would run on all nodes.
+    restricted.settings = ClusterSettings(torrent_nodes=state.settings.torrent_nodes)
     for task in state.tasks.values():
         known = existing.get(task.id)
         if known is not None and known.created_at >= shared_until:

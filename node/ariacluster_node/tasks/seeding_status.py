@@ -1,7 +1,6 @@
 """Tell users whether a torrent really seeds, or else what it waits for."""
 
 from dataclasses import dataclass
-from shlex import join
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.seeding import ratio_of
@@ -12,6 +11,7 @@ from ariacluster.protocol.task_resources import SeedingResource
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.peers.status_report import Progress
+from ariacluster_node.scheduler.placement import any_node_options
 from ariacluster_node.scheduler.stalled_downloads import with_tracker_message
 from ariacluster_node.state.api_resources import really_seeds
 from ariacluster_node.state.file_locations import Folders, able_seeders, copies_with_files, is_present
@@ -74,8 +74,7 @@ class SeedingStatus:
             return message("seeding.no_node", nodes=settings.torrent_nodes)
         allowed = [member for member in members if may_run(member, task, settings)]
         if not allowed:
-            untagged = (word for key in sorted(task.spec.tags) for word in ("--set-tag", f"{key}="))
-            return message("seeding.pinned", id=task.id, options=join(["--set-node", "any", *untagged]))
+            return message("seeding.pinned", id=task.id, options=any_node_options(task))
 
         def lacks_copy(member: Member) -> bool:
             copy = task.copy_in(member.folder)

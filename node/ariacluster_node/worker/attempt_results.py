@@ -54,6 +54,9 @@ If a symlink leads to that disk, the leader looks at the space of the wrong one,
 LOGIN_DELAY_MS = 5_000
 """Delay before a task whose remembered login was withheld is assigned again. By then, the leader knows why."""
 
+BITTORRENT_DELAY_MS = 1_000
+"""Delay before a torrent that this node may not run is assigned again. The leader may not know this node's new tags yet."""
+
 
 Outcome = list[Command] | AriaClusterError
 """Result of an action: commands for the state, or the error that stopped it."""
@@ -119,6 +122,11 @@ def waits_for_room(task: Task, error: NoRoom, needed: int, *, discard: bool = Fa
 def waits_for_login(task: Task, download: Download) -> Withdraw:
     """Build the command that returns a task to the leader, because a remembered login is withheld."""
     return Withdraw(task.id, task.attempt, download.error_message, LOGIN_DELAY_MS)
+
+
+def waits_for_torrent_node(task: Task) -> Withdraw:
+    """Build the command that returns a task to the leader, because it needs BitTorrent, which this node may not use."""
+    return Withdraw(task.id, task.attempt, "released.bittorrent", BITTORRENT_DELAY_MS)
 
 
 def download_failed(task: Task, download: Download) -> Fail:

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 import structlog
 
 from ariacluster.credential_detection import redact_message
+from ariacluster.domain.causes import shows_torrent
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, Unavailable, UnknownOutcome
 from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
@@ -29,6 +30,7 @@ from ariacluster_node.worker.attempt_results import (
     takeover_event,
     waits_for_login,
     waits_for_room,
+    waits_for_torrent_node,
 )
 from ariacluster_node.worker.background_checks import CheckKind, is_up_to_date
 from ariacluster_node.worker.completion import Completion
@@ -224,10 +226,8 @@ class ActionRunner:
         ready = [prepared for prepared in ready if self._replica.is_assigned_here(prepared.task)]
         errors = await self._aria2.add_all(ready) if ready else []
         for (task, *_), refusal in zip(ready, errors, strict=True):
-            if isinstance(refusal, ForbiddenName):
-                outcomes[task.id] = [attempt_failed(task, FILE_SYSTEM_LIMIT, refusal.message)]
-            elif isinstance(refusal, InvalidInput):
-                outcomes[task.id] = [attempt_failed(task, BAD_OPTION, refusal.message)]
+            if isinstance(refusal, InvalidInput):
+                outcomes[task.id] = [_refused(task, refusal)]
             elif isinstance(refusal, NotFound):
                 # No node can send the task's document now. The task waits as it would for an unreachable server.
                 outcomes[task.id] = [attempt_failed(task, 1, refusal.message, kind=FailureKind.UNREACHABLE)]
@@ -400,6 +400,8 @@ class ActionRunner:
             return [waits_for_room(task, download.refusal, download.refusal.needed + download.refusal.withheld)]
         if download.error_code == retry.LOGIN_WITHHELD:
             return [waits_for_login(task, download)]
+        if shows_torrent(download.error_message):
+            return [waits_for_torrent_node(task)]
         # After a take-over, the server may merely show this node another version. The first node can tell.
         may_return = bool(taken_over_from(self._replica.state, task, task.updated_at))
         if download.error_code == retry.FILE_CHANGED and task.id in self._resumed and not may_return:
@@ -426,6 +428,15 @@ class ActionRunner:
             self._health.expire()
             self._wake_worker()
         return [error or [] for error in errors]
+
+
+def _refused(task: Task, refusal: InvalidInput) -> Command:
+    """Return the command that ends an attempt whose download could not be added to aria2."""
+    if shows_torrent(refusal.message):
+        return waits_for_torrent_node(task)
+    return attempt_failed(
+        task, FILE_SYSTEM_LIMIT if isinstance(refusal, ForbiddenName) else BAD_OPTION, refusal.message
+    )
 
 
 def _continues_lost_attempt(task: Task) -> bool:

@@ -291,12 +291,6 @@ class Seeder:
         self._jobs[task_id].add_done_callback(lambda _: self._wake())
 
 
-def lacking_tags(node: Member, task: Task) -> str:
-    """Return a message that names the task's required tags which the node lacks; empty if it has them all."""
-    lacking = sorted(f"{key}={value}" for key, value in task.spec.tags.items() - node.tags.items())
-    return message("released.tags", node=node.name, tags=lacking) if lacking else ""
-
-
 def _needs_restart(old: Task, new: Task) -> bool:
     """Return whether the task has got other trackers, or options that aria2 takes only at the start."""
     return old.torrent != new.torrent or start_options(old.spec.options) != start_options(new.spec.options)

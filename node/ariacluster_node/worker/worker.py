@@ -13,7 +13,7 @@ import structlog
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, explain
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FailureKind, Task
+from ariacluster.domain.task import FailureKind, Task, may_run
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message, to_text
 from ariacluster.timing import loop_time
@@ -44,7 +44,7 @@ from ariacluster_node.worker.reconcile import (
     ReportFailed,
     StartTransfer,
 )
-from ariacluster_node.worker.seeder import Seeder, lacking_tags
+from ariacluster_node.worker.seeder import Seeder
 from ariacluster_node.worker.usage_meter import UsageMeter
 
 log = structlog.get_logger()
@@ -358,18 +358,18 @@ class Worker:
         return tasks, failures
 
     def _split_misplaced(self, tasks: Sequence[Task]) -> tuple[list[Task], list[Task]]:
-        """Return the tasks that may run here, and the "misplaced" ones that need a missing tag or are pinned to another node.
+        """Return the tasks that may run here, and the "misplaced" ones that a tag, a pin or `torrent_nodes` keeps away.
 
         A task whose download is complete is never misplaced, so that its files are published.
         """
+        state = self._replica.state
         allowed: list[Task] = []
         misplaced: list[Task] = []
         for task in tasks:
             download = self._aria2.downloads.get(task.id)
             current = self._aria2.attempts.get(task.id) == task.attempt
             is_complete = current and download is not None and download.status == "complete"
-            fits = self._replica.state.record_of(self._me).may_run(task.spec.node, task.spec.tags.items())
-            if fits or is_complete:
+            if may_run(state.record_of(self._me), task, state.settings) or is_complete:
                 allowed.append(task)
             else:
                 misplaced.append(task)
@@ -500,7 +500,7 @@ class Worker:
         await self._staging.measure_spares(spares, self._errors.guard)
 
     async def _withdraw(self, misplaced: Sequence[Task]) -> None:
-        """Return tasks to the leader that may not run on this node because of their tags or their pin.
+        """Return tasks to the leader that may not run on this node because of their tags, their pin or `torrent_nodes`.
 
         This waits until the cluster state has this node's current name and tags, or the leader would assign the tasks here
         again.
@@ -531,8 +531,16 @@ class Worker:
 
     def _misplaced_reason(self, task: Task) -> str:
         state = self._replica.state
+        if task.needs_bittorrent and not state.settings.allows_bittorrent(state.record_of(self._me)):
+            return "released.bittorrent"
         pinned = message("released.pinned", node=state.name_of(task.spec.node or ""))
-        return lacking_tags(state.record_of(self._me), task) or pinned
+        return _lacking_tags(state.record_of(self._me), task) or pinned
+
+
+def _lacking_tags(node: Member, task: Task) -> str:
+    """Return a message that names the task's required tags which the node lacks; empty if it has them all."""
+    lacking = sorted(f"{key}={value}" for key, value in task.spec.tags.items() - node.tags.items())
+    return message("released.tags", node=node.name, tags=lacking) if lacking else ""
 
 
 def _failed_by_node(download: Download) -> bool:

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from ariacluster.domain.causes import CODES, OLDER_FILES_CODES, Cause, cause_of, causes_in
+from ariacluster.domain.causes import BITTORRENT_CODES, CODES, OLDER_FILES_CODES, Cause, cause_of, causes_in
 from ariacluster.messages import message, texts
 
 ROOT = Path(__file__).parents[3]
@@ -14,7 +14,7 @@ ALL_CODES = [code for codes in CODES.values() for code in codes]
 
 
 def test_every_code_has_an_english_text() -> None:
-    assert {*ALL_CODES, *OLDER_FILES_CODES} - texts().keys() == set()
+    assert {*ALL_CODES, *OLDER_FILES_CODES, *BITTORRENT_CODES} - texts().keys() == set()
 
 
 def test_every_cause_has_codes_of_its_own() -> None:

@@ -68,7 +68,8 @@ async def set_rpc_options(client: NodeClient, options: dict[str, str]) -> None:
 def test_each_setting_is_either_sensitive_or_known_to_be_harmless() -> None:
     sensitive = {name for name, setting in SETTINGS.items() if setting.is_sensitive}
     # Each of the RPC options counts as a sensitive setting, and an open cluster has no logins.
-    assert set(ClusterSettings.__struct_fields__) - sensitive - {"rpc_options", "logins"} == HARMLESS
+    # `torrent_nodes` only forbids something, so resetting it would be the harm.
+    assert set(ClusterSettings.__struct_fields__) - sensitive - {"rpc_options", "logins", "torrent_nodes"} == HARMLESS
 
 
 async def test_only_an_owner_changes_the_hub(api: ServedApi, owner: NodeClient, stranger: NodeClient) -> None:

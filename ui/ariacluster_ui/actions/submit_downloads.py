@@ -166,9 +166,8 @@ class AddDialog:
             added += [item.id for item in results if item.id]
             rejected_by_line = {item.line: item for item in results if item.problem is not None}
             lines = text.split("\n")
-            for line, item in sorted(rejected_by_line.items()):
-                if 0 < line <= len(lines):
-                    rejected[lines[line - 1].strip()] = item
+            listed = sorted(line for line in rejected_by_line if 0 < line <= len(lines))
+            rejected = {lines[line - 1].strip(): rejected_by_line[line] for line in listed}
             remaining = rejected_text(text, rejected_by_line)
         files = {token: self._uploads.get(token) for token in tokens}
         for token, file in files.items():

@@ -29,7 +29,11 @@ const ADVANCED = [
   { name: "data", icon: "chart", fields: ["data_cap", "data_cap_day", "time_zone", "relay"] },
   { name: "limits", icon: "scale", fields: ["min_free", "origin_connections", "keep_finished", "origin_limits"] },
   { name: "retries", icon: "rotate-ccw", fields: ["max_attempts", "retry_delay", "max_retry_delay", "stall_timeout"] },
-  { name: "nodes", icon: "server", fields: ["delivery_rules", "torrent_nodes", "slots", "node_timeout", "forget_after"] },
+  {
+    name: "nodes",
+    icon: "server",
+    fields: ["delivery_rules", "torrent_nodes", "slots", "node_timeout", "forget_after"],
+  },
   { name: "hub", icon: "server", fields: ["hf_endpoint", "hf_token", "public_mirror"] },
   { name: "clients", icon: "folder", fields: ["path_aliases"] },
 ];
