@@ -22,7 +22,7 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, Unav
 from ariacluster.domain.member import Member
 from ariacluster.domain.seeding import has_seeded_enough
 from ariacluster.domain.task import Task, may_run
-from ariacluster.messages import message, shorten, to_text
+from ariacluster.messages import shorten, to_text
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.seeding_layout import check_view
 from ariacluster_node.state.commands import Command, RecordSeeding, StopSeeding
