@@ -30,6 +30,7 @@ nav:
   - Download:
       - web-ui.md
       - downloads.md
+      - torrents.md
       - copies.md
       - folders.md
       - models.md

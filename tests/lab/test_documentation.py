@@ -16,7 +16,7 @@ from aiohttp import web
 from tests.support.documentation.commands import ROOT, blocks_of, commands_of, missing_lines, outputs_of
 from tests.support.locked import PASSWORD
 from tests.support.servers.certificates import own_certificate
-from tests.support.servers.torrent import make_torrent
+from tests.support.servers.torrent import Bencodable, bencode, make_torrent
 from tests.support.waiting import until
 
 from . import available
@@ -36,6 +36,7 @@ GUIDES = [
         "clustering",  # first, because it shows idle nodes
         "web-ui",
         "downloads",
+        "torrents",
         "copies",
         "folders",
         "models",
@@ -105,8 +106,8 @@ TASK_STATES = {
     r"ariacluster (get|share|copy|verify)|--data|rm .*--from": "completed",
     r"retry .*--keep": "page",
     r"ariacluster (retry|relink|login)": "failed",
+    r"(cancel|resume) .*--seeding": "seeding",
     r"ariacluster resume": "paused",
-    r"cancel .*--seeding": "seeding",
 }
 """The state in which a command needs the example task, if it is not `downloading`. `page`: failed with an error page."""
 
@@ -229,6 +230,14 @@ async def home() -> AsyncIterator[Home]:
         made = Home(lab, stack)
         await made.set_up()
         yield made
+
+
+def with_web_seed(name: str) -> bytes:
+    """Return a torrent of one file, which the example server has."""
+    info: dict[str, Bencodable] = {"name": name, "length": len(CONTENT), "piece length": len(CONTENT)}
+    return bencode(
+        {"info": info | {"pieces": hashlib.sha1(CONTENT).digest()}, "url-list": f"https://example.org/{name}"}
+    )
 
 
 def look_up(table: dict[str, str], command: str) -> str | None:
@@ -409,6 +418,8 @@ async def test_guides(home: Home) -> None:
     await terminal.run("source .venv/bin/activate; echo https://example.org/a.iso > list.txt")
     await terminal.run("echo --compat-options no-certifi > yt-dlp.conf")  # trust SSL_CERT_FILE
     await terminal.run("export HF_HUB_DISABLE_UPDATE_CHECK=1")  # Otherwise `hf` prints a hint once a day.
+    for name in ("debian", "old"):
+        (home.workstation.facts.files / f"{name}.torrent").write_bytes(with_web_seed(f"{name}.iso"))
     for page in GUIDES:
         for task in await home.nas.get("/tasks"):
             await home.nas.call("DELETE", f"/tasks/{task['id']}?data=true")
@@ -440,6 +451,7 @@ async def test_examples_of_the_reference(home: Home) -> None:
     await terminal.run("echo https://example.org/a.iso > list.txt; echo https://example.org/b.iso > links.txt")
     torrent = make_torrent(home.lab.folder / "content", "https://example.org/failed")
     (home.workstation.facts.files / "debian.torrent").write_bytes(torrent.data)
+    (home.workstation.facts.files / "old.torrent").write_bytes(with_web_seed("old.iso"))
 
     for command in dict.fromkeys(command for page in REFERENCE_PAGES for command in commands_of(page)):
         if re.search(f"{CHANGES_THE_SYSTEM}|{ABOUT_THE_LOCK}", command):

@@ -12,7 +12,7 @@ This page lists every option of aria2 1.37, and the cluster's own `keep-page` an
 
 - **honored**: the option takes effect, on whichever node the download runs.
 - **ignored**: tuning, or a setting of the aria2c process. [aria2 clients](clients.md) may send it with a download, and get
-  the same files. `changeGlobalOption` refuses a new value.
+  the same files. `changeGlobalOption` refuses new values for how a node appears to peers, such as `peer-id-prefix`.
 - **refused**: the call fails with the reason, unless the value is empty or the default.
 
 The REST API and `--option` are stricter: they refuse every option that has a reason in the table. An imported list reports
