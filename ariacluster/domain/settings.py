@@ -197,9 +197,16 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ] = ""
     torrent_nodes: Annotated[
-        str, Setting("the only nodes that may use BitTorrent: a node, or KEY=VALUE for a tag; empty: all", "text")
+        str,
+        Setting(
+            "only this node or tag may use BitTorrent; empty: all. Offline nodes obey once they are back",
+            "text",
+        ),
     ] = ""
-    """The nodes that may use BitTorrent. Locking the cluster must not allow all again, so this is not marked as sensitive."""
+    """The nodes that may use BitTorrent. One node is stored by its id, and shown by its name.
+
+    Locking the cluster must not allow all again, so this is not marked as sensitive.
+    """
     path_aliases: Annotated[
         str,
         Setting(

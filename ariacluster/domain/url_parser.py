@@ -25,7 +25,7 @@ _LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 _TOKEN = re.compile(r"(?<![A-Za-z0-9])(?:[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]*[0-9])(?=[0-9]*[A-Za-z])[A-Za-z0-9]{16})")
 
-_TORRENT_PATH = re.compile(r"/(?:torrents?|rss|announce)(?:\.php)?(?:/|\Z)|\.torrent\Z")
+_TORRENT_PATH = re.compile(r"/(?:torrents?|rss|announce)(?:\.php)?(?:/|\Z)|/download/[0-9]+/|\.torrent\Z")
 """Matches the paths at which sites offer torrents, and those of trackers."""
 
 _OTHER_FILE = re.compile(r"\.(?!torrent\Z|php\Z)[A-Za-z0-9]{1,7}\Z")
@@ -87,7 +87,7 @@ def has_token(text: str) -> bool:
 
 def hide_path_keys(link: str) -> str:
     """Return a link that seems to lead to a torrent or tracker with `***` for each token in its path; any other as it is."""
-    if not ("torrent" in link or "/rss" in link or "/announce" in link):
+    if not ("torrent" in link or "/rss" in link or "/announce" in link or "/download/" in link):
         return link  # This is the fast path for long lists.
     found = _PARTS.fullmatch(link)
     if not (found and found[2] and _TORRENT_PATH.search(found[3])) or _OTHER_FILE.search(found[3]):

@@ -71,7 +71,9 @@ class SettingsService:
 
     def show(self) -> ClusterSettings:
         """Return the settings without their secrets."""
-        return without_secrets(settings_at(self._replica.state.settings, self._clock.now()), self._credentials)
+        state = self._replica.state
+        shown = without_secrets(settings_at(state.settings, self._clock.now()), self._credentials)
+        return msgspec.structs.replace(shown, torrent_nodes=state.name_of(shown.torrent_nodes))
 
     def rpc_options(self) -> dict[str, str]:
         """Return the global options of aria2 clients with their secrets decrypted. Never put the result into a response."""
@@ -124,7 +126,8 @@ class SettingsService:
                 for rule in delivery_rules.parse_rules(changed.delivery_rules):
                     delivery_rules.check_target(rule.deliver_to, members, "delivery_rules")
             if changed.torrent_nodes != current.torrent_nodes:
-                _check_torrent_nodes(changed, members)
+                stored = _torrent_nodes(changed.torrent_nodes, current.torrent_nodes, members)
+                changed = msgspec.structs.replace(changed, torrent_nodes=stored)
             self._check_hub(changed, patch)
             named = [name for name in patch.__struct_fields__ if getattr(patch, name) is not msgspec.UNSET]
             return self._update(changed, named)
@@ -270,11 +273,21 @@ def _normalize_path_aliases(text: str) -> str:
     return ", ".join(path.rstrip("/\\") for path in paths)
 
 
-def _check_torrent_nodes(settings: ClusterSettings, members: Collection[Member]) -> None:
-    """Raise `InvalidInput` unless `torrent_nodes` names a member or is one tag, which a node may also get later."""
-    is_tag = re.fullmatch(r"[^=,\s]+=[^=,\s]+", settings.torrent_nodes) and settings.torrent_nodes.isprintable()
-    if settings.torrent_nodes and not (is_tag or any(map(settings.allows_bittorrent, members))):
-        raise InvalidInput("input.torrent_nodes", text=settings.torrent_nodes, field="torrent_nodes")
+def _torrent_nodes(text: str, current: str, members: Collection[Member]) -> str:
+    """Return the value to store for `torrent_nodes`: a tag, or the id of the named node. Raises `InvalidInput`.
+
+    A name would also allow another machine with that name, such as a second `raspberrypi`. A node may get the tag later.
+    """
+    if not text or (re.fullmatch(r"[^=,\s]+=[^=,\s]+", text) and text.isprintable()):
+        return text
+    named = [member.id for member in members if text in (member.id, member.name)]
+    if current in named:
+        return current
+    if len(named) != 1:
+        raise InvalidInput(
+            "input.torrent_namesakes" if named else "input.torrent_nodes", text=text, field="torrent_nodes"
+        )
+    return named[0]
 
 
 def _check_time_zone(name: str) -> str:

@@ -57,6 +57,7 @@ from ariacluster_node.system import lifecycle, listening_sockets, logind, logs
 from ariacluster_node.system.attached_networks import attached_networks
 from ariacluster_node.system.certificate_names import host_for_links, names_in
 from ariacluster_node.system.clock import SystemClock
+from ariacluster_node.system.concurrency import run_all
 from ariacluster_node.system.disk_reserve import wait_for_room
 from ariacluster_node.system.machine import (
     LocalMachine,
@@ -422,15 +423,19 @@ class Node:
             await lifecycle.keep_running(process.run)
 
     async def _watch_sleep(self) -> None:
-        """Give up this node's Raft vote whenever its machine is about to sleep, until cancelled."""
-        local_node = self._wiring.local_node
+        """Give up this node's Raft vote and stop its torrents whenever its machine is about to sleep, until cancelled."""
+        wiring = self._wiring
 
         async def before_sleep() -> None:
             log.info("machine goes to sleep")
-            local_node.set_suspending(True)
-            await self._wiring.voter_changes.release_vote(suspends=True)
+            wiring.local_node.set_suspending(True)
+            await run_all(wiring.voter_changes.release_vote(suspends=True), wiring.worker.suspend_torrents())
 
-        await logind.watch_sleep(before_sleep, partial(local_node.set_suspending, False))
+        def after_sleep() -> None:
+            wiring.local_node.set_suspending(False)
+            wiring.worker.resume_torrents()
+
+        await logind.watch_sleep(before_sleep, after_sleep)
 
     async def _run_in_clusters(self) -> None:
         """Join or create a cluster and work in it. Whenever it merges into another cluster, continue in that one."""

@@ -1,5 +1,6 @@
 import asyncio
 
+import msgspec
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
@@ -177,9 +178,18 @@ async def test_notification_target_shows_only_its_server(site: FakeSite, url: st
 
 
 async def test_torrent_nodes_is_a_member_or_any_one_tag(site: FakeSite, policies: SettingsService) -> None:
-    for text in (site.nodes["m"].replica.node_id, " vpn=yes ", ""):
+    for text in ("m", " vpn=yes ", ""):
         assert (await policies.change(SettingsPatch(torrent_nodes=text))).torrent_nodes == text.strip()
     for text in ("nobody", "all", "vpn=", "=yes", "vpn=yes,fast=yes", "vpn = yes"):
         with pytest.raises(InvalidInput) as refused:
             await policies.change(SettingsPatch(torrent_nodes=text))
         assert refused.value.field == "torrent_nodes"
+
+
+async def test_torrent_nodes_leaves_out_a_later_node_with_the_same_name(
+    site: FakeSite, policies: SettingsService
+) -> None:
+    await policies.change(SettingsPatch(torrent_nodes="m"))
+    chosen, settings = site.nodes["m"].me, site.leader().replica.state.settings
+    assert settings.allows_bittorrent(chosen)
+    assert not settings.allows_bittorrent(msgspec.structs.replace(chosen, id="f" * 16))

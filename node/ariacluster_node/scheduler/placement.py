@@ -595,11 +595,11 @@ def missing_tags_reason(task: Task, members: Iterable[Member]) -> str:
     return message("waiting.pinned_tags", node=allowed[0].name, tags=tags, arguments=arguments)
 
 
-def _torrent_rule(settings: ClusterSettings) -> str:
+def _torrent_rule(state: ClusterState) -> str:
     """Return the clause that says which nodes may use BitTorrent. The setting must not be empty."""
-    if "=" in settings.torrent_nodes:
-        return message("waiting.torrent_tag", tag=settings.torrent_nodes)
-    return message("waiting.torrent_node", node=settings.torrent_nodes)
+    if "=" in (allowed := state.settings.torrent_nodes):
+        return message("waiting.torrent_tag", tag=allowed)
+    return message("waiting.torrent_node", node=state.name_of(allowed))
 
 
 def no_torrent_node_reason(state: ClusterState, task: Task) -> str:
@@ -609,9 +609,9 @@ def no_torrent_node_reason(state: ClusterState, task: Task) -> str:
     if not (task.needs_bittorrent and suitable) or any(map(settings.allows_bittorrent, suitable)):
         return ""
     if not any(map(settings.allows_bittorrent, members)):
-        return message("waiting.no_torrent_node", rule=_torrent_rule(settings))
+        return message("waiting.no_torrent_node", rule=_torrent_rule(state))
     return message(
-        "waiting.other_than_torrent_node", rule=_torrent_rule(settings), id=task.id, options=any_node_options(task)
+        "waiting.other_than_torrent_node", rule=_torrent_rule(state), id=task.id, options=any_node_options(task)
     )
 
 
@@ -651,7 +651,7 @@ def _node_wait_reason(state: ClusterState, task: Task, candidates: Sequence[Cand
     reasons = {candidate.id: candidate.obstacle(requirements) or candidate.unavailable_reason for candidate in matching}
     usable = [candidate for candidate in matching if not reasons[candidate.id]]
     if not usable and requirements.needs_bittorrent and state.settings.torrent_nodes:
-        return message("waiting.torrent_nodes", rule=_torrent_rule(state.settings), reasons=list(reasons.values()))
+        return message("waiting.torrent_nodes", rule=_torrent_rule(state), reasons=list(reasons.values()))
     if not usable:
         return message("waiting.unavailable", reasons=list(reasons.values()))
     if laptop := reserved_for(state, task, usable):

@@ -42,12 +42,13 @@ def describe_document(kind: str, data: bytes, options: Mapping[str, str], is_str
         name, info_hash = torrent.name, torrent.info_hash
         lengths = [0 if file.padding else file.length for file in torrent.files]
         links = [*torrent.web_seeds]
+        is_keyed = any(has_passkey(url) for tier in torrent.trackers for url in tier)
         # A passkey may have any form, so each private torrent counts as having one.
-        is_personal = torrent.is_private or any(has_passkey(url) for tier in torrent.trackers for url in tier)
+        is_personal = torrent.is_private or is_keyed
     else:
         files = read_metalink(with_base_uri(data, options)).files
         name, lengths, info_hash = _display_name(file.name for file in files), [file.size for file in files], ""
-        links, is_personal = [url for file in files for url in file.urls], False
+        links, is_keyed, is_personal = [url for file in files for url in file.urls], False, False
     size = file_selection.selected_size(lengths, options, is_strict=is_strict)
     return Document(
         kind=kind,
@@ -56,6 +57,7 @@ def describe_document(kind: str, data: bytes, options: Mapping[str, str], is_str
         size=min(size, 2**62),
         info_hash=info_hash,
         has_secrets=is_personal or any(redact_url(url) != url for url in links),
+        has_passkey=is_keyed,
     )
 
 

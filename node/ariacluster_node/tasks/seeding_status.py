@@ -71,7 +71,7 @@ class SeedingStatus:
         """Return the message that says why no node both has a stored copy and may seed it, and what to do."""
         members, settings = self.replica.state.members.values(), self.replica.state.settings
         if not any(map(settings.allows_bittorrent, members)):
-            return message("seeding.no_node", nodes=settings.torrent_nodes)
+            return message("seeding.no_node", nodes=self.replica.state.name_of(settings.torrent_nodes))
         allowed = [member for member in members if may_run(member, task, settings)]
         if not allowed:
             return message("seeding.pinned", id=task.id, options=any_node_options(task))

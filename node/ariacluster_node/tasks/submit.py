@@ -145,7 +145,7 @@ class Submissions:
         """
         spec = await self._with_document(create) or self.validate(create)
         await self._catch_up()
-        await self._replace_trackers(spec)
+        await self._replace_trackers(spec, force=create.force)
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
         await self._refresh_duplicates([submit])
@@ -396,7 +396,7 @@ class Submissions:
                     raise item
                 create = item if isinstance(item, TaskCreate) else item()
                 spec = await self._with_document(create) or self.validate(create)
-                await self._replace_trackers(spec)
+                await self._replace_trackers(spec, force=create.force)
                 submits[position] = self._command(task_id, spec, create, key)
             except TrackersReplaced as replaced:
                 results.append(BatchItem(id=replaced.task_id, line=line, replaced_trackers=True))
@@ -414,10 +414,13 @@ class Submissions:
             results.append(BatchItem(id=task_id, line=line))
         return results, submits
 
-    async def _replace_trackers(self, spec: TaskSpec) -> None:
+    async def _replace_trackers(self, spec: TaskSpec, *, force: bool) -> None:
         """If a task has the uploaded private torrent with other trackers, replace these and raise `TrackersReplaced`."""
+        if spec.document is None or not spec.document.has_secrets:
+            return
+        await self.refresh_copies(task.id for task in islice(self.replica.state.duplicates_of(spec), MAX_SOURCES))
         state = self.replica.state
-        if spec.document and (task := outdated_task(state, spec.document, blocking_duplicates(state, spec))):
+        if task := outdated_task(state, spec.document, blocking_duplicates(state, spec), force=force):
             edited = msgspec.structs.replace(task.spec, document=spec.document)
             await self.replica.change(Edit(task.id, edited, spec_hash(task.spec)))
             raise TrackersReplaced(task.id)

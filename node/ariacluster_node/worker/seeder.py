@@ -125,10 +125,10 @@ class Seeder:
             if seed.obstacle or seed.has_copies
         }
 
-    async def reconcile(self, me: Member, cap_problem: str) -> list[Command]:
+    async def reconcile(self, me: Member, obstacle: str) -> list[Command]:
         """Start and check the torrents that should seed here, and return the commands that record or end their seeding.
 
-        `me` is this node with its current tags. `cap_problem` is a message if the data cap is reached, so that all must wait.
+        `me` is this node with its current tags. `obstacle` is a message if all torrents must wait, as at the data cap.
         """
         state, now = self._replica.state, loop_time()
         wanted = {task_id: state.tasks[task_id] for task_id in state.seeders.get(self._replica.node_id, ())}
@@ -146,8 +146,8 @@ class Seeder:
                     continue
                 if is_record_due and _is_worth_recording(seed, task):
                     commands.append(_record(seed))
-                if cap_problem or not may_run(me, task, state.settings):
-                    seed.obstacle, seed.checked_at = cap_problem, -math.inf
+                if obstacle or not may_run(me, task, state.settings):
+                    seed.obstacle, seed.checked_at = obstacle, -math.inf
                     barred.append(task.id)
                 else:
                     await self._continue(seed, task, now)

@@ -7,6 +7,7 @@ round uses their results.
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 
 import structlog
 
@@ -55,6 +56,9 @@ POLL_INTERVAL_S = 1.0
 IDLE_SLOWDOWN = 4
 """The factor by which `POLL_INTERVAL_S` grows while the node is healthy and has no tasks."""
 
+SUSPEND_TIMEOUT_S = 3.0
+"""The longest time for which torrents hold back the sleep of their machine. logind allows five seconds."""
+
 MAX_PAUSE_S = 0.1
 """Maximum seconds that the worker rests after an iteration of its loop. It rests for as long as the iteration took."""
 
@@ -102,6 +106,8 @@ class Worker:
         self._seeder = seeder
         self._cap_problem = ""
         """A message while this node's uplink has reached its data cap; else empty."""
+        self._is_suspending = False
+        """Whether the machine is about to sleep, so that no torrent may run."""
         self._round_problem = ""
         """The unexpected error that ended the last iteration of the loop, if it belongs to no task; else empty."""
         self._is_standalone_round = False
@@ -196,6 +202,27 @@ class Worker:
         """Tasks completed per second, averaged over the last seconds."""
         return self._completion_rate.updated(0, loop_time()).rate
 
+    async def suspend_torrents(self) -> None:
+        """Stop all torrents until `resume_torrents`, and wait a moment for their last announce.
+
+        Otherwise a tracker would forget this peer while its machine sleeps, together with the bytes that it hasn't reported.
+        """
+        self._is_suspending = True
+        self._wake()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SUSPEND_TIMEOUT_S):
+                while any(map(self._is_torrent, self._aria2.downloads)):  # noqa: ASYNC110
+                    await asyncio.sleep(MAX_PAUSE_S)
+
+    def resume_torrents(self) -> None:
+        """Let the torrents run again after `suspend_torrents`."""
+        self._is_suspending = False
+        self._wake()
+
+    def _is_torrent(self, task_id: str) -> bool:
+        task = self._replica.state.tasks.get(task_id)
+        return task is not None and task.needs_bittorrent
+
     def writes(self, task_id: str) -> bool:
         """Return whether aria2 has, or may have, a download of the task. False means that it has released the files."""
         return self._aria2.writes(task_id)
@@ -244,7 +271,8 @@ class Worker:
         if not await self._observe():
             return
         # Seeding is reconciled before the limits are set, because torrents that seed need slots in aria2.
-        seeding = await self._seeder.reconcile(self._replica.state.record_of(self._me), self._cap_problem)
+        obstacle = "seeding.sleeps" if self._is_suspending else self._cap_problem
+        seeding = await self._seeder.reconcile(self._replica.state.record_of(self._me), obstacle)
         state = self._replica.state
         self._is_standalone_round = self._replica.standalone
         # aria2 is adjusted before planning, because the plan restarts the downloads that have lost their connections.
@@ -387,6 +415,8 @@ class Worker:
     def _plan(self, tasks: Sequence[Task]) -> list[Action]:
         """Return the actions for this round. While the node has a fault, no download is started."""
         held, faulty = self._aria2.held_back(tasks), self._health.health.faulty
+        if self._is_suspending:
+            held = held | {task.id for task in tasks if task.needs_bittorrent}
         removals: list[Action] = (
             [] if faulty else [RemoveDownload(gid) for gid in sorted(held) if self._aria2.runs(gid)]
         )

@@ -2,6 +2,7 @@
 
 import os
 import secrets
+import signal
 from base64 import b64encode
 from pathlib import Path
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.integration.files.steps import SHARED_NODES, ask, completed, restart, task_when
+from tests.support import nodes
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.libtorrent_peer import libtorrent_peer
 from tests.support.servers.opentracker import Opentracker, Scrape
@@ -160,3 +162,41 @@ async def test_node_stops_in_spite_of_a_tracker_that_hangs(cluster: Cluster, tmp
         assert tracked_by.events(PASSKEY) == ["started", "stopped"]
     await restart(cluster, node)
     await ask(node, "DELETE", f"/tasks/{task['id']}")
+
+
+SLEEPS_ON_SIGNAL = """
+import asyncio, signal
+from ariacluster_node.system import logind
+
+async def watch_sleep(before_sleep, after_sleep):
+    signals = asyncio.Queue()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, signals.put_nowait, None)
+    await signals.get()
+    await before_sleep()
+    await signals.get()
+    after_sleep()
+
+logind.watch_sleep = watch_sleep
+"""
+
+
+@pytest.mark.slow
+async def test_torrents_sign_off_before_their_machine_sleeps(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 1, programs=[nodes.patched(SLEEPS_ON_SIGNAL)]) as alone, tracker() as tracked_by:
+        [node] = alone.nodes
+        film = node.downloads / "film"
+        film.write_bytes(os.urandom(SIZE))
+        seed, download = tracked_by.announce_with(PASSKEY), tracked_by.announce_with("download")
+        await upload(node, make_torrent(film, seed), options={"seed-ratio": "0", "check-integrity": "true"})
+        await upload(node, make_torrent(write_content(tmp_path / "nowhere"), download))
+
+        async def both_have(*events: str) -> None:
+            await until(
+                lambda: tracked_by.events(PASSKEY) == tracked_by.events("download") == list(events), str(events)
+            )
+
+        await both_have("started")
+        os.kill(node.process.pid, signal.SIGUSR2)
+        await both_have("started", "stopped")
+        os.kill(node.process.pid, signal.SIGUSR2)
+        await both_have("started", "stopped", "started")

@@ -99,6 +99,7 @@ async def test_link_to_private_torrent_is_hidden_and_a_new_one_replaces_the_trac
         await until(lambda: private.events(key), "it announces")
         shown = [await ask(node, "GET", one) for one in ("/tasks", "/history", f"/tasks/{task['id']}/live")]
         shown += [await call(node, "tellActive"), await call(node, "tellStopped", 0, 100)]
+        shown += [await call(node, method, task["id"]) for method in ("tellStatus", "getFiles")]
         assert not re.findall(f".{{0,60}}{key}", json.dumps(shown))
         assert PASSKEY not in await node.process.text()
 
@@ -136,3 +137,35 @@ async def test_aria2_client_replaces_the_trackers_and_gets_aria2s_error(cluster:
         assert (await call(node, "tellStatus", second))["errorCode"] == "12"
         await until(lambda: private.events(NEW_PASSKEY), "it uses the new passkey")
         await call(node, "remove", first)
+
+
+@pytest.mark.slow
+async def test_copy_without_a_passkey_replaces_the_trackers_only_by_force(cluster: Cluster, tmp_path: Path) -> None:
+    node, content = cluster.nodes[0], write_content(tmp_path / "seed", 100_000)
+    async with tracker() as private, tracker() as public:
+        task = await upload(node, make_torrent(content, private.announce_with(PASSKEY), private=True))
+        copy = b64encode(make_torrent(content, public.announce, private=True).data).decode()
+        assert (await call(node, "tellStatus", await call(node, "addTorrent", copy)))["errorCode"] == "12"
+        assert (await node.post("/tasks", {"torrent": copy}))[0] == 409
+        await until(lambda: private.events(PASSKEY), "it announces")
+        assert not public.announces
+        assert (await node.post("/tasks", {"torrent": copy, "force": True}))[1]["id"] == task["id"]
+        await until(lambda: public.announces, "it uses the other tracker")
+        await ask(node, "DELETE", f"/tasks/{task['id']}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{}, {"seed-ratio": "0"}], ids=["finished", "seeding"])
+async def test_new_passkey_downloads_deleted_files_again(
+    cluster: Cluster, tmp_path: Path, options: dict[str, str]
+) -> None:
+    node, content = cluster.nodes[0], write_content(tmp_path / "seed", 100_000)
+    async with tracker() as private:
+        old, new = (make_torrent(content, private.announce_with(key), private=True) for key in (PASSKEY, NEW_PASSKEY))
+        async with libtorrent_peer(make_torrent(content, private.announce, private=True), content.parent):
+            first = await completed(node, await upload(node, old, node=node.name, options=options))
+            (node.downloads / content.name).unlink()
+            second = await completed(node, await upload(node, new, node=node.name))
+        assert second["id"] != first["id"]
+        assert (node.downloads / content.name).read_bytes() == content.read_bytes()
+        await ask(node, "DELETE", f"/tasks/{first['id']}")

@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 import pytest
 import pytest_asyncio
 from aiohttp import web
-from aiohttp.test_utils import TestServer
 
 from ariacluster.protocol import routes
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
+from tests.support.servers.serving import port_of, served
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
@@ -61,8 +61,9 @@ async def folder(tmp_path: Path) -> AsyncIterator[Folder]:
     app = web.Application()
     app.router.add_get(f"/{tmp_path.name}/{{path:.*}}", serve)
     app.on_response_prepare.append(record)
-    async with TestServer(app) as server:
-        yield Folder(tmp_path, str(server.make_url(f"/{tmp_path.name}/")), fetched, cookies)
+    # `TestServer` cancels a request whose client has left, and `FileResponse` may then leave its file open.
+    async with served(app, shutdown_timeout=5) as runner:
+        yield Folder(tmp_path, f"http://127.0.0.1:{port_of(runner)}/{tmp_path.name}/", fetched, cookies)
 
 
 def content(folder: Path) -> dict[str, str]:

@@ -7,6 +7,9 @@ leads to a torrent. The GID of the content is derived from the id.
 
 import re
 
+from msgspec.structs import replace
+
+from ariacluster.credential_detection import redact_link
 from ariacluster.domain.task import Result, Task, TaskState
 from ariacluster_node.extras.aria2_rpc.errors import RpcError
 from ariacluster_node.state.cluster_state import ClusterState
@@ -49,7 +52,8 @@ def find_download(state: ClusterState, gid: str) -> Task | None:
     if task.metadata and wanted == task.id:
         return Task(
             id=task.id,
-            spec=task.spec,
+            # The made-up task has no torrent, which would tell that its links are secret.
+            spec=replace(task.spec, urls=tuple(redact_link(url, task.torrent) for url in task.spec.urls)),
             seq=task.seq,
             state=TaskState.COMPLETED,
             attempt=1,

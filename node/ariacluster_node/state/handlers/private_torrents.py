@@ -5,15 +5,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ariacluster.credential_detection import has_passkey, with_links
+from ariacluster.credential_detection import with_links
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import Document
-from ariacluster.domain.url_parser import fields, split
 from ariacluster.messages import message
 from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Outcome
+from ariacluster_node.state.file_locations import copies_with_files, folders_of
 
 
 def has_other_trackers(task: Task, new: Document | None) -> bool:
@@ -24,10 +24,19 @@ def has_other_trackers(task: Task, new: Document | None) -> bool:
     return old.info_hash == new.info_hash and old.digest != new.digest
 
 
-def outdated_task(state: ClusterState, new: Document, completed: Iterable[Task] = ()) -> Task | None:
-    """Return the task whose trackers `new` replaces: one that is unfinished, seeds, or is among `completed`."""
+def outdated_task(
+    state: ClusterState, new: Document, completed: Iterable[Task] = (), *, force: bool = False
+) -> Task | None:
+    """Return the task whose trackers `new` replaces: one that is unfinished, seeds, or is among `completed`.
+
+    Without a passkey, `new` may be a copy from a public site. Only a user can `force` its trackers on a private torrent.
+    """
+    if not (new.has_passkey or force):
+        return None
     active = (state.tasks[task_id] for task_id in sorted(state.torrents.get(new.info_hash, ())))
     for task in (*active, *completed):
+        if task.result and not copies_with_files(task, folders_of(state.members)):
+            continue  # The user wants to download the lost files again.
         # A stranger's task may have a proxy that would read the passkey.
         if has_other_trackers(task, new) and not (state.lock and trust.is_unowned(task, state.members)):
             return task
@@ -54,10 +63,6 @@ def hand_over_trackers(state: ClusterState, before: Task | None, task: Task, at:
     """
     if task.torrent is None or (before and before.torrent):
         return ""
-    link = split(task.spec.urls[0])
-    is_magnet = task.spec.document is None and link.scheme == "magnet"
-    if is_magnet and not any(map(has_passkey, fields(link.query, "tr"))):
-        return ""  # Its trackers are public ones, which a private torrent must not get.
     if (other := outdated_task(state, task.torrent)) is None:
         return ""
     replace_trackers(state, other, task.torrent, at)
