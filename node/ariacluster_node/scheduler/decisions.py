@@ -566,7 +566,9 @@ class _Decision:
                 # A task that was assigned a moment ago may be starting. If it moved, its link would be requested twice,
                 # and some links work only once.
                 has_waited = abs(self._now - task.updated_at) >= SOON_S * 1000
-                if has_waited and task.data_node is None and (move := self._move_task(task, here, others)):
+                # A torrent may wait where its existing files are.
+                has_data = task.data_node is not None or task.checks_existing_files
+                if has_waited and not has_data and (move := self._move_task(task, here, others)):
                     self._nodes[node] = here.without_task(task)
                     if lengths := self._lengths.get(node):
                         lengths.remove(_remaining_bytes(task, here))

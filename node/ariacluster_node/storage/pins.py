@@ -24,6 +24,9 @@ from ariacluster_node.storage.safe_paths import fingerprint_of, is_unchanged, wi
 PINS = "pins"
 """The folder for pins in a staging folder. Each is named `TASK/NUMBER-DIGEST`, so that a name never gets other content."""
 
+LINK_REFUSALS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS, errno.EXDEV, errno.EINVAL)
+"""The errors with which systems refuse a hard link."""
+
 
 class NoHardLinks(Unavailable):
     """The disk has no hard links, or this user is not allowed to link to a file."""
@@ -64,11 +67,6 @@ class Pins:
                     return True
                 delete(pin)  # Another node of this folder has just replaced the file.
         return False
-
-    def link(self, path: str, name: Path) -> None:
-        """Give the published file at `path` another name on its disk. May raise `NoHardLinks`."""
-        with self.renewing(path):
-            _link(self._folder.root / path, name, name.parent)
 
     def add_name(self, pin: Path, name: Path) -> None:
         """Give a pinned file another name outside the folder, unless something is there. May raise `NoHardLinks`."""
@@ -138,6 +136,6 @@ def _link(file: Path, link: Path, shown_folder: Path) -> None:
     try:
         os.link(file, link, follow_symlinks=False)
     except OSError as error:
-        if error.errno in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS, errno.EXDEV, errno.EINVAL):
+        if error.errno in LINK_REFUSALS:
             raise NoHardLinks("hf_cache.no_hard_links", folder=shown_folder) from None
         raise

@@ -5,8 +5,10 @@ user's. A view has a hard link to each file, named by its number in the manifest
 file that the user moves on its disk goes on seeding. A view also keeps the space of deleted files in use.
 """
 
+import errno
 import os
 import posixpath
+import tempfile
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
@@ -20,7 +22,7 @@ from ariacluster_node.storage.disk_account import DiskAccount, Reservation
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
 from ariacluster_node.storage.interface import Inventory, ManifestFile
 from ariacluster_node.storage.manifests import Manifests
-from ariacluster_node.storage.pins import NoHardLinks, Pins
+from ariacluster_node.storage.pins import LINK_REFUSALS, Pins
 from ariacluster_node.storage.safe_paths import fingerprint_of, is_unchanged, remove
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
 
@@ -157,8 +159,15 @@ class Views:
         """Make `link` another name of the file at the row's path. If the disk can't, return False and leave `link` as it is."""
         new = link.with_name("new")
         remove(new)
-        with suppress(NoHardLinks):
-            self._pins.link(file.path, new)
+        try:
+            with self._pins.renewing(file.path):
+                os.link(self._folder.root / file.path, new, follow_symlinks=False)
+        except OSError as error:
+            if error.errno not in LINK_REFUSALS:
+                raise
+            # Linux refuses links to the files of other users. Copies would silently double a whole library.
+            if error.errno == errno.EPERM and _has_hard_links(link.parent):
+                raise Unavailable("seeding.not_owner", path=self._folder.root / file.path) from None
         # On some network shares, a hard link doesn't show as the same file, so its changes could not be followed.
         if not self._is_published(new, file):
             remove(new)
@@ -188,6 +197,12 @@ class Views:
         names = (path.name for staging in self._folder.stagings() for path in staging.glob(f"{VIEWS}/*"))
         return set(filter(TASK_ID.fullmatch, names))
 
+    def discard_if_abandoned(self, task_id: str, manifest_id: str) -> None:
+        """Remove a view from which nothing seeds at present, if the user has deleted all its files. Blocking."""
+        files = self._manifests.files_of(manifest_id)
+        if any(self._is_abandoned(folder, files) for folder in self.folders_of(task_id)):
+            self.discard(task_id)
+
     def folders_of(self, task_id: str) -> list[Path]:
         """Return the task's views. There is one at most, unless its files have just moved to another disk. Blocking."""
         folders = (staging / VIEWS / task_id for staging in self._folder.stagings())
@@ -210,3 +225,12 @@ class Views:
                 with self._pins.renewing(file.path):
                     delete(link)
         self._manifests.save_digests(manifest_id)
+
+
+def _has_hard_links(folder: Path) -> bool:
+    """Return whether this node can link to a file of its own in the folder."""
+    with suppress(OSError), tempfile.TemporaryDirectory(dir=folder) as trial:
+        Path(trial, "file").touch()
+        os.link(Path(trial, "file"), Path(trial, "link"))
+        return True
+    return False

@@ -1,5 +1,6 @@
 """Show, edit, pause, move, relink and remove single tasks. Each response already includes the change that was requested."""
 
+import asyncio
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
@@ -26,6 +27,7 @@ from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster.time_zones import to_datetime
+from ariacluster.timing import loop_time
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_placement import folder_to_leave
@@ -61,6 +63,9 @@ from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.submit import Submissions, refuse_group
 from ariacluster_node.tasks.task_descriptions import TaskResources, keeping_nodes, spared_keepers
+
+DROP_TIMEOUT_S = 5.0
+"""Seconds for which a removal waits for the deletion of a temporary copy. Its node may be offline."""
 
 ACTIONS: dict[str, Callable[[str], Command]] = {
     "pause": Pause,
@@ -234,11 +239,36 @@ class TaskActions:
         await self.submissions.trust(task, request)
         return self.show(task.id)
 
+    async def drop_seeded_copies(self, task_ids: Iterable[str]) -> None:
+        """Stop the torrents that seed from a temporary copy, and wait a moment for its deletion.
+
+        Once a task has left the list, no node can prove another copy, so the temporary one would stay for good.
+        """
+
+        def has_temporary_copy(task_id: str) -> bool:
+            task = self.replica.state.tasks.get(task_id)
+            return (
+                task is not None
+                and task.state is TaskState.COMPLETED
+                and any(copy.is_temporary for copy in task.copies)
+            )
+
+        seeding = [
+            task_id for task_id in task_ids if task_id in self.replica.state.seeding and has_temporary_copy(task_id)
+        ]
+        if not seeding:
+            return
+        await self.replica.propose([StopSeeding(task_id) for task_id in seeding])
+        deadline = loop_time() + DROP_TIMEOUT_S
+        while any(map(has_temporary_copy, seeding)) and loop_time() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(DROP_TIMEOUT_S / 50)
+
     async def remove(self, task_id: str, *, data: bool = False) -> str:
         """Stop a task and remove it from the list, and return a confirmation for the user.
 
         With `data`, delete its files, too. Raises `UnknownOutcome` if the leader is lost meanwhile and other nodes have files.
         """
+        await self.drop_seeded_copies([] if data else [self.find(task_id).id])
         task = self.find(task_id)
         shown = self.show(task.id)
         sizes = await self.stored_sizes([task.id] if data else [])
@@ -260,6 +290,9 @@ class TaskActions:
             files = "files" if task.result else "finished files"
             # This sentence has no period, because a user who copies the path would copy the period with it.
             sentences.append(f"Its {files} stay at {', '.join(places)}")
+        if data and task.checks_existing_files and task.result and task.result.home_bytes:
+            sentences.append("The files that were there before the download stay.")
+            sizes.pop(task.result.folder, None)
         bound = "" if task.result else "up to "
         for node in (folders[folder].node_for(task) for folder in sizes if folder in folders):
             when = "" if self.node_status.is_online(node.id) else " as soon as it is back"

@@ -220,6 +220,8 @@ class BulkActions:
     async def _propose(self, action: str, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
         if action == "retry":
             await self.task_actions.refresh_copies(task_ids)
+        if action == "remove":
+            await self.task_actions.drop_seeded_copies(task_ids)
         outcomes = await self.replica.propose_many(list(map(COMMANDS[action], task_ids)), at_once=MAX_IN_FLIGHT)
         return [by_code(refusal.code)(refusal.detail) if refusal else None for refusal in outcomes]
 

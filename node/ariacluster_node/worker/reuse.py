@@ -23,14 +23,15 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.domain.torrent import read_torrent
 from ariacluster.messages import message
+from ariacluster.timing import loop_time
 from ariacluster_node.aria2.piece_check import check_pieces, fingerprint_if_sized, pieces_of
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.content_copies import copy_content
 from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Holder, Turn
 from ariacluster_node.files.link_check import Choice, LinkCheck, name_without_server
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
-from ariacluster_node.state.commands import Move, RecordIncident
-from ariacluster_node.state.file_locations import folders_of, senders_of
+from ariacluster_node.state.commands import Move, RecordIncident, Withdraw
+from ariacluster_node.state.file_locations import folders_of, is_wanted_in, senders_of
 from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.replica import Replica
@@ -52,6 +53,12 @@ from ariacluster_node.storage.safe_paths import parts_of
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.worker.reconcile import content_hash
+
+SENT_BACK_S = 5.0
+"""A task that returns this soon after its move to its files was sent back, because that node takes no tasks now."""
+
+MAX_WAIT_S = 3600
+"""The longest pause before a task looks for its files again. The pauses grow, because each try adds to the history."""
 
 _STAGED_PATH = "file"
 """The path of a reused file in the staging folder."""
@@ -157,7 +164,7 @@ class ContentSearch:
         return file.size
 
 
-@dataclass(frozen=True)
+@dataclass
 class ExistingFiles:
     """Completes a torrent with the files that are at its destination already, if they match its pieces."""
 
@@ -166,13 +173,13 @@ class ExistingFiles:
     documents: Documents
     peers: PeerClient
     _reading: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
-    _passed_on: set[str] = field(default_factory=set, init=False)
-    """The ids of the tasks that this node has moved to their files. If the leader sends one back, it is downloaded here."""
+    _moved_at: dict[str, float] = field(default_factory=dict, init=False)
+    """When this node has last moved each task to its files, in loop time."""
 
     async def borrow(self, task: Task) -> int | None:
         """Record the files as the task's published ones, and return their size in bytes.
 
-        Return None if the task has moved to a node with its files, or must be downloaded. The history then says why.
+        Return None if the task has left for a node with its files, or must be downloaded. The history then says why.
         """
         if await _has_partial_download(self.storage, task):
             return None
@@ -201,7 +208,7 @@ class ExistingFiles:
         folder = "".join(f"{part}/" for part in parts_of(task.spec.dir))
         paths = [folder + name for name in names]
         largest = max(selected, key=lambda number: torrent.files[number - 1].length)
-        if await self._move_to_file(task, paths[largest - 1], torrent.files[largest - 1].length):
+        if await self._leave_for_file(task, paths[largest - 1], torrent.files[largest - 1].length):
             return None
 
         def describe(number: int) -> ManifestFile:
@@ -220,34 +227,50 @@ class ExistingFiles:
         await self.storage.borrow(request._replace(files_hash=files_hash(task.spec), naming=naming), files)
         return sum(file.size for file in files)
 
-    async def _move_to_file(self, task: Task, path: str, size: int) -> bool:
-        """Move the task to a node that has a file of this size at `path`, unless this one has. Return whether it has moved."""
-
-        async def has_file(member: Member) -> bool:
-            with suppress(AriaClusterError):
-                rows = await self.peers.fetch_rows(member, RowsRequest(task=task.id, size_of=path))
-                return rows.measured_bytes == size
-            return False
-
-        if not size or task.id in self._passed_on or self.replica.standalone:
+    async def _leave_for_file(self, task: Task, path: str, size: int) -> bool:
+        """Give the task up if another node has, or may have, a file of this size at `path`. Return whether it has left."""
+        if not size or self.replica.standalone:
             return False
         with suppress(AriaClusterError):
             await read_in_thread(fingerprint_if_sized, self.storage.root, path, size)
             return False
-        state = self.replica.state
-        others = [
-            member
-            for member in state.members.values()
-            if member.folder != self.replica.folder and member.drain_until is None and not member.lost_since
-            if may_run(member, task, state.settings)
+
+        async def has_file(member: Member) -> bool | None:
+            """Return None if the node doesn't answer."""
+            with suppress(AriaClusterError):
+                if not member.lost_since:
+                    rows = await self.peers.fetch_rows(member, RowsRequest(task=task.id, size_of=path))
+                    return rows.measured_bytes == size
+            return None
+
+        others = [member for member in self.replica.state.members.values() if member.folder != self.replica.folder]
+        answers = dict(zip((member.id for member in others), await asyncio.gather(*map(has_file, others)), strict=True))
+        command = self._command_for(task, others, answers)
+        if command is not None:
+            await self.replica.change(command)
+        return command is not None
+
+    def _command_for(self, task: Task, others: list[Member], answers: dict[str, bool | None]) -> Move | Withdraw | None:
+        """Return the command that moves the task to its files or makes it wait for them; None to download it."""
+        state, now = self.replica.state, loop_time()
+        self._moved_at = {task_id: at for task_id, at in self._moved_at.items() if now - at < SENT_BACK_S}
+        holders = [member for member in others if answers[member.id]]
+        able = [member for member in holders if member.drain_until is None and may_run(member, task, state.settings)]
+        if able and task.id not in self._moved_at:
+            self._moved_at[task.id] = now
+            reason = message("placement.chosen", node=able[0].name, reasons=["placement.files"])
+            return Move(task.id, task.attempt + 1, able[0].id, reason, task.connections)
+        # Of the nodes that don't answer, only a target is waited for. Otherwise every sleeping laptop would hold tasks up.
+        answered = {member.folder for member in others if answers[member.id] is not None}
+        folders = folders_of(state.members)
+        silent = [
+            member for member in others if member.folder not in answered and is_wanted_in(task, member.folder, folders)
         ]
-        for member, is_there in zip(others, await asyncio.gather(*map(has_file, others)), strict=True):
-            if is_there:
-                self._passed_on.add(task.id)
-                reason = message("placement.chosen", node=member.name, reasons=["placement.files"])
-                await self.replica.change(Move(task.id, task.attempt + 1, member.id, reason, task.connections))
-                return True
-        return False
+        if not (holders or silent):
+            return None
+        code = "existing.elsewhere" if holders else "existing.unknown"
+        reason = message(code, node=(holders or silent)[0].name, id=task.id)
+        return Withdraw(task.id, task.attempt, reason, 1000 * min(10 * task.attempt**2, MAX_WAIT_S))
 
 
 async def _has_partial_download(storage: DownloadStorage, task: Task) -> bool:

@@ -21,7 +21,7 @@ from ariacluster.domain.aria2_options import start_options
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, Unavailable, explain
 from ariacluster.domain.member import Member
 from ariacluster.domain.seeding import has_seeded_enough
-from ariacluster.domain.task import Task, may_run
+from ariacluster.domain.task import Seeding, Task, may_run
 from ariacluster.messages import shorten, to_text
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.seeding_layout import check_view
@@ -255,17 +255,27 @@ class Seeder:
         """Remove the views of tasks that no longer seed here, once aria2 has closed their files."""
         if self._schedule.is_due(self._listed_at, CHECK_INTERVAL_S):
             self._listed_at = self._schedule.now()
-            with suppress(Unavailable):
-                self._with_views |= await in_thread("storage.cannot_read", self._views.tasks)
+            await self._list_views()
         # A view is begun while its task still has a staging folder (`Views.begin`).
         self._with_views.update(task_id for task_id in self._staging.entries if self._is_torrent(task_id))
         self._jobs = {task_id: job for task_id, job in self._jobs.items() if task_id in self._seeds or not job.done()}
         for task_id in self._with_views - self._seeds.keys() - self._jobs.keys() - self._staging.entries.keys():
             task = self._replica.state.tasks.get(task_id)
-            is_paused_here = task is not None and task.seeding and task.node == self._replica.node_id
-            if not (is_paused_here or self._aria2.writes(task_id)) and len(self._jobs) < MAX_JOBS:
+            is_needed = task is not None and task.seeding and task.node == self._replica.node_id
+            if not (is_needed or self._aria2.writes(task_id)) and len(self._jobs) < MAX_JOBS:
                 self._with_views.discard(task_id)
                 self._start_job(task_id, partial(self._remove_view, task_id))
+
+    async def _list_views(self) -> None:
+        """Find the views on the disks. Those of paused torrents stay, but not if they only keep deleted files."""
+        with suppress(Unavailable):
+            self._with_views |= await in_thread("storage.cannot_read", self._views.tasks)
+            for task_id in self._with_views - self._jobs.keys():
+                task = self._replica.state.tasks.get(task_id)
+                if task and task.result and task.seeding is Seeding.PAUSED and not self._aria2.writes(task_id):
+                    await in_thread(
+                        "storage.cannot_delete", self._views.discard_if_abandoned, task_id, task.result.manifest
+                    )
 
     def _is_torrent(self, task_id: str) -> bool:
         task = self._replica.state.tasks.get(task_id)

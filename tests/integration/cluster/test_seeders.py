@@ -140,6 +140,17 @@ async def test_vpn_node_keeps_its_copy_until_the_ratio_and_gets_it_back_on_reque
 
 
 @pytest.mark.slow
+async def test_removal_deletes_the_temporary_copy_from_which_the_vpn_node_seeds(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path / "nodes", names=("nas", "vpn")) as cluster:
+        nas, vpn = cluster.nodes
+        await ask(nas, "PATCH", "/settings", {"torrent_nodes": "vpn"})
+        async with downloaded(vpn, tmp_path, options=ENDLESS, deliver_to="nas") as (task, _):
+            await seeds(task, nas, vpn)
+            await run(nas, "rm", "--yes", "film")
+            assert [(node.downloads / "film").exists() for node in (nas, vpn)] == [True, False]
+
+
+@pytest.mark.slow
 async def test_edited_file_stays_as_it_is_and_another_node_seeds(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path / "nodes", 2) as cluster:
         first, second = cluster.nodes

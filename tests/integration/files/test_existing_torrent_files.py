@@ -17,6 +17,7 @@ from tests.integration.files.steps import (
     delete,
     edit,
     holders,
+    restart,
     small_disk,
     task_when,
     user_files,
@@ -112,3 +113,20 @@ async def test_long_check_needs_no_room_shows_its_progress_and_notices_an_edit(c
         assert "existing.taken" in str(await until(events, "the edit is noticed"))
         await task_when(node, task, lambda found: found["status"] == "pending", "the download waits for room")
         await delete(node, task)
+
+
+@pytest.mark.slow
+async def test_torrent_waits_for_files_that_its_node_cannot_use(cluster: Cluster) -> None:
+    vpn, _, nas = cluster.nodes
+    write_files(nas.downloads / "library")
+    made = torrent.make_torrent(nas.downloads / "library", NO_TRACKER)
+    task = await upload(vpn, made, CHECK, node=vpn.name)
+    await task_when(vpn, task, lambda found: "existing.elsewhere" in str(found), "it names the node with the files")
+    await delete(vpn, task)
+
+    await nas.stop()
+    task = await upload(vpn, made, CHECK, deliver_to=nas.name)
+    await task_when(vpn, task, lambda found: "existing.unknown" in str(found), "it waits for its target")
+    await restart(cluster, nas)
+    assert holders(await completed(vpn, task)) == {nas.name}
+    assert not (nas.downloads / "library.1").exists()

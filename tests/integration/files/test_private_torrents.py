@@ -168,4 +168,4 @@ async def test_new_passkey_downloads_deleted_files_again(
             second = await completed(node, await upload(node, new, node=node.name))
         assert second["id"] != first["id"]
         assert (node.downloads / content.name).read_bytes() == content.read_bytes()
-        await ask(node, "DELETE", f"/tasks/{first['id']}")
+        assert (await ask(node, "GET", f"/tasks/{first['id']}"))["seeding"] is None

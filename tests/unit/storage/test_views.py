@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ariacluster.domain.errors import Conflict, NotFound
+from ariacluster.domain.errors import Conflict, NotFound, Unavailable
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.views import View
@@ -125,3 +125,26 @@ async def test_copy_is_never_written_into_a_link_to_a_file_of_the_user(
     monkeypatch.setattr(os, "link", refuse(errno.EXDEV))
     assert files_in((await seed.refresh()).folder) == IN_VIEW
     assert (root / "mine").read_bytes() == b"my notes"
+
+
+async def test_file_of_another_user_is_not_copied(
+    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await receive(folders, FILES)
+    link = os.link
+
+    def link_own_files(source: Path, target: Path, **options: bool) -> None:
+        (link if ".ariacluster" in source.parts else refuse(errno.EPERM))(source, target, **options)
+
+    monkeypatch.setattr(os, "link", link_own_files)
+    with pytest.raises(Unavailable) as refused:
+        await Seed(folders, COPY).refresh()
+    assert refused.value.message.startswith("seeding.not_owner")
+
+
+async def test_view_of_a_paused_torrent_goes_with_the_last_file(folders: LocalDownloadStorage, root: Path) -> None:
+    seed = await Seed.of(folders)
+    for path, has_view in (("d/a", True), ("d/b", False)):
+        (root / path).unlink()
+        folders.files.views.discard_if_abandoned(A, seed.manifest)
+        assert await folders.files.is_staged(A) is has_view
