@@ -119,7 +119,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster edit debian.iso --first  # download it next",
         "ariacluster edit debian.iso --deliver-to nas",
         "ariacluster edit debian.iso --option max-download-limit=1M  # limit its speed",
-        "ariacluster edit debian.iso --option seed-ratio=2  # seed a torrent",
+        "ariacluster edit debian.iso --option seed-ratio=2  # seed it, unless you have stopped that",
         "ariacluster edit photos --every 1d --replace  # keep a folder up to date",
         "ariacluster edit --status unfinished --set-node any --not-before now",
     ]

@@ -115,9 +115,7 @@ def test_stopped_torrent_starts_only_on_request() -> None:
     life = downloaded({"seed-ratio": "2"})
     life.commit(c.StopSeeding("t"))
     assert life.commit(c.Resume("t")) is not None
-    assert (edit(life, {"seed-ratio": "2", "max-upload-limit": "1M"}), life.row.seeder) == (None, None)
-    assert (edit(life, {"seed-ratio": "3"}), life.row.seeder) == (None, "a")
-    life.commit(c.StopSeeding("t"))
+    assert (edit(life, {"seed-ratio": "3"}), life.row.seeder) == (None, None)
     life.state.put(replace(life.row, hidden=True))
     assert (life.commit(START, START), life.row.seeder, life.row.hidden) == (None, "a", False)
 

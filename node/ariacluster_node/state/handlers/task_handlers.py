@@ -366,13 +366,13 @@ def _start_seeding(state: ClusterState, task: Task, at: int) -> Outcome:
 
 
 def _put_edited(state: ClusterState, before: Task, task: Task, at: int) -> Outcome:
-    """Store an edited task. A downloaded torrent that has got new limits starts or stops seeding according to them."""
-    has_new_limits = any(
-        task.spec.options.get(name) != before.spec.options.get(name) for name in ("seed-ratio", "seed-time")
-    )
+    """Store an edited task. A downloaded torrent starts or stops seeding if the edit has moved its limits past its counts.
+
+    A torrent that a user has stopped below its limits stays stopped.
+    """
     if task.seeding and not asks_for_more(task):
         return _set_seeding(state, task, Seeding.NONE, at)
-    if can_seed(task) and not task.seeding and has_new_limits and asks_for_more(task):
+    if can_seed(task) and not task.seeding and asks_for_more(task) and not asks_for_more(before):
         return _start_seeding(state, task, at)
     state.put(task)
     return None
