@@ -19,13 +19,7 @@ def stall_reason(seconds: float, status: Download | Progress) -> str:
     """Return the message for a download that has made no progress for this long."""
     has_answer = status.connections or status.tracker_message
     reason = message("released.stalled" if has_answer else "released.no_peers", time=format_wait(seconds))
-    return with_tracker_message(reason, status)
-
-
-def with_tracker_message(reason: str, status: Download | Progress | None) -> str:
-    """Return a message that has the one of the download's trackers, if any, after `reason`."""
-    tracker = status.tracker_message if status else ""
-    return message("tracker.after", reason=reason, tracker=tracker) if reason and tracker else reason or tracker
+    return message("tracker.after", reason=reason, tracker=status.tracker_message) if status.tracker_message else reason
 
 
 class StallTracker:

@@ -12,7 +12,6 @@ from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler.placement import any_node_options
-from ariacluster_node.scheduler.stalled_downloads import with_tracker_message
 from ariacluster_node.state.api_resources import really_seeds
 from ariacluster_node.state.file_locations import Folders, able_seeders, copies_with_files, is_present
 from ariacluster_node.state.replica import Replica
@@ -46,7 +45,7 @@ class SeedingStatus:
         if task.seeder is None:
             return message("seeding.paused", ratio=ratio, size=size)
         if really_seeds(task, progress):
-            return with_tracker_message(message("seeding.active", node=node, ratio=ratio, size=size), progress)
+            return message("seeding.active", node=node, ratio=ratio, size=size)
         return self.obstacle(task) or message("seeding.starting", node=node)
 
     def obstacle(self, task: Task) -> str:

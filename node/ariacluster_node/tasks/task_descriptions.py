@@ -36,7 +36,7 @@ from ariacluster_node.peers.status_report import RECONNECT_S, Progress
 from ariacluster_node.scheduler import decisions, placement, takeover
 from ariacluster_node.scheduler.attention import Judge, concern_of, why_outdated
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
-from ariacluster_node.state.api_resources import proxy_warning, task_resource
+from ariacluster_node.state.api_resources import proxy_warning, really_seeds, task_resource
 from ariacluster_node.state.file_locations import (
     Folders,
     folders_of,
@@ -100,6 +100,8 @@ class TaskResources:
             reason = self._judge.why_blocked(concern)
         if trouble is Trouble.OUTDATED:
             reason = why_outdated(task)
+        if progress and really_seeds(task, progress):
+            reason = reason or progress.tracker_message
         reason = reason or self._seeding.text(task, progress) or self._reason(task, progress)
         if task.state is TaskState.QUEUED and cause_of(reason) is Cause.SERVER_UNREACHABLE:
             # While a node only tests whether the server is back, users see the task as still pending.

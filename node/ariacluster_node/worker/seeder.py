@@ -192,7 +192,7 @@ class Seeder:
             if job.done():
                 del self._jobs[task.id]
                 await self._on_checked(seed, None if job.cancelled() else job.result())
-        elif self._is_due(seed, now) and len(self._jobs) < MAX_JOBS:
+        elif self._is_due(seed, now) and self._may_start_job:
             seed.checked_at = now
             self._with_views.add(task.id)
             self._start_job(task.id, partial(self._check, task))
@@ -262,7 +262,7 @@ class Seeder:
         for task_id in self._with_views - self._seeds.keys() - self._jobs.keys() - self._staging.entries.keys():
             task = self._replica.state.tasks.get(task_id)
             is_needed = task is not None and task.seeding and task.node == self._replica.node_id
-            if not (is_needed or self._aria2.writes(task_id)) and len(self._jobs) < MAX_JOBS:
+            if not (is_needed or self._aria2.writes(task_id)) and self._may_start_job:
                 self._with_views.discard(task_id)
                 self._start_job(task_id, partial(self._remove_view, task_id))
 
@@ -288,6 +288,10 @@ class Seeder:
         except Unavailable as error:
             log.warning("view not removed", task=task_id, reason=error.detail)
         self._check_copies([task_id])
+
+    @property
+    def _may_start_job(self) -> bool:
+        return sum(not job.done() for job in self._jobs.values()) < MAX_JOBS
 
     def _start_job(self, task_id: str, work: Callable[[], Awaitable[View | None]]) -> None:
         async def run() -> View | Exception | None:

@@ -96,7 +96,9 @@ export const TaskRow = {
       const seeding = task.seeding ? translate(task.seeding.text) : "";
       // The reason of a stranded download says when it goes on.
       if (isDimmed && !task.attention && !isStranded(task)) return seeding;
-      return [task.delivery?.waits && deliveryText(task), translate(task.reason), seeding].filter(Boolean).join(" ");
+      const reason = [task.delivery?.waits && deliveryText(task), translate(task.reason)].filter(Boolean).join(" ");
+      // The reason may end with a tracker's words, which need not be a sentence.
+      return [reason, seeding].filter(Boolean).join(" · ");
     },
     repair: ({ task }) => REPAIRS.find((action) => task.actions.includes(action)),
     nodeReason: ({ task, reason }) => translate(task.node_reason) || reason || null,
