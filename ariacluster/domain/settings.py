@@ -271,11 +271,11 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         return self.origin_limits.get(origin, self.origin_limits.get(host, self.origin_connections))
 
     def allows_bittorrent(self, member: Member) -> bool:
-        """Return whether `torrent_nodes` lets the member use BitTorrent."""
+        """Return whether `torrent_nodes` lets the member use BitTorrent. A machine that replaces a node may lack its VPN."""
         key, is_tag, value = self.torrent_nodes.partition("=")
         if is_tag:
             return member.tags.get(key) == value
-        return not self.torrent_nodes or self.torrent_nodes in member.references
+        return self.torrent_nodes in ("", member.id)
 
     def slots_of(self, member: Member) -> int:
         """Return how many tasks the member runs at a time.

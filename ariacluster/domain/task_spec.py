@@ -37,8 +37,8 @@ class Document(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     """For a torrent: its info hash in hex."""
     has_secrets: bool = False
     """Whether the links in the document contain passkeys, tokens or passwords."""
-    has_passkey: bool = False
-    """For a torrent: whether one of its trackers has a key that the node recognizes."""
+    tracker_hosts: tuple[str, ...] = ()
+    """For a torrent with secrets: the hosts of its first trackers. They tell a new passkey from a file of another site."""
     mirrors: tuple[str, ...] = ()
     """If the task is one file of a Metalink: its first links, without secrets. They are only for display."""
 

@@ -126,8 +126,7 @@ class SettingsService:
                 for rule in delivery_rules.parse_rules(changed.delivery_rules):
                     delivery_rules.check_target(rule.deliver_to, members, "delivery_rules")
             if changed.torrent_nodes != current.torrent_nodes:
-                stored = _torrent_nodes(changed.torrent_nodes, current.torrent_nodes, members)
-                changed = msgspec.structs.replace(changed, torrent_nodes=stored)
+                changed = msgspec.structs.replace(changed, torrent_nodes=_torrent_nodes(changed.torrent_nodes, members))
             self._check_hub(changed, patch)
             named = [name for name in patch.__struct_fields__ if getattr(patch, name) is not msgspec.UNSET]
             return self._update(changed, named)
@@ -273,7 +272,7 @@ def _normalize_path_aliases(text: str) -> str:
     return ", ".join(path.rstrip("/\\") for path in paths)
 
 
-def _torrent_nodes(text: str, current: str, members: Collection[Member]) -> str:
+def _torrent_nodes(text: str, members: Collection[Member]) -> str:
     """Return the value to store for `torrent_nodes`: a tag, or the id of the named node. Raises `InvalidInput`.
 
     A name would also allow another machine with that name, such as a second `raspberrypi`. A node may get the tag later.
@@ -281,8 +280,6 @@ def _torrent_nodes(text: str, current: str, members: Collection[Member]) -> str:
     if not text or (re.fullmatch(r"[^=,\s]+=[^=,\s]+", text) and text.isprintable()):
         return text
     named = [member.id for member in members if text in (member.id, member.name)]
-    if current in named:
-        return current
     if len(named) != 1:
         raise InvalidInput(
             "input.torrent_namesakes" if named else "input.torrent_nodes", text=text, field="torrent_nodes"

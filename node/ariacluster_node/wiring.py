@@ -90,6 +90,7 @@ from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.sources.interface import Lister
 from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.standalone.mode_switch import Standalone
+from ariacluster_node.state.api_resources import really_seeds
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
@@ -615,7 +616,15 @@ class Wiring:
         replica, clock, permits, refresh = self.replica, self.clock, self.required_permits, self.task_files.refresh
         self.attention: AttentionIndex = AttentionIndex(replica, self.node_status, clock)
         self.submissions = Submissions(
-            replica, self.local_node, clock, self.credentials, self.documents, refresh, permits, self.logins
+            replica,
+            self.local_node,
+            clock,
+            self.credentials,
+            self.documents,
+            refresh,
+            permits,
+            self.logins,
+            lambda task: really_seeds(task, self.node_status.last_progress(task)),
         )
         self.downloaded_files = DownloadedFiles(replica, self.listings, self.task_files)
         moved_files = MovedFiles(self.downloaded_files, clock)

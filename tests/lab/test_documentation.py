@@ -198,10 +198,8 @@ class Home:
         if state != "seeding":
             options["out"] = "debian.iso"
         else:
-            torrent = base64.b64encode(
-                make_torrent(self.lab.folder / "content", "https://example.org/failed").data
-            ).decode()
-            call |= {"method": "aria2.addTorrent", "params": [torrent, [url], options | {"seed-ratio": "0"}]}
+            torrent = base64.b64encode(with_web_seed("debian.iso")).decode()
+            call |= {"method": "aria2.addTorrent", "params": [torrent, [], options | {"seed-ratio": "0"}]}
         await host.post("/jsonrpc", call)
         await host.request("PATCH", f"/tasks/{gid}", {"prefer_tags": {"desk": "yes"}})
         if state != "paused":

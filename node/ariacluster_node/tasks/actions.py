@@ -268,8 +268,9 @@ class TaskActions:
 
         With `data`, delete its files, too. Raises `UnknownOutcome` if the leader is lost meanwhile and other nodes have files.
         """
-        await self.drop_seeded_copies([] if data else [self.find(task_id).id])
-        task = self.find(task_id)
+        before = self.find(task_id)
+        await self.drop_seeded_copies([] if data else [before.id])
+        task = self.find(before.id)
         shown = self.show(task.id)
         sizes = await self.stored_sizes([task.id] if data else [])
         folders = folders_of(self.replica.state.members)
@@ -284,7 +285,8 @@ class TaskActions:
         if task.is_model and task.result and not data:
             sentences.append(to_text(message("hub_mirror.ends_offline_use", names=[shown.name])))
         holders = shown.locations or shown.partial
-        staying = [place for place in holders if not place.temporary] or holders
+        # The temporary copy of a seeder stays, too, if it could not be deleted in time.
+        staying = [place for place in holders if before.seeding or not place.temporary] or holders
         places = [f"{place.node.name}:{place.path}" for place in staying]
         if places and not data and (task.result or task.attempt):
             files = "files" if task.result else "finished files"

@@ -12,6 +12,7 @@ from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.metalink import MetalinkFile, read_metalink, with_base_uri
 from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, digest_of
 from ariacluster.domain.torrent import read_torrent
+from ariacluster.domain.url_parser import split
 from ariacluster_node.aria2.document_file import decompress
 
 MAX_MIRRORS, MAX_MIRROR_BYTES = 3, 300
@@ -32,6 +33,10 @@ def decode_upload(kind: str, text: str) -> bytes:
     return decompress(kind, data)
 
 
+_MAX_TRACKER_HOSTS = 3
+"""A private torrent has one or two trackers. Their hosts go into the log, so the number must be bounded."""
+
+
 def describe_document(kind: str, data: bytes, options: Mapping[str, str], is_strict: bool = True) -> Document:
     """Parse a torrent or Metalink, and return its name, its digest, and the size of the files that `options` select.
 
@@ -42,13 +47,13 @@ def describe_document(kind: str, data: bytes, options: Mapping[str, str], is_str
         name, info_hash = torrent.name, torrent.info_hash
         lengths = [0 if file.padding else file.length for file in torrent.files]
         links = [*torrent.web_seeds]
-        is_keyed = any(has_passkey(url) for tier in torrent.trackers for url in tier)
+        trackers = [url for tier in torrent.trackers for url in tier]
         # A passkey may have any form, so each private torrent counts as having one.
-        is_personal = torrent.is_private or is_keyed
+        is_personal = torrent.is_private or any(map(has_passkey, trackers))
     else:
         files = read_metalink(with_base_uri(data, options)).files
         name, lengths, info_hash = _display_name(file.name for file in files), [file.size for file in files], ""
-        links, is_keyed, is_personal = [url for file in files for url in file.urls], False, False
+        links, trackers, is_personal = [url for file in files for url in file.urls], [], False
     size = file_selection.selected_size(lengths, options, is_strict=is_strict)
     return Document(
         kind=kind,
@@ -57,7 +62,7 @@ def describe_document(kind: str, data: bytes, options: Mapping[str, str], is_str
         size=min(size, 2**62),
         info_hash=info_hash,
         has_secrets=is_personal or any(redact_url(url) != url for url in links),
-        has_passkey=is_keyed,
+        tracker_hosts=tuple(split(url).host[:MAX_NAME_CHARS] for url in trackers[:_MAX_TRACKER_HOSTS] if is_personal),
     )
 
 

@@ -49,6 +49,7 @@ from ariacluster.domain.task_spec import (
     spec_hash,
     spec_size,
 )
+from ariacluster.domain.url_parser import info_hash_of
 from ariacluster.messages import to_text
 from ariacluster.protocol import input_file
 from ariacluster.protocol.error_documents import problem_of
@@ -61,9 +62,10 @@ from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.state.api_resources import proxy_warning
 from ariacluster_node.state.cluster_state import INACTIVE
-from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
+from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, StopSeeding, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_pin, check_target, resolve_here
+from ariacluster_node.state.file_locations import copies_with_files, folders_of
 from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, blocking_duplicates
 from ariacluster_node.state.handlers.private_torrents import outdated_task
 from ariacluster_node.state.proposals import CREDENTIAL, IS_TRUSTED
@@ -110,6 +112,9 @@ _Item = TaskCreate | Callable[[], TaskCreate] | InvalidInput
 The requests of an imported list are created one at a time, because each has a copy of the defaults.
 """
 
+SEEDER_CHECK_S = 3.0
+"""Seconds in which a seeder checks its files and reports the result."""
+
 
 class TrackersReplaced(Exception):
     """The successful end of a request that has added no task, because an existing one has taken over its torrent's trackers."""
@@ -132,6 +137,8 @@ class Submissions:
     localhost_permits: LocalhostPermits | None = None
     """The permissions for links to this machine; None if such links need no permission."""
     logins: RememberedLogins | None = None
+    really_seeds: Callable[[Task], bool] = lambda task: False
+    """Returns whether a node reports that it seeds the task."""
 
     async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "", by_owner: bool = False) -> str:
         """Submit a task, and return its id once it is committed.
@@ -145,6 +152,7 @@ class Submissions:
         """
         spec = await self._with_document(create) or self.validate(create)
         await self._catch_up()
+        await self._end_lost_seeds(spec)
         await self._replace_trackers(spec, force=create.force)
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
@@ -176,6 +184,7 @@ class Submissions:
             else [spec]
         )
         await self._catch_up()
+        await self._end_lost_seeds(spec)
         ids = [task_id, *_ids(len(specs))][: len(specs)]
         submits = [self._command(part_id, part, create, None) for part_id, part in zip(ids, specs, strict=True)]
         if submits and (refusal := next(filter(None, await self.replica.propose(submits)), None)):
@@ -396,6 +405,7 @@ class Submissions:
                     raise item
                 create = item if isinstance(item, TaskCreate) else item()
                 spec = await self._with_document(create) or self.validate(create)
+                await self._end_lost_seeds(spec)
                 await self._replace_trackers(spec, force=create.force)
                 submits[position] = self._command(task_id, spec, create, key)
             except TrackersReplaced as replaced:
@@ -413,6 +423,25 @@ class Submissions:
                 raise _too_large(field)
             results.append(BatchItem(id=task_id, line=line))
         return results, submits
+
+    async def _end_lost_seeds(self, spec: TaskSpec) -> None:
+        """Stop the tasks that wait to seed this torrent but have lost its files, so that it can be downloaded again."""
+        link = spec.urls[0]
+        task_ids = self.replica.state.torrents.get(info_hash_of(link) if link[:7].lower() == "magnet:" else "")
+        if not (seeding := [task_id for task_id in task_ids or () if task_id in self.replica.state.seeding]):
+            return
+        await self.refresh_copies(seeding)
+
+        def without_files() -> list[Task]:
+            state = self.replica.state
+            tasks = (state.tasks[task_id] for task_id in seeding if task_id in state.seeding)
+            return [task for task in tasks if not copies_with_files(task, folders_of(state.members))]
+
+        # Files that were only moved go on seeding. Their seeder finds that out once their copy is recorded as missing.
+        if any(map(self.really_seeds, without_files())):
+            await asyncio.sleep(SEEDER_CHECK_S)
+        if lost := [StopSeeding(task.id) for task in without_files() if not self.really_seeds(task)]:
+            await self.replica.propose(lost)
 
     async def _replace_trackers(self, spec: TaskSpec, *, force: bool) -> None:
         """If a task has the uploaded private torrent with other trackers, replace these and raise `TrackersReplaced`."""

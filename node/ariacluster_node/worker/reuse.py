@@ -57,7 +57,7 @@ from ariacluster_node.worker.reconcile import content_hash
 SENT_BACK_S = 5.0
 """A task that returns this soon after its move to its files was sent back, because that node takes no tasks now."""
 
-MAX_WAIT_S = 3600
+MAX_WAIT_S = 300
 """The longest pause before a task looks for its files again. The pauses grow, because each try adds to the history."""
 
 _STAGED_PATH = "file"

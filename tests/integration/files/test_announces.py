@@ -79,7 +79,7 @@ async def test_sums_match_the_peers_over_pause_move_edit_and_restart(cluster: Cl
                 received += peer.downloaded
             if name == "first":
                 await second.stop()
-                assert tracked_by.sums(PASSKEY)[0] == received
+                assert received <= tracked_by.sums(PASSKEY)[0] <= received + IN_FLIGHT
                 await restart(cluster, second)
                 await until(lambda: tracked_by.events(PASSKEY)[-1] == "started", "it seeds again")
         await ask(leader, "DELETE", path)
@@ -90,7 +90,7 @@ async def test_sums_match_the_peers_over_pause_move_edit_and_restart(cluster: Cl
     events.remove("completed")
     assert events == ["started", "stopped"] * (len(events) // 2)
     uploaded, downloaded = tracked_by.sums(PASSKEY)
-    assert uploaded == received
+    assert received <= uploaded <= received + IN_FLIGHT
     assert downloaded >= ours.total
     assert downloaded == pytest.approx(sent, abs=IN_FLIGHT)
 

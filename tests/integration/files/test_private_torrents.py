@@ -140,11 +140,15 @@ async def test_aria2_client_replaces_the_trackers_and_gets_aria2s_error(cluster:
 
 
 @pytest.mark.slow
-async def test_copy_without_a_passkey_replaces_the_trackers_only_by_force(cluster: Cluster, tmp_path: Path) -> None:
+async def test_file_of_another_site_replaces_the_trackers_only_by_force(cluster: Cluster, tmp_path: Path) -> None:
     node, content = cluster.nodes[0], write_content(tmp_path / "seed", 100_000)
     async with tracker() as private, tracker() as public:
         task = await upload(node, make_torrent(content, private.announce_with(PASSKEY), private=True))
-        copy = b64encode(make_torrent(content, public.announce, private=True).data).decode()
+        copy = b64encode(
+            make_torrent(
+                content, public.announce_with(NEW_PASSKEY).replace("127.0.0.1", "localhost"), private=True
+            ).data
+        ).decode()
         assert (await call(node, "tellStatus", await call(node, "addTorrent", copy)))["errorCode"] == "12"
         assert (await node.post("/tasks", {"torrent": copy}))[0] == 409
         await until(lambda: private.events(PASSKEY), "it announces")
@@ -164,8 +168,24 @@ async def test_new_passkey_downloads_deleted_files_again(
         old, new = (make_torrent(content, private.announce_with(key), private=True) for key in (PASSKEY, NEW_PASSKEY))
         async with libtorrent_peer(make_torrent(content, private.announce, private=True), content.parent):
             first = await completed(node, await upload(node, old, node=node.name, options=options))
+            await task_when(node, first, lambda found: found["seeding"] != "waiting", "it seeds if it should")
             (node.downloads / content.name).unlink()
             second = await completed(node, await upload(node, new, node=node.name))
         assert second["id"] != first["id"]
         assert (node.downloads / content.name).read_bytes() == content.read_bytes()
         assert (await ask(node, "GET", f"/tasks/{first['id']}"))["seeding"] is None
+
+
+@pytest.mark.slow
+async def test_torrent_that_seeds_from_a_moved_file_takes_a_new_passkey(cluster: Cluster, tmp_path: Path) -> None:
+    node, content = cluster.nodes[0], write_content(tmp_path / "seed", 100_000)
+    async with tracker() as private:
+        old, new = (make_torrent(content, private.announce_with(key), private=True) for key in (PASSKEY, NEW_PASSKEY))
+        async with libtorrent_peer(make_torrent(content, private.announce, private=True), content.parent):
+            task = await upload(node, old, node=node.name, options={"seed-ratio": "0"})
+            await task_when(node, task, lambda found: found["seeding"] == "active", "it seeds")
+        (node.downloads / content.name).rename(tmp_path / "library")
+        status, same = await node.post("/tasks", {"torrent": b64encode(new.data).decode()})
+        assert (status, same["id"]) == (200, task["id"])
+        await until(lambda: private.events(NEW_PASSKEY), "it seeds with the new passkey")
+        await ask(node, "DELETE", f"/tasks/{task['id']}")

@@ -21,7 +21,7 @@ def allow(state: ClusterState, torrent_nodes: str) -> ClusterState:
     return state
 
 
-@pytest.mark.parametrize(("torrent_nodes", "nodes"), [("", "abc"), ("bob", "b"), ("vpn=yes", "")])
+@pytest.mark.parametrize(("torrent_nodes", "nodes"), [("", "abc"), ("b", "b"), ("vpn=yes", "")])
 def test_torrents_go_only_to_the_chosen_nodes(torrent_nodes: str, nodes: str) -> None:
     assert busy(allow(many(urls=(MAGNET,)), torrent_nodes)) == nodes
 
@@ -39,7 +39,7 @@ def test_chosen_laptop_runs_torrents_away_from_home() -> None:
 
 
 def test_links_that_the_gate_has_refused_stay_on_the_chosen_node_while_others_are_idle() -> None:
-    state = allow(many(), "bob")
+    state = allow(many(), "b")
     for task_id in list(state.tasks):
         commit(state, Assign(task_id, 1, "a", ""), Withdraw(task_id, 1, "released.bittorrent"))
     assert busy(state) == "b"
@@ -47,7 +47,7 @@ def test_links_that_the_gate_has_refused_stay_on_the_chosen_node_while_others_ar
 
 
 def test_reason_names_the_rule_and_the_absent_node() -> None:
-    state = allow(state_with(replace(PLAIN, urls=(MAGNET,))), "bob")
+    state = allow(state_with(replace(PLAIN, urls=(MAGNET,))), "b")
     nodes = [replace(view, online=view.member.name != "bob") for view in views(state)]
     reason = explain(state, state.tasks["t0"], candidates(state, nodes), 1)
     assert to_text(reason) == "Only bob may use BitTorrent, and bob is offline."

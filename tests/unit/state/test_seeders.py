@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.task import Copy, CopyRole, CopyState, Result, Seeding
+from ariacluster.domain.task import Copy, CopyRole, CopyState, Result, Seeding, TaskState
 from ariacluster.domain.task_spec import Document, TaskSpec, spec_hash
 from ariacluster.messages import split
 from ariacluster_node.state import commands as c
@@ -130,3 +130,9 @@ def test_metalink_and_unfinished_task_are_refused() -> None:
     life = downloaded({}, Document(kind="metalink", digest="0" * 64, name="Pack"))
     assert code_of(life.commit(START)) == code_of(edit(life, {"seed-ratio": "2"})) == "seeding.metalink"
     assert code_of(Life(c.Pause("t")).commit(START)) == "refused.cannot_seed"
+
+
+def test_torrent_stops_waiting_for_existing_files_when_the_option_goes() -> None:
+    life = downloaded({"check-integrity": "true"})
+    life.state.put(replace(life.row, state=TaskState.PENDING, result=None, copies=(), not_before=2**50))
+    assert (edit(life, {"check-integrity": "false"}), life.row.not_before) == (None, 0)

@@ -73,8 +73,8 @@ async def test_note_of_a_node_that_does_not_seed_is_the_obstacle(site: FakeSite)
     ("torrent_nodes", "pin", "copy_state", "code"),
     [
         ("vpn=yes", None, CopyState.STORED, "seeding.no_node"),
-        ("m", "n", CopyState.STORED, "seeding.pinned"),
-        ("m", None, CopyState.STORED, "seeding.no_copy"),
+        (8 * "m", "n", CopyState.STORED, "seeding.pinned"),
+        (8 * "m", None, CopyState.STORED, "seeding.no_copy"),
         ("", None, CopyState.DAMAGED, "seeding.no_files"),
         ("", None, CopyState.AWAY, "seeding.waiting"),
     ],

@@ -11,14 +11,13 @@ import msgspec
 
 from ariacluster.domain.causes import http_status_in, names_server
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Seeding, Task, TaskState
+from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState, message_about
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release
 from ariacluster_node.state.commands.task_commands import Verdict
 from ariacluster_node.state.duplicates import active_torrent
-from ariacluster_node.state.file_locations import copies_with_files, folders_of
 from ariacluster_node.state.handlers import private_torrents
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Hold, OriginAccess, Outage, hash_links, origins_of
 
@@ -179,8 +178,6 @@ def reject_duplicate(state: ClusterState, before: Task | None, task: Task | None
     """
     if task is None or task.result or not (info_hash := active_torrent(task)):
         return
-    if info_hash != active_torrent(before):
-        _stop_seeds_without_files(state, info_hash, at)
     reason = private_torrents.hand_over_trackers(state, before, task, at)
     is_new_for_rpc = task.spec.from_rpc and info_hash != active_torrent(before)
     if not reason and is_new_for_rpc and (others := state.torrents[info_hash] - {task.id}):
@@ -287,10 +284,3 @@ def record_reachable(state: ClusterState, task: Task, at: int) -> None:
             state.outages = {name: known for name, known in state.outages.items() if name != origin}
             if any(outage.consecutive_failures for outage in updated.values()):
                 state.outages[origin] = updated
-
-
-def _stop_seeds_without_files(state: ClusterState, info_hash: str, at: int) -> None:
-    """End the seeding of a torrent whose files are gone, because a new task downloads them again."""
-    for task in [state.tasks[task_id] for task_id in sorted(state.torrents[info_hash])]:
-        if task.seeding and not copies_with_files(task, folders_of(state.members)):
-            state.put(msgspec.structs.replace(task, seeding=Seeding.NONE, updated_at=at))

@@ -29,14 +29,14 @@ def outdated_task(
 ) -> Task | None:
     """Return the task whose trackers `new` replaces: one that is unfinished, seeds, or is among `completed`.
 
-    Without a passkey, `new` may be a copy from a public site. Only a user can `force` its trackers on a private torrent.
+    A file from another site is no new passkey, and the first site may still expect seeding. So that takes `force`.
     """
-    if not (new.has_passkey or force):
-        return None
     active = (state.tasks[task_id] for task_id in sorted(state.torrents.get(new.info_hash, ())))
     for task in (*active, *completed):
-        if task.result and not copies_with_files(task, folders_of(state.members)):
+        if task.result and not (task.seeding or copies_with_files(task, folders_of(state.members))):
             continue  # The user wants to download the lost files again.
+        if not (force or (task.torrent and set(task.torrent.tracker_hosts) & set(new.tracker_hosts))):
+            continue
         # A stranger's task may have a proxy that would read the passkey.
         if has_other_trackers(task, new) and not (state.lock and trust.is_unowned(task, state.members)):
             return task

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from ariacluster import credential_detection
-from ariacluster.domain.aria2_options import have_same_files, start_options
+from ariacluster.domain.aria2_options import CHECK_INTEGRITY, have_same_files, start_options
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
@@ -583,7 +583,9 @@ def _edit_spec(state: ClusterState, task: Task, command: Edit, at: int) -> Outco
         "linked_document": _linked_document_for(task, new),
         "queue_position": task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority),
     }
-    if new.not_before != old.not_before and task.state is TaskState.PENDING:
+    # A torrent that waits for its existing files stops waiting if the user no longer asks for them.
+    ends_wait = task.checks_existing_files and new.options.get(CHECK_INTEGRITY) != "true"
+    if (new.not_before != old.not_before or ends_wait) and task.state is TaskState.PENDING:
         fields["not_before"] = _not_before(new.not_before, at)
     if file_handlers.request_of(old) != file_handlers.request_of(new):
         fields["source"] = ""
