@@ -416,7 +416,7 @@ async def test_guides(home: Home) -> None:
     await terminal.run("source .venv/bin/activate; echo https://example.org/a.iso > list.txt")
     await terminal.run("echo --compat-options no-certifi > yt-dlp.conf")  # trust SSL_CERT_FILE
     await terminal.run("export HF_HUB_DISABLE_UPDATE_CHECK=1")  # Otherwise `hf` prints a hint once a day.
-    for name in ("debian", "old"):
+    for name in ("ubuntu", "old"):
         (home.workstation.facts.files / f"{name}.torrent").write_bytes(with_web_seed(f"{name}.iso"))
     for page in GUIDES:
         for task in await home.nas.get("/tasks"):
