@@ -227,6 +227,8 @@ export function watchSocket() {
     state.socketConnected = true;
   });
   socket.on("disconnect", () => disconnect(Date.now()));
+  // The connection may have broken before this function has found the socket.
+  socket.on("connect_error", () => disconnect(Date.now()));
   socket.on("disconnect", checkLogin);
   socket.on("connect_error", checkLogin);
 }
