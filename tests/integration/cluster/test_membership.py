@@ -63,12 +63,15 @@ async def test_learner_replaces_a_removed_dead_voter(tmp_path: Path) -> None:
         await dead.kill()
 
         async def offline() -> bool:
+            # The status follows the node's reports. A removal also checks its Raft connection, which may close a moment later.
             _, node = await leader.get(f"/nodes/{dead.name}")
-            return bool(node["status"] == "offline")
+            _, removal = await leader.get(f"/nodes/{dead.name}/removal")
+            return node["status"] == "offline" and not removal["online"]
 
         await until(offline, f"{dead.name} is offline")
         status, text = await is_removed(leader, dead.name)
-        assert (status, dead.name in text["message"]) == (200, True)
+        assert status == 200, text
+        assert dead.name in text["message"]
         await voting(made, "1234".replace(dead.name[-1], ""))
         # Restarted with its old data, it rejoins as a learner.
         await dead.start("--no-mdns")

@@ -47,10 +47,10 @@ async def announced(own: NodeInfo, bind: str = LOOPBACK) -> AsyncIterator[Zeroco
 
 
 class Stranger(NamedTuple):
-    """Announces arbitrary records and drops them without a goodbye."""
+    """Announces arbitrary records, and can fall silent without a goodbye."""
 
     publish: Callable[..., Any]
-    forget: Callable[[str], None]
+    switch_off: Callable[[], None]
 
     async def __call__(self, node_id: str, txt: dict[str, bytes], **more: Any) -> None:
         await self.publish(node_id, txt, **more)
@@ -59,7 +59,6 @@ class Stranger(NamedTuple):
 @asynccontextmanager
 async def stranger() -> AsyncIterator[Stranger]:
     zeroconf = AsyncZeroconf(interfaces=[LOOPBACK], ip_version=IPVersion.V4Only)
-    text: dict[str, AsyncServiceInfo] = {}
 
     async def report(node_id: str, txt: dict[str, bytes], port: int = 8000, entry: str = "", ttl: int = 60) -> None:
         info = AsyncServiceInfo(
@@ -71,11 +70,14 @@ async def stranger() -> AsyncIterator[Stranger]:
             parsed_addresses=[LOOPBACK],
             host_ttl=ttl,
         )
-        text[node_id] = info
         await (await zeroconf.async_register_service(info, cooperating_responders=True, strict=False))
 
+    def switch_off() -> None:
+        # Removing the records is not enough, because zeroconf still sends the answers that it has queued.
+        zeroconf.zeroconf.async_send = lambda *args, **kwargs: None  # type: ignore[method-assign]
+
     try:
-        yield Stranger(report, lambda node_id: zeroconf.zeroconf.registry.async_remove(text[node_id]))
+        yield Stranger(report, switch_off)
     finally:
         await zeroconf.async_close()
 
@@ -298,13 +300,13 @@ async def test_cache_is_discarded_after_suspend(monkeypatch: pytest.MonkeyPatch)
     real = discovery_module.clocks
     monkeypatch.setattr(discovery_module, "clocks", lambda: tuple(clock + slept for clock in real()))
     with capture_logs() as logs:
-        async with announced(own) as discovery, announced(stays), stranger() as report:
-            await report(gone.node_id, to_txt(gone))
+        async with announced(own) as discovery, announced(stays), stranger() as leaving, stranger() as arriving:
+            await leaving(gone.node_id, to_txt(gone))
             await until(hears(discovery, gone.node_id, stays.node_id))
+            leaving.switch_off()
             with monkeypatch.context() as asleep:
                 asleep.setattr(Zeroconf, "async_send", lambda *args, **kwargs: None)
-                await report(come.node_id, to_txt(come))
-            report.forget(gone.node_id)
+                await arriving(come.node_id, to_txt(come))
             assert hears(discovery, gone.node_id)() and not hears(discovery, come.node_id)()
             announce, text = discovery._announce, 0
 
