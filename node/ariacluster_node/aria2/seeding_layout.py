@@ -84,10 +84,11 @@ async def check_view(
 
     def plan() -> tuple[Torrent, list[str], set[int], set[int]]:
         torrent, published = read_torrent(document.data), published_numbers(document, options)
-        whole = set().union(*_whole_pieces(torrent, published))
+        checkable = set().union(*_whole_pieces(torrent, published))
         doubtful = {published[n]: pieces for n, pieces in pieces_by_file(torrent) if published.get(n) in numbers}
-        covered = {number for number, pieces in doubtful.items() if whole.issuperset(pieces)}
-        return torrent, _paths_in_view(torrent, published), whole & set().union(*doubtful.values()), covered
+        to_check = checkable & set().union(*doubtful.values())
+        covered = {number for number, pieces in doubtful.items() if checkable.issuperset(pieces)}
+        return torrent, _paths_in_view(torrent, published), to_check, covered
 
     torrent, paths, pieces, covered = await asyncio.to_thread(plan)
     try:

@@ -257,7 +257,7 @@ class Seeder:
             self._listed_at = self._schedule.now()
             await self._list_views()
         # A view is begun while its task still has a staging folder (`Views.begin`).
-        self._with_views.update(task_id for task_id in self._staging.entries if self._is_torrent(task_id))
+        self._with_views.update(task_id for task_id in self._staging.entries if self._has_torrent_file(task_id))
         self._jobs = {task_id: job for task_id, job in self._jobs.items() if task_id in self._seeds or not job.done()}
         for task_id in self._with_views - self._seeds.keys() - self._jobs.keys() - self._staging.entries.keys():
             task = self._replica.state.tasks.get(task_id)
@@ -277,7 +277,7 @@ class Seeder:
                         "storage.cannot_delete", self._views.discard_if_abandoned, task_id, task.result.manifest
                     )
 
-    def _is_torrent(self, task_id: str) -> bool:
+    def _has_torrent_file(self, task_id: str) -> bool:
         task = self._replica.state.tasks.get(task_id)
         return task is not None and task.torrent is not None
 

@@ -211,7 +211,7 @@ class Worker:
         self._wake()
         with suppress(TimeoutError):
             async with asyncio.timeout(SUSPEND_TIMEOUT_S):
-                while any(map(self._is_torrent, self._aria2.downloads)):  # noqa: ASYNC110
+                while any(map(self._needs_bittorrent, self._aria2.downloads)):  # noqa: ASYNC110
                     await asyncio.sleep(MAX_PAUSE_S)
 
     def resume_torrents(self) -> None:
@@ -219,7 +219,7 @@ class Worker:
         self._is_suspending = False
         self._wake()
 
-    def _is_torrent(self, task_id: str) -> bool:
+    def _needs_bittorrent(self, task_id: str) -> bool:
         task = self._replica.state.tasks.get(task_id)
         return task is not None and task.needs_bittorrent
 
