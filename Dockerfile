@@ -1,4 +1,4 @@
-# A node of Aria Cluster. `docker compose up -d` starts three (compose.yaml), compose.node.yaml one; see docs/installation.md.
+# A node of Aria Cluster. `docker compose up -d` starts three (compose.yaml), compose.node.yaml one; see docs/docker.md.
 # BASE is any Debian or Ubuntu with Python 3.11 or newer and its venv module.
 ARG BASE=python:3.13-slim-trixie
 

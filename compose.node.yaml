@@ -1,4 +1,4 @@
-# The node of one real machine. docs/installation.md shows how to set OWNER and DOWNLOADS in the file `.env`.
+# The node of one real machine. docs/docker.md shows how to set OWNER and DOWNLOADS in the file `.env`.
 
 services:
   node:

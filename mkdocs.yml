@@ -9,7 +9,7 @@ theme:
   font: false
   logo: assets/icon.svg
   favicon: assets/icon.svg
-  features: [content.code.copy, navigation.footer, navigation.sections, search.highlight]
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
@@ -25,31 +25,62 @@ markdown_extensions:
   - toc: {permalink: true}
 
 nav:
-  - Overview: README.md
-  - getting-started.md
-  - Download:
-      - web-ui.md
-      - downloads.md
-      - torrents.md
-      - copies.md
-      - folders.md
-      - models.md
-      - clients.md
-      - tags.md
-      - limits.md
-      - monitoring.md
-  - Run a cluster:
-      - installation.md
-      - security.md
-      - clustering.md
-      - replace-a-machine.md
-      - troubleshooting.md
-      - known-problems.md
+  - Start:
+      - Overview: README.md
+      - getting-started.md
+      - Installation: installation.md
+      - Docker: docker.md
+      - System service: system-service.md
+  - Guides:
+      - Download:
+          - Web app: web-ui.md
+          - Command line: downloads.md
+          - Logins and cookies: logins.md
+          - Folders: folders.md
+          - Torrents and seeding: torrents.md
+          - Torrents behind a VPN: vpn.md
+          - Hugging Face models: models.md
+          - Sonarr and aria2 clients: clients.md
+      - Files:
+          - Save to a NAS: nas.md
+          - Copies and replicas: copies.md
+          - Disk space: disks.md
+      - Cluster:
+          - Add and remove nodes: clustering.md
+          - Tags: tags.md
+          - Speed limits: limits.md
+          - Firewalls and Tailscale: networks.md
+          - Password: security.md
+          - HTTPS: https.md
+          - Notifications: monitoring.md
+          - Updates and backups: maintenance.md
+      - Help:
+          - troubleshooting.md
+          - replace-a-machine.md
+          - known-problems.md
+  - How it works: how-it-works.md
   - Reference:
-      - cli.md
-      - api.md
-      - cluster-settings.md
-      - node-settings.md
-      - download-states.md
-      - aria2-options.md
-      - benchmarks.md
+      - Overview: reference/README.md
+      - reference/glossary.md
+      - Commands and settings:
+          - reference/cli.md
+          - reference/api.md
+          - reference/cluster-settings.md
+          - reference/node-settings.md
+          - reference/aria2-options.md
+      - Rules:
+          - reference/downloads.md
+          - reference/download-states.md
+          - reference/logins.md
+          - reference/torrents.md
+          - reference/files.md
+          - reference/folders.md
+          - reference/models.md
+          - reference/clients.md
+          - reference/cluster.md
+          - reference/monitoring.md
+          - reference/security.md
+      - Systems:
+          - reference/platforms.md
+          - reference/benchmarks.md
+  - Contributing: contributing.md

@@ -145,7 +145,7 @@ TRANSITIONS: dict[str, Transition] = {
         frozenset({P, Q, D, TaskState.DELIVERING, TaskState.PAUSED}), TaskState.CANCELED, "a user canceled it"
     ),
 }
-"""All transitions between task states. `docs/download-states.md` is generated from them."""
+"""All transitions between task states. `docs/reference/download-states.md` is generated from them."""
 
 
 class FailureKind(StrEnum):

@@ -29,15 +29,20 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), available.neede
 SERVERS = ("www.apache.org", "example.org", "example.com", "a.example", "b.example", "huggingface.co")
 CONTENT = bytes(range(256)) * 4096
 COMMIT = "1110a243fdf4706b3f48f1d95db1a4f5529b4d41"
-REFERENCE_PAGES = ["docs/api.md", "docs/cli.md"]
+REFERENCE_PAGES = ["docs/reference/api.md", "docs/reference/cli.md"]
 GUIDES = [
     f"docs/{name}.md"
     for name in (
         "clustering",  # first, because it shows idle nodes
+        "networks",
         "web-ui",
         "downloads",
+        "logins",
         "torrents",
+        "vpn",
+        "nas",
         "copies",
+        "disks",
         "folders",
         "models",
         "clients",
@@ -287,7 +292,7 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
     assert (demo, run_tests) == ("scripts/demo", "scripts/test"), ".ci/run runs these"
     installation = commands_of("README.md", "Install on a LAN")
     assert installation[:2] == commands_of("docs/installation.md")[:2], "test_service.py runs these"
-    assert installation[-1] == commands_of("docs/installation.md", "Docker demo")[0], "test_docker.py runs it"
+    assert installation[-1] == commands_of("docs/docker.md", "Try three nodes on one machine")[0], "test_docker.py runs it"
     commands = [command for command in commands if command not in installation]
     with await home.pi.socket() as api, await home.pi.socket() as web_app:
         for listener, port in ((api, 8000), (web_app, 8080)):
@@ -423,6 +428,8 @@ async def test_guides(home: Home) -> None:
             await home.nas.call("DELETE", f"/tasks/{task['id']}?data=true")
         if page == "docs/troubleshooting.md":
             await terminal.run("ariacluster add --watch https://example.org/failed.zip", 1)
+        if page == "docs/disks.md":
+            await terminal.run("ariacluster add --watch --copies all https://example.org/holiday.mkv")
         for command in commands_of(page):
             if not re.search(f"{CHANGES_THE_SYSTEM}|{OF_OLLAMA}", command):
                 await run_example(terminal, command, page)
@@ -459,7 +466,7 @@ async def test_examples_of_the_reference(home: Home) -> None:
         if "completion zsh" in command:
             command = f"zsh -fc 'autoload compinit && compinit -u && {command}'"
         shell = elsewhere if command.startswith("ariacluster up") else terminal
-        await run_example(shell, command, "docs/api.md")
+        await run_example(shell, command, "docs/reference/api.md")
 
 
 @pytest.mark.slow
@@ -476,7 +483,8 @@ async def test_security_guide(home: Home) -> None:
         command for page in REFERENCE_PAGES for command in commands_of(page) if re.search(ABOUT_THE_LOCK, command)
     ]
     reference.sort(key=lambda command: "unlock" in command)  # The others need the lock.
-    guide = [command.replace("service install", "up") for command in commands_of("docs/security.md")]
+    guide = commands_of("docs/security.md") + commands_of("docs/https.md")
+    guide = [command.replace("service install", "up") for command in guide]
     for command in dict.fromkeys(guide + reference):
         shell = elsewhere if command.startswith("ariacluster up") else terminal
         output = await run_example(shell, command, "docs/security.md")
@@ -537,7 +545,8 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
 
 
 def test_every_page_with_commands_is_covered() -> None:
-    pages = {f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md")}
-    others = ("getting-started", "security", "installation", "benchmarks", "replace-a-machine")
-    covered = {*REFERENCE_PAGES, *GUIDES, *(f"docs/{name}.md" for name in others)}
+    pages = {page.relative_to(ROOT).as_posix() for page in (ROOT / "docs").rglob("*.md")}
+    tested_here = ("getting-started", "security", "https", "replace-a-machine")
+    tested_elsewhere = ("installation", "system-service", "maintenance", "docker", "reference/benchmarks")
+    covered = {*REFERENCE_PAGES, *GUIDES, *(f"docs/{name}.md" for name in tested_here + tested_elsewhere)}
     assert {page for page in pages if commands_of(page)} == covered

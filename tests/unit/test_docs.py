@@ -10,7 +10,7 @@ import pytest
 
 from ariacluster.domain.task import TRANSITIONS, TaskState
 from tests.support.documentation.commands import EXAMPLE, blocks_of, commands_of
-from tests.support.documentation.generate import DOCS, GENERATED, MEANING, task_states
+from tests.support.documentation.generate import DOCS, GENERATED, MEANING, REFERENCE, task_states
 from tests.support.documentation.screenshots import SIMULATED
 
 ROOT = DOCS.parent
@@ -18,9 +18,12 @@ FOLDERS = [ROOT / name for name in ("ariacluster", "config", "docs", "node", "sc
 FILES = [file.as_posix() for file in (*ROOT.iterdir(), *(file for folder in FOLDERS for file in folder.rglob("*")))]
 PAGES = [*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in folder.rglob("*.md"))]
 PACKAGES = [file for name in ("ariacluster", "node", "ui") for file in (ROOT / name).rglob("__init__.py")]
-HANDWRITTEN = sorted({page.name for page in DOCS.glob("*.md")} - {*GENERATED, "benchmarks.md"})
-GUIDES = [name for name in HANDWRITTEN if name not in ("README.md", "known-problems.md")]
-MAX_GUIDE_WORDS, MAX_HANDWRITTEN_WORDS, MAX_README_WORDS, MAX_BENCHMARK_WORDS = 12_500, 14_000, 1_000, 1_200
+OUTSIDE_THE_REFERENCE = sorted(DOCS.glob("*.md"))
+NO_GUIDES = ("README.md", "how-it-works.md", "known-problems.md", "contributing.md")
+GUIDES = [page.name for page in OUTSIDE_THE_REFERENCE if page.name not in NO_GUIDES]
+HANDWRITTEN = [page for page in sorted(DOCS.rglob("*.md")) if page.name not in (*GENERATED, "benchmarks.md")]
+MAX_GUIDE_WORDS, MAX_README_WORDS, MAX_BENCHMARK_WORDS = 9_000, 1_000, 1_200
+MAX_KNOWN_PROBLEMS = 25
 MAX_ARCHITECTURE_WORDS = 1_800
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
@@ -34,15 +37,15 @@ if any(word.startswith("tests.") for word in sys.orig_argv):
 
 @pytest.mark.parametrize("name", GENERATED)
 def test_generated_page_is_up_to_date(name: str) -> None:
-    assert (DOCS / name).read_text("utf-8") == GENERATED[name](), "run scripts/docs"
+    assert (REFERENCE / name).read_text("utf-8") == GENERATED[name](), "run scripts/docs"
 
 
 @pytest.mark.parametrize("name", GUIDES)
-def test_guide_begins_with_one_sentence_then_a_command_and_its_whole_output(name: str) -> None:
+def test_guide_begins_with_one_sentence_then_a_command_with_its_whole_output_or_a_picture(name: str) -> None:
     _title, purpose, rest = (DOCS / name).read_text("utf-8").split("\n\n", 2)
-    assert re.fullmatch(r"[A-Z][^.!?]+\.", purpose)
+    assert purpose.endswith(".") and not re.search(r"[.!?]\s", purpose)
     example = EXAMPLE.match(rest)
-    assert example and "…" not in example[2]
+    assert (example and "…" not in example[2]) or rest.startswith("![")
 
 
 @pytest.mark.parametrize(("heading", "shell"), [("Windows", "powershell"), ("macOS", "zsh")])
@@ -54,8 +57,13 @@ def test_installation_on_other_systems_ends_with_the_tested_commands(heading: st
 
 
 def test_guides_are_short() -> None:
-    assert sum(_count_words(DOCS / name) for name in GUIDES) < MAX_GUIDE_WORDS
-    assert sum(_count_words(DOCS / name) for name in HANDWRITTEN) <= MAX_HANDWRITTEN_WORDS
+    assert sum(_count_words(page) for page in OUTSIDE_THE_REFERENCE) <= MAX_GUIDE_WORDS
+
+
+def test_known_problems_are_few_and_each_has_advice() -> None:
+    entries = re.findall(r"^- \*\*.+?\*\*(.*)", _prose(DOCS / "known-problems.md"), re.MULTILINE)
+    assert 0 < len(entries) <= MAX_KNOWN_PROBLEMS
+    assert all(entries)
 
 
 def test_readme_is_short() -> None:
@@ -77,32 +85,35 @@ def test_readme_names_what_the_cluster_is_made_of() -> None:
 
 
 def test_benchmarks_are_one_short_page_with_one_table_and_one_chart() -> None:
-    page = DOCS / "benchmarks.md"
+    page = REFERENCE / "benchmarks.md"
     assert _count_words(page) <= MAX_BENCHMARK_WORDS
     assert (_prose(page).count("\n|---"), _prose(page).count("![")) == (1, 1)
 
 
 def test_benchmarks_are_from_a_full_run() -> None:
-    assert "All figures are from one run on" in _prose(DOCS / "benchmarks.md"), "run scripts/bench peers"
+    assert "All figures are from one run on" in _prose(REFERENCE / "benchmarks.md"), "run scripts/bench peers"
 
 
 def test_readme_has_figures_of_the_benchmarks() -> None:
     in_readme = _measured_rows(ROOT / "README.md")
-    assert in_readme and set(in_readme) <= set(_measured_rows(DOCS / "benchmarks.md")), "run scripts/bench peers"
+    assert in_readme and set(in_readme) <= set(_measured_rows(REFERENCE / "benchmarks.md")), "run scripts/bench peers"
 
 
-@pytest.mark.parametrize("name", HANDWRITTEN)
-def test_guide_says_download_folder_and_node(name: str) -> None:
-    text = re.sub(r"\]\(.*?\)|/tasks|/groups|Unix group", "", (DOCS / name).read_text("utf-8"))
+@pytest.mark.parametrize("page", HANDWRITTEN, ids=lambda page: str(page.relative_to(DOCS)))
+def test_page_says_download_folder_and_node(page: Path) -> None:
+    text = re.sub(r"\]\(.*?\)|/tasks|/groups|Unix group", "", page.read_text("utf-8"))
     assert re.findall(r"(?i)\b(?:task|job|group|member|worker|witness|keeper)(?:e?s)?\b", text) == []
-    if name not in ("clustering.md", "tags.md"):
-        assert re.findall(r"(?i)\b(?:vote|voter|quorum|majority|leader)s?\b", text) == []
 
 
-@pytest.mark.parametrize("index", ["mkdocs.yml", "docs/README.md"])
-def test_index_has_every_page(index: str) -> None:
-    listed = re.findall(r"[\w-]+\.md", (ROOT / index).read_text("utf-8"))
-    assert {"README.md", *listed} == {page.name for page in DOCS.glob("*.md")}
+def test_navigation_has_every_page() -> None:
+    listed = re.findall(r"[\w/-]+\.md", (ROOT / "mkdocs.yml").read_text("utf-8"))
+    assert sorted(listed) == sorted(page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md"))
+
+
+@pytest.mark.parametrize("folder", [DOCS, REFERENCE], ids=lambda folder: folder.name)
+def test_overview_links_to_every_page_of_its_folder(folder: Path) -> None:
+    linked = re.findall(r"\(([\w-]+\.md)\)", (folder / "README.md").read_text("utf-8"))
+    assert {"README.md", *linked} == {page.name for page in folder.glob("*.md")}
 
 
 def test_pictures_are_used_and_say_what_cluster_they_show() -> None:

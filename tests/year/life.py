@@ -362,7 +362,7 @@ class Life:
             self._report(self.judge.check_everywhere(wish))
         is_for_other = computer is not wish.place.computer
         may_fail = lacks_space or wish.is_in_doubt or (is_for_other and not accepted.is_set())
-        # A group may be absorbed by its twin, or meet the twin's files after a trip (see docs/known-problems.md).
+        # A group may be absorbed by its twin, or meet the twin's files after a trip (see docs/reference/folders.md).
         has_twin = sum(name == wish.place.model.name for name, _ in self._seen_groups) > 1
         may_fail |= has_twin and (wish.side != CLUSTER or " is failed " not in told)
         if has_twin:

@@ -57,10 +57,10 @@ def describe_programs(aria2_version: object) -> str:
 
 def write_documents(rows: Sequence[Row], caption: str, folder: Path) -> None:
     """Write the README, the page and the chart with these results below `folder`."""
-    heading = f"[Measured](docs/benchmarks.md) on one machine with {os.cpu_count()} cores"
+    heading = f"[Measured](docs/reference/benchmarks.md) on one machine with {os.cpu_count()} cores"
     generated = {
         "README.md": table([row for row in rows if row.is_in_readme], heading),
-        "docs/benchmarks.md": f"{table(rows, 'Less is better')}\n\n{caption}",
+        "docs/reference/benchmarks.md": f"{table(rows, 'Less is better')}\n\n{caption}",
     }
     (folder / "docs/assets").mkdir(parents=True, exist_ok=True)
     (folder / "docs/assets/benchmarks.svg").write_text(chart(rows), "utf-8")

@@ -252,7 +252,7 @@ DIFFERENCES: dict[str, str] = {
     "no metalink": "aria2 ignores a document without files. An error says more.",
     "error": "The message also says what to do.",
 }
-"""Answers that differ, with the reason. `docs/clients.md` lists those that matter to users."""
+"""Answers that differ, with the reason. `docs/reference/clients.md` lists those that matter to users."""
 
 
 @asynccontextmanager

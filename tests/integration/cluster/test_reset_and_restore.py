@@ -1,4 +1,4 @@
-"""A machine loses its data folder, is removed, or is restored from a backup, as `docs/installation.md` describes it."""
+"""A machine loses its data folder, is removed, or is restored from a backup, as `docs/maintenance.md` describes it."""
 
 import asyncio
 import shutil

@@ -30,7 +30,7 @@ from tests.support.waiting import guard
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access, pytest.mark.asyncio(loop_scope="module")]
 
-GUIDE = "docs/security.md"
+GUIDE, REFERENCE = "docs/https.md", "docs/reference/security.md"
 [NAMES] = [tomllib.loads(block)["allow_host"] for block in blocks_of(GUIDE, "toml") if "api.example.org" in block]
 SOCKET_PATH = "/_nicegui_ws/socket.io/?EIO=4&transport=websocket"
 CONTENT = os.urandom(8_000_000)
@@ -150,7 +150,7 @@ def with_ports(recipe: str, node: Node, https_port: int) -> str:
 async def test_nginx_recipe(site: Site, tmp_path: Path, path: str) -> None:
     port, certificate = ports.free_port(), tmp_path / "ariacluster.pem"
     own_certificate(certificate, *NAMES)
-    recipe, location = blocks_of(GUIDE, "nginx")
+    recipe, location = blocks_of(REFERENCE, "nginx")
     if path:
         recipe = recipe.partition("location /")[0] + location + "}"
     recipe = re.sub("/etc/ssl(/private)?", str(tmp_path), with_ports(recipe, site.node, port))

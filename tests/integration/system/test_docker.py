@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs_sourc
 ARIACLUSTER = Path(sys.executable).with_name("ariacluster")
 PAGE = "import urllib.request as web; print(web.urlopen('http://localhost:8080/', timeout=10).read().decode())"
 NODES = ["node1", "node2", "node3"]
-GUIDE = "docs/installation.md"
+GUIDE = "docs/docker.md"
 OWNER = 1234  # not the user of the image
 
 
@@ -165,8 +165,8 @@ async def test_installation_guide_works_as_written(daemon: Docker, home: Path) -
             if command.endswith("up -d"):
                 await until(is_ready, f"a node is ready after {command}")
 
-    await follow(commands_of(GUIDE, "Docker demo"))
-    await follow(commands_of(GUIDE, "Docker"))
+    await follow(commands_of(GUIDE, "Try three nodes on one machine"))
+    await follow(commands_of(GUIDE, "Run in Docker"))
     assert "Aria Cluster" in await daemon.near(sys.executable, "-c", PAGE)
     assert await run("docker compose exec -T node stat --printf %a /data/node") == "700"
 
@@ -175,7 +175,7 @@ async def test_installation_guide_works_as_written(daemon: Docker, home: Path) -
     await run("docker compose exec node ariacluster add --watch http://127.0.0.1:9000/os-release")
 
     await run("echo ARIACLUSTER_NAME=renamed >> .env")
-    await follow([line.removeprefix("git pull && ") for line in commands_of(GUIDE, "Updates") if "docker" in line])
+    await follow([line.removeprefix("git pull && ") for line in commands_of(GUIDE, "Update")])
     assert "renamed" in await run("docker compose exec node ariacluster node status -o json")
     assert "os-release" in await run("docker compose exec node ariacluster ls -o json")
 

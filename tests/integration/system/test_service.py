@@ -36,7 +36,15 @@ BindReadOnlyPaths={" ".join(systemd.BROUGHT)}
 RestartSec=100ms
 """
 
-GUIDE = "docs/installation.md"
+INSTALLATION, MAINTENANCE, SYSTEM = "docs/installation.md", "docs/maintenance.md", "docs/system-service.md"
+SECTIONS = {
+    "install": ((INSTALLATION, "Install on Linux, Windows or macOS"), (SYSTEM, "Install as a system service")),
+    "change a setting": ((INSTALLATION, "Change a setting"), (SYSTEM, "Change a setting")),
+    "update": ((MAINTENANCE, "Update, back up and uninstall"), (SYSTEM, "Update")),
+    "back up": ((MAINTENANCE, "Back up"), (SYSTEM, "Back up")),
+    "uninstall": ((MAINTENANCE, "Uninstall"), (SYSTEM, "Uninstall")),
+}
+"""The page and heading that describe each step: for a user's own service, and for the system service."""
 RELEASE = """cd ~/author && sed -i 's/^__version__ = .*/__version__ = "{}"/' ariacluster/__init__.py &&
 git -c user.name=Ann -c user.email=ann@example.org commit -am release && git push"""
 
@@ -202,7 +210,7 @@ async def test_service_runs_and_restarts_only_after_recoverable_failures(system:
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(not all(map(shutil.which, ("git", "pipx", "sudo"))), reason="needs git, pipx and sudo")
 async def test_installation_guide_works_as_written(machine: Systemd) -> None:
-    """Installs the last commit and its dependencies. `test_docker.py` covers the commands for Docker."""
+    """Installs the last commit and its dependencies."""
     for name in ("/etc/hosts", "/etc/resolv.conf"):  # often mounts, which the copy of the machine lacks
         await machine.write(name, Path(name).read_text())
     await machine.write("/etc/sudoers.d/ann", "Defaults !env_reset, !fqdn\nann ALL=NOPASSWD: ALL\n")
@@ -226,22 +234,22 @@ async def test_installation_guide_works_as_written(machine: Systemd) -> None:
     async def is_ready() -> bool:
         return "ready" in await run("curl -fso /dev/null localhost:8000/readyz && echo ready || true")
 
-    async def follow(heading: str, sudo: bool) -> None:
+    async def follow(step: str, sudo: bool) -> None:
+        page, heading = SECTIONS[step][sudo]
         output = ""
-        for command in commands_of(GUIDE, heading):
-            if "docker" not in command and ("sudo" in command) == sudo:
-                output = await run(f"exec 2>&1; {command}")
-                left.discard(command)
-        assert blocks_of(GUIDE, "text", heading) in ([], [output])
-        if heading != "Uninstall":
-            await until(is_ready, f"the service is ready after {heading}")
+        for command in commands_of(page, heading):
+            output = await run(f"exec 2>&1; {command}")
+            left.discard(command)
+        assert blocks_of(page, "text", heading) in ([], [output])
+        if step != "uninstall":
+            await until(is_ready, f"the service is ready after the step '{step}'")
 
-    left = set(commands_of(GUIDE)) - set(commands_of(GUIDE, "Docker"))
+    left = {command for page in (INSTALLATION, MAINTENANCE, SYSTEM) for command in commands_of(page)}
     await machine.run("systemd-run", "python3", "-m", "http.server", "9000", "--directory", ROOT)
     for sudo, folder, version in ((False, "~/Media", "9.1"), (True, "/srv/media", "9.2")):
-        await follow("System service" if sudo else "Installation", sudo)
+        await follow("install", sudo)
         assert "Aria Cluster" in await run("curl -fsS localhost:8080")
-        await follow("Settings", sudo)
+        await follow("change a setting", sudo)
         if not sudo:
             command, sample = next(iter(outputs_of("docs/getting-started.md").items()))
             assert await run(f"exec 2>&1; {command}") == sample.replace("/home/you", "/home/ann")
@@ -250,14 +258,14 @@ async def test_installation_guide_works_as_written(machine: Systemd) -> None:
         doctor = "sudo ariacluster doctor --config /etc/ariacluster/node.toml" if sudo else "ariacluster doctor"
         assert folder.lstrip("~") in await run(f"{doctor} || true")
         await run(RELEASE.format(version))
-        await follow("Updates", sudo)
+        await follow("update", sudo)
         assert f'"version":"{version}"' in await run("curl -fsS localhost:8000/status")
         await run(f"sudo rm -r {folder}")  # the backup is restored without the disk
-        await follow("Backups", sudo)
+        await follow("back up", sudo)
         assert "LICENSE" in await run("ariacluster ls")
         await run(download)
-        await follow("Uninstall", sudo)
+        await follow("uninstall", sudo)
         assert not await is_ready()
         assert await run(f"ls {folder}") == "LICENSE\n"
         assert await run("sudo find ~/.config ~/.local /etc /opt /var/lib -maxdepth 4 -name 'ariacluster*'") == ""
-    assert all("docker" in command for command in left)
+    assert left == set()

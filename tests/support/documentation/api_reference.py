@@ -1,4 +1,4 @@
-"""Generate `docs/api.md` from the OpenAPI document."""
+"""Generate `docs/reference/api.md` from the OpenAPI document."""
 
 from ariacluster.protocol.events import MAX_TOP, PERIOD, TOPICS
 from ariacluster.protocol.routes import MAX_BATCH, MAX_LIMIT, MAX_WATCHED, SORTS
@@ -134,7 +134,7 @@ for programs (OpenAPI 3.1). In paths and fields, a *task* is a download, and a *
 - **Writes.** With a leader, a 2xx response means that a majority of the voting nodes has the change on disk. 503 means that
   nothing was changed, and why (`no_leader`, `no_quorum`, `not_ready`, `overloaded`). 504 means that the result is unknown:
   check before you repeat the request, or send an `Idempotency-Key`, which makes repeating safe.
-- **202** means that the node has [no leader](clustering.md#without-a-leader), and has the download only on its own disk. Until
+- **202** means that the node has [no leader](cluster.md#without-a-leader), and has the download only on its own disk. Until
   there is a leader, only that node knows the download, so send further requests for it there. The others answer its
   removal with 404 (or 503, if they have no leader either), and the download still arrives later. Such a node also confirms
   a pause, edit or removal of its own downloads with 200. A task has `unsynced: true` until the cluster has the change.
@@ -158,7 +158,7 @@ for programs (OpenAPI 3.1). In paths and fields, a *task* is a download, and a *
 
 ## Tokens
 
-In a [locked cluster](security.md), send `Authorization: Bearer TOKEN` with a token from `ariacluster token create NAME`.
+In a [locked cluster](../security.md), send `Authorization: Bearer TOKEN` with a token from `ariacluster token create NAME`.
 [All requests](#all-requests) lists the scope that each one needs; `admin` includes `downloads`.
 
 - 401 means that the token is missing or not valid, and 403 that its scope is too small. `GET /access` shows what yours allows.
@@ -182,8 +182,8 @@ In a [locked cluster](security.md), send `Authorization: Bearer TOKEN` with a to
 | `checksum` | for example `sha-256=…` |
 | `headers`, `options` | HTTP headers; options of aria2 |
 | `priority` | `low`, `normal`, `high` or `urgent` |
-| `tags`, `prefer_tags`, `node` | [where it may run](tags.md) |
-| `deliver_to`, `copies` | [which nodes get the finished files](copies.md) |
+| `tags`, `prefer_tags`, `node` | [where it may run](../tags.md) |
+| `deliver_to`, `copies` | [which nodes get the finished files](files.md) |
 | `max_attempts`, `not_before`, `paused` | when to give up; earliest start (RFC 3339); wait until you resume it |
 | `force` | add it even if another task downloads the same file; otherwise you get an error with the id of that task |
 
@@ -203,7 +203,7 @@ id are enough if no other task has them, except in the URLs of files and archive
 ## Add a folder or model
 
 1. `POST /groups/preview` with its `url`, and optionally `include` and `exclude`, lists the files and says whether they fit.
-2. `POST /groups` with the same body adds them as a [group](folders.md). `defaults` takes fields of a task, such as `copies`.
+2. `POST /groups` with the same body adds them as a [group](../folders.md). `defaults` takes fields of a task, such as `copies`.
 3. The response has the group as a `task`. Use its id like that of any task. Its `group` has `keepers` and `files_by_status`.
 4. `GET /tasks/ID/files` lists the files, each with its `status` and `error`. Filter with `status`, and pass `next_after` as
    `after` until it is `null`.

@@ -1,4 +1,4 @@
-"""Generate `docs/cli.md` from the help of the commands."""
+"""Generate `docs/reference/cli.md` from the help of the commands."""
 
 import re
 from collections.abc import Iterator
@@ -50,7 +50,7 @@ With `-o json`, the result is one JSON document on standard output, and an error
 error. With `-o ndjson`, each line is an object, written as soon as it is known. Wrong usage is always reported as text.
 Colors appear only on terminals; `NO_COLOR` turns them off.
 
-In a [locked cluster](security.md), commands need no token on a node's machine. Run them as the user who runs the node, with
+In a [locked cluster](../security.md), commands need no token on a node's machine. Run them as the user who runs the node, with
 `sudo` for the system service, or with `docker exec` for a container. Elsewhere, set `ARIACLUSTER_TOKEN` to a token from
 `ariacluster token create NAME`, and `ARIACLUSTER_URL` to a node: one that is only found on the LAN gets no token, because
 anybody could pose as it. If `ARIACLUSTER_TOKEN` is set, you have only its rights, also on a node's machine.

@@ -13,6 +13,7 @@ from tests.support.documentation.option_reference import aria2_options
 from tests.support.documentation.settings_reference import cluster_settings, node_settings
 
 DOCS = Path(__file__).parents[3] / "docs"
+REFERENCE = DOCS / "reference"
 
 MEANING = {
     TaskState.PENDING: "waits for a node; the download shows why",
@@ -74,7 +75,7 @@ GENERATED: dict[str, Callable[[], str]] = {
 def write() -> None:
     """Write every generated document."""
     for name, generate in GENERATED.items():
-        (DOCS / name).write_text(generate(), "utf-8")
+        (REFERENCE / name).write_text(generate(), "utf-8")
 
 
 if __name__ == "__main__":

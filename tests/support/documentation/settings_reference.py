@@ -1,4 +1,4 @@
-"""Generate `docs/cluster-settings.md` and `docs/node-settings.md` from the declarations of the settings."""
+"""Generate `cluster-settings.md` and `node-settings.md` of the reference from the declarations of the settings."""
 
 import json
 
@@ -25,7 +25,7 @@ NODE_HEAD = """\
 
 <!-- Generated from ariacluster/node_settings.py. Change that, then run scripts/docs. -->
 
-These apply to one node, from its next start. Write them in its [settings file](installation.md#settings)
+These apply to one node, from its next start. Write them in its [settings file](platforms.md#folders-and-logs)
 (`slots = 8`). Environment variables (`ARIACLUSTER_SLOTS=8`) override the file, and options of `ariacluster up` (`--slots 8`)
 override both. Speed limits and deliveries are [cluster settings](cluster-settings.md).
 
