@@ -84,10 +84,20 @@ class LocationResources:
         best = locations or damaged
         if best and all(place.node.id != task.node or place.temporary for place in best):
             fields |= _node_fields(best[0].node)
+        elif not best and self._was_lost_elsewhere(task):
+            # Show no node, because the user would look for the files on the one that once downloaded them.
+            fields |= {"node_id": None, "node_name": None, "worker_id": None}
         if task.result is None:
             return "", fields
         kept = next((_reason_of(place) for place in locations if place.kept_files), "")
         return unavailable or self._reason(task, transfers) or kept, fields
+
+    def _was_lost_elsewhere(self, task: Task) -> bool:
+        """Return whether the task's files are lost, unless that is because the node that downloaded them was removed."""
+        if task.state is not TaskState.COMPLETED or not needs_download(task, self._folders):
+            return False
+        downloader = self._state.removed_members.get(task.node or "")
+        return downloader is None or downloader.folder not in folders_with_files(task)
 
     def _unavailable(self, task: Task, locations: list[LocationResource], damaged: list[LocationResource]) -> str:
         """Return a message that says why nobody can get the task's files now. Empty if they are available."""

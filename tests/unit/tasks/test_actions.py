@@ -146,6 +146,17 @@ async def test_removed_node_keeps_its_name(site: FakeSite) -> None:
     assert (tasks[0].pinned_node_name, tasks[1].deliver_to_name, tasks[2].node_name) == ("b",) * 3
 
 
+async def test_lost_files_do_not_name_the_node_that_they_had_left(site: FakeSite) -> None:
+    node, gone = site.nodes["a"], site.nodes["b"].me
+    result = Result(total_bytes=7, file_count=1, files=(FileEntry("f", 7),))
+    await site.commit(Submit(A, SPEC), Assign(A, 1, node.me.id, ""), Complete(A, 1, result), Unregister(gone.id))
+    [copy] = node.task(A).copies
+    node.replica.state.put(replace(node.task(A), copies=(replace(copy, folder=gone.folder),)))
+    task = node.task_actions.show(A)
+    assert (task.has_lost_files, task.reason_values["node"]) == (True, "b")
+    assert (task.node_id, task.node_name, task.worker_id) == (None, None, None)
+
+
 async def test_unique_id_prefix_finds_task(site: FakeSite, node: SiteNode) -> None:
     await site.commit(Submit(A, SPEC), Submit(B, SPEC), Submit(C, SPEC))
     assert node.task_actions.show(C[:4].upper()).id == C

@@ -99,10 +99,6 @@ def test_lost_files_can_be_downloaded_again_from_their_page() -> None:
     assert list_row(lost)["lost"] and detail_row(lost)["lost"]
 
 
-def test_files_that_are_lost_with_their_node_are_on_no_node() -> None:
-    assert list_row(finished(locations=[], can_retry_copies=True, node_id="id-desk"))["node"] is None
-
-
 def test_folder_is_saved_to_the_missing_node_that_it_waits_for() -> None:
     group = GroupResource(source="index", file_count=1, files_by_status={"completed": 1}, keepers=[NAS])
     row = detail_row(finished(status="delivering", group=group, deliver_to_name="box"))

@@ -94,13 +94,10 @@ def short_row(task: TaskResource) -> dict[str, Any]:
         percent = _percent(moved_bytes, sum(transfer.total_bytes for transfer in moving))
         done = round(task.total_bytes * percent / 100)
         speed = sum(transfer.speed for transfer in moving) // max(1, len(moving))
-    # If the files were lost with a removed node, the API still names the node that once downloaded them. Show no node unless
-    # that is the removed one, because the user would look for the files there.
-    has_no_node = task.has_lost_files and not task.damaged and task.reason_values.get("node") != task.node_name
     return {
         "id": task.id,
         "name": task.name,
-        "node": None if has_no_node else task.node_id,
+        "node": task.node_id,
         "done": done,
         "total": task.total_bytes,
         "speed": speed,
