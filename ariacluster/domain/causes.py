@@ -43,6 +43,8 @@ class Cause(Enum):
     """Two nodes can't reach each other."""
     ENTRIES_SKIPPED = auto()
     """A group may lack files, because its listing has skipped entries."""
+    NO_LISTING = auto()
+    """A group waits, because no reachable node has its listing."""
 
     # Attempts and servers
     LOGIN_NEEDED = auto()
@@ -181,6 +183,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.SERVER_KEY_REFUSED: ("failure.server_key_changed", "failure.server_key_unknown"),
     Cause.NOT_FOUND: ("failure.not_found",),
     Cause.FOLDER_LINK: ("failure.folder_link",),
+    Cause.NO_LISTING: ("failure.no_listing",),
     Cause.UNKNOWN_HOST: ("failure.lookup", "failure.server_name"),
     Cause.SUSPECT_ANSWER: (
         "failure.certificate",

@@ -283,8 +283,11 @@ def connection_failure(task: Task) -> Failure | None:
 def unreached_origins(task: Task, code: int, error: str) -> tuple[str, ...]:
     """Return the servers that get an `Outage` after this connection error. Without any, the task has a backoff of its own.
 
-    A suspect page or redirect may concern only this link, which must not hold up the other downloads from its server.
+    A suspect page or redirect may concern only this link, which must not hold up the other downloads from its server. And
+    a listing that the nodes lack says nothing about the server.
     """
+    if Cause.NO_LISTING in causes_in(error):
+        return ()
     is_suspect_redirect = {Cause.SUSPECT_ANSWER, Cause.REDIRECT_FAILED} <= causes_in(error)
     return () if code == INTERCEPTED or is_suspect_redirect else origins_of(task.spec)
 

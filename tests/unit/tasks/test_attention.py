@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, CopyJob, CopyState, FailureKind, FileEntry, Result, Task, TaskState, Trouble
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.messages import message
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import BulkRequest, TaskFilter
 from ariacluster_node.scheduler import attention
 from ariacluster_node.state.commands import (
@@ -36,6 +36,7 @@ from ariacluster_node.state.retry import (
     MAX_UNREACHABLE_MS,
     NO_CONNECTION,
     NOT_FOUND,
+    UNKNOWN_ERROR,
     UNKNOWN_HOST,
     UNTRUSTED_CERTIFICATE,
 )
@@ -320,3 +321,10 @@ async def test_missing_path_to_target_is_trouble_until_it_is_back(home: Home) ->
 
     home.node.node_status.missing_paths = ()
     assert await home.troubles() == {}
+
+
+async def test_missing_list_of_files_is_not_blamed_on_the_server(home: Home) -> None:
+    await home.add("folder")
+    await home.fail("folder", FailureKind.UNREACHABLE, UNKNOWN_ERROR, "failure.no_listing")
+    assert not home.node.replica.state.outages
+    assert home.services.task_actions.show("folder").reason.startswith(to_text("failure.no_listing"))
