@@ -24,6 +24,7 @@ from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
 from ariacluster_node.groups.plan import Plan, has_secrets
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.paths import clean_path, shown
+from ariacluster_node.state.credential_encryption import note_new_secret
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.tasks.localhost_permits import HARMLESS_OPTIONS
 from ariacluster_node.tasks.submit import check_expanded
@@ -105,6 +106,8 @@ class ListPlanner:
                 entry = self._entry_of(line, defaults)
             except InvalidInput as error:
                 raise _bad_line(line.line, error.message) from None
+            if has_secrets(entry):
+                note_new_secret()
             links.setdefault((entry.url, entry.mirrors, entry.path), _Link(line.line, entry))
         return links
 

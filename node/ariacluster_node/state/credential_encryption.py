@@ -48,6 +48,12 @@ TRACKER: ContextVar[SecretTracker | None] = ContextVar("secret_tracker", default
 """The tracker of the current API request, if it has one."""
 
 
+def note_new_secret() -> None:
+    """Record that the current API request stores a secret in a document, where `CredentialStore` doesn't see it."""
+    if tracker := TRACKER.get():
+        tracker.has_new_secret = True
+
+
 class CredentialStore:
     """Encrypts and decrypts the secrets in task specs and settings with the cluster's key.
 

@@ -63,7 +63,7 @@ from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.state.api_resources import proxy_warning
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, StopSeeding, Submit
-from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.credential_encryption import CredentialStore, note_new_secret
 from ariacluster_node.state.delivery_rules import check_pin, check_target, resolve_here
 from ariacluster_node.state.file_locations import copies_with_files, folders_of
 from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, blocking_duplicates
@@ -485,6 +485,9 @@ class Submissions:
         [(kind, text)] = uploads.items()
         await self._catch_up()
         document = await self.documents.add(kind, text, spec.options, is_strict=is_strict)
+        # Every private torrent counts as having secrets, even one without a passkey, so a warning might be wrong there.
+        if kind == "metalink" and document.has_secrets:
+            note_new_secret()
         return msgspec.structs.replace(spec, urls=(document.link,), document=document)
 
     def validate(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:

@@ -1,6 +1,7 @@
 """What a stranger has done in an open cluster grants nothing after the lock."""
 
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -289,6 +290,21 @@ async def test_node_with_a_password_never_serves_its_open_cluster(
     assert node.replica.state.settings == ClusterSettings()
     with pytest.raises(Conflict, match="alpha"):
         await stranger.with_token((await stranger.login(PASSWORD)).session).unlock()
+
+
+@pytest.mark.parametrize("login", ["", "ada:word@"])
+@pytest.mark.parametrize("form", ["metalink", "list"])
+async def test_user_is_told_who_can_read_a_login_in_a_document(
+    run: Run, api: ServedApi, tmp_path: Path, form: str, login: str
+) -> None:
+    node, link = api.node.local_node, f"http://{login}origin.example/file"
+    node.member = replace(node.member, address="192.168.1.2")
+    metalink = tmp_path / "file.meta4"
+    metalink.write_text(
+        f'<metalink xmlns="urn:ietf:params:xml:ns:metalink"><file name="file"><url>{link}</url></file></metalink>'
+    )
+    ran = await (run("add", str(metalink)) if form == "metalink" else run("add", link, "--as-folder", "files"))
+    assert (ran.code, "anybody who can reach it" in ran.err) == (0, bool(login))
 
 
 async def test_user_is_told_once_who_can_read_a_new_secret(run: Run, api: ServedApi, owner: NodeClient) -> None:
