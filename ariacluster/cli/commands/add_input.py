@@ -1,5 +1,6 @@
 """The part of `add` that turns the user's links, torrent and Metalink files, and lists into requests for the API."""
 
+import glob
 import gzip
 import os
 import sys
@@ -39,7 +40,19 @@ def requests_for_urls(sources: Sequence[str], mirrors: Sequence[str] | None, com
         if len(sources) != 1 or _document_kind(sources[0]):
             raise typer.BadParameter("`--mirror` works with a single URL only.", param_hint="--mirror")
         return [TaskRequest(msgspec.structs.replace(common, urls=[*sources, *mirrors]), sources[0])]
-    return [_request_for(source, common) for source in sources]
+    return [_request_for(match, common) for source in sources for match in _expand(source)]
+
+
+def _expand(source: str) -> list[str]:
+    """Return the files that a pattern such as `*.torrent` matches, or else the argument itself.
+
+    The shells of Windows leave this to the program.
+    """
+    if not _document_kind(source) or os.path.exists(source):
+        return [source]
+    # Only `*` and `?` are wildcards on Windows, and the names of torrents often have brackets.
+    pattern = os.path.expanduser(source).replace("[", "[[]")
+    return sorted(glob.glob(pattern)) or [source]
 
 
 def _request_for(source: str, common: TaskCreate) -> TaskRequest:

@@ -248,3 +248,15 @@ async def test_link_without_scheme_is_no_local_file(site: ServedSite, run: Run) 
     assert (await run("add", "--paused", "example.org/a.torrent")).code == 0
     assert [task.url for task in site.tasks()] == ["https://example.org/a.torrent"]
     assert "Can't read debian.torrent" in (await run("add", "debian.torrent")).err
+
+
+async def test_pattern_is_expanded_for_shells_that_leave_it(site: ServedSite, run: Run, tmp_path: Path) -> None:
+    folder = tmp_path / "[new]"
+    folder.mkdir()
+    for name in "ab":
+        info: dict[str, Any] = {"name": name, "length": 1, "piece length": 16_384, "pieces": bytes(20)}
+        (folder / f"{name}.torrent").write_bytes(bencode({"info": info}))
+    assert (await run("add", str(folder / "*.torrent"))).code == 0
+    assert [task.name for task in site.tasks()] == ["a", "b"]
+    ran = await run("add", str(folder / "*.meta4"))
+    assert (ran.code, "Can't read" in ran.err) == (2, True)
