@@ -55,6 +55,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidTransition
 from ariacluster.domain.task import ATTENTION, TRANSITIONS, TaskState
 from ariacluster.domain.task_spec import HERE
+from ariacluster.host.terminal import quote
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.requests import ServerLogin, TaskFilter, TaskPatch, TrustRequest
@@ -362,7 +363,17 @@ async def edit(
     patch = TaskPatch(**changes)
     if not selection.names:
         return await _bulk_action(invocation, EDIT, selection.matching, yes, patch)
-    return await _change(invocation, selection, lambda client, ref: client.edit(ref, patch), EDIT_ARGUMENTS)
+    return await _change(invocation, selection, partial(_edit_one, invocation.output, patch), EDIT_ARGUMENTS)
+
+
+async def _edit_one(output: Output, patch: TaskPatch, client: NodeClient, ref: str) -> TaskResource:
+    """Edit a task. If its target has got the files before, say that they are not sent again."""
+    task = await client.edit(ref, patch)
+    target = patch.deliver_to
+    if target and task.is_settled and not task.transfers and _is_on(task, target) and output.for_people:
+        command = f"ariacluster copy {task.id} --to {quote(target)}"
+        output.note(f"{target} has got the files already. If some are missing there, run `{command}`.")
+    return task
 
 
 @with_selection()

@@ -192,3 +192,11 @@ async def test_show_prints_the_share_of_each_node(site: ServedSite, run: Run, mo
 async def test_starts_are_not_shown_as_used_attempts(site: ServedSite, run: Run) -> None:
     [task] = await site.put("downloading")
     assert "attempts at most 5" in " ".join((await run("show", task)).out.split())
+
+
+async def test_delivery_to_the_same_node_says_how_to_send_files_again(site: ServedSite, run: Run) -> None:
+    delivered, waiting = await site.put("completed", "pending", deliver_to="alpha")
+    [without_target] = await site.put("completed")
+    for task in (delivered, waiting, without_target):
+        ran = await run("edit", task, "--deliver-to", "alpha")
+        assert (ran.code, f"ariacluster copy {task} --to alpha" in ran.err) == (0, task == delivered)
