@@ -411,7 +411,8 @@ class Wiring:
         home_networks, discovered, bootstrap = self.home_networks, self.discovered, self.bootstrap
 
         def task_problems() -> list[str]:
-            return [*login_problems(replica.state), *setting_problems(replica.state), *self.copy_leader_loop.problems()]
+            refusals = [*login_problems(replica.state), *self.logins.unshared_refusals()]
+            return [*refusals, *setting_problems(replica.state), *self.copy_leader_loop.problems()]
 
         reachability = Reachability(replica, node_status, discovered)
         problems = ClusterProblems(

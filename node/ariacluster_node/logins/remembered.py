@@ -156,6 +156,16 @@ class RememberedLogins:
         self.end_trial(login)
         return self.why_withheld(login)
 
+    def unshared_refusals(self) -> list[str]:
+        """Return a message for each refusal that is missing in the state, because this node has no leader to report it to."""
+        if not self._replica.standalone:
+            return []
+        return [
+            refusal_message(server, msgspec.structs.replace(self._stored[server], refused_link=refusal.link))
+            for server, refusal in self._refusals.items()
+            if self._is_unreported(refusal)
+        ]
+
     async def run(self) -> None:
         """Report the refusals that the cluster doesn't know yet."""
         while True:

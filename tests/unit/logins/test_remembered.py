@@ -273,6 +273,15 @@ async def test_only_a_folder_opens_other_links_of_its_server(home: Home) -> None
     assert await home.cause(other, home.session(given, group=GroupSpec())) is None
 
 
+async def test_node_without_a_leader_lists_its_own_refusal(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+    login = home.logins.find(home.server.url)
+    assert login is not None
+    reason = home.logins.refuse(login, f"{home.server.url}/file")
+    assert home.logins.unshared_refusals() == []
+    monkeypatch.setattr(type(home.node.replica), "standalone", True)
+    assert home.logins.unshared_refusals() == [reason]
+
+
 async def test_refusal_of_an_old_login_spares_its_successor(home: Home) -> None:
     old = home.node.replica.state.settings.logins[home.server.url]
     await home.change({home.server.url: ADA})
