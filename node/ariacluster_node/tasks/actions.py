@@ -284,6 +284,8 @@ class TaskActions:
             sentences.append("Its partial download is deleted.")
         if task.is_model and task.result and not data:
             sentences.append(to_text(message("hub_mirror.ends_offline_use", names=[shown.name])))
+        if task.is_cache and not data:
+            sentences.append(to_text("hub_mirror.ends_eviction"))
         holders = shown.locations or shown.partial
         # The temporary copy of a seeder stays, too, if it could not be deleted in time.
         staying = [place for place in holders if before.seeding or not place.temporary] or holders

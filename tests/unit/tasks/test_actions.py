@@ -9,6 +9,7 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, CopyRole, FailureKind, FileEntry, Result
 from ariacluster.domain.task_spec import Priority, TaskSpec
+from ariacluster.messages import to_text
 from ariacluster.protocol.requests import BulkRequest, RelinkRequest, TaskCreate, TaskFilter, TaskPatch
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.peers.status_report import Progress, StatusReport
@@ -30,6 +31,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode
+from tests.support.models.group_cluster import GroupCluster, listed
 from tests.support.waiting import until
 
 A, B, C = "aaaa" + "0" * 12, "aaaa" + "1" * 12, "c" * 16
@@ -503,3 +505,14 @@ async def test_low_disk_space_is_listed(site: FakeSite, node: SiteNode) -> None:
     ]
     site.report_from("b")
     assert node.cluster_status.status().problems == []
+
+
+@pytest.mark.parametrize("data", [False, True])
+async def test_removal_says_that_the_mirrors_files_no_longer_make_room(site: FakeSite, data: bool) -> None:
+    cluster, node = GroupCluster(group=replace(listed(1), is_for_hub_mirror=True), node="a"), site.nodes["a"]
+    cluster.download_on("a")
+    [copy] = cluster.task.copies
+    node.replica.state.put(replace(cluster.task, copies=(replace(copy, folder=node.replica.folder),)))
+    assert node.task(cluster.task.id).is_cache
+    answer = await node.task_actions.remove(cluster.task.id, data=data)
+    assert (to_text("hub_mirror.ends_eviction") in answer) != data
