@@ -37,6 +37,9 @@ from ariacluster.protocol.task_resources import TaskResource
 
 T = TypeVar("T")
 
+MANY_HUB_FILES = 50
+"""The number of links to single files on Hugging Face from which `add` suggests their repository instead."""
+
 _ARGUMENTS = ARGUMENTS | {"name": "--out", "include": "--include", "hub": "--hf-endpoint"}
 
 
@@ -75,6 +78,10 @@ class GroupAdder:
         """
         links = [_link_of(task) for task in tasks]
         await self.hub.read(client, links)
+        if sum(map(self.hub.may_be_file, links)) >= MANY_HUB_FILES:
+            self.output.note(
+                "Each link is looked up by itself. This is faster: ariacluster add hf://ORG/NAME --include PATTERN"
+            )
         needs_token = not self.hub.given_token and any(is_hub_link(link, self.common.hub) for link in links)
         if needs_token and (token := read_saved_token()):
             if is_discovered:

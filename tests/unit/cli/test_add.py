@@ -4,11 +4,13 @@ import gzip
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
 from ariacluster.cli.commands.add import LONG_LIST, MAX_BYTES, MAX_TASKS, batches
+from ariacluster.cli.commands.add_folders import MANY_HUB_FILES, GroupAdder
 from ariacluster.cli.commands.add_input import TaskRequest
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum
 from ariacluster.domain.task_spec import MAX_DOCUMENT, digest_of
@@ -260,3 +262,12 @@ async def test_pattern_is_expanded_for_shells_that_leave_it(site: ServedSite, ru
     assert [task.name for task in site.tasks()] == ["a", "b"]
     ran = await run("add", str(folder / "*.meta4"))
     assert (ran.code, "Can't read" in ran.err) == (2, True)
+
+
+@pytest.mark.parametrize(("count", "hints"), [(MANY_HUB_FILES - 1, 0), (MANY_HUB_FILES, 1)])
+async def test_many_files_of_a_model_suggest_its_repository(
+    run: Run, monkeypatch: pytest.MonkeyPatch, count: int, hints: int
+) -> None:
+    monkeypatch.setattr(GroupAdder, "take_folder", AsyncMock(return_value=[]))  # It would ask Hugging Face.
+    ran = await run("add", *(f"hf://org/name/{number}.bin" for number in range(count)))
+    assert (ran.code, ran.err.count("--include PATTERN")) == (0, hints)
