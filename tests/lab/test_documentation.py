@@ -292,7 +292,9 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
     assert (demo, run_tests) == ("scripts/demo", "scripts/test"), ".ci/run runs these"
     installation = commands_of("README.md", "Install on a LAN")
     assert installation[:2] == commands_of("docs/installation.md")[:2], "test_service.py runs these"
-    assert installation[-1] == commands_of("docs/docker.md", "Try three nodes on one machine")[0], "test_docker.py runs it"
+    assert installation[-1] == commands_of("docs/docker.md", "Try three nodes on one machine")[0], (
+        "test_docker.py runs it"
+    )
     commands = [command for command in commands if command not in installation]
     with await home.pi.socket() as api, await home.pi.socket() as web_app:
         for listener, port in ((api, 8000), (web_app, 8080)):

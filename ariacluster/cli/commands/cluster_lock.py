@@ -60,7 +60,7 @@ async def unlock(invocation: Invocation, yes: YesOption = False) -> None:
     sentences = [
         "Everybody who can reach a node, also through a reverse proxy, will be able to read all files. "
         "Those on its network can also join, and get the stored cookies and passwords.",
-        "The password, the tokens and the share links end.",
+        "The password, the tokens and the share links stop working.",
     ]
     async with invocation.client() as client:
         if servers := list((await client.settings()).logins):
@@ -105,9 +105,9 @@ def show_change(output: Output, change: AccessChangeResource, sentence: str, *, 
 def _plan_lines(plan: LockPlanResource) -> list[str]:
     """Return the lines that tell the user what locking will end or reset, and which nodes and settings will stay."""
     lines = [
-        "The lock is renewed: all logins, invitations and share links end."
+        "The lock is renewed: all logins, invitations and share links stop working."
         if plan.locked
-        else "Existing share links and invitations end."
+        else "Existing share links and invitations stop working."
     ]
     if plan.paused_downloads:
         lines.append(to_text(message("account.paused_downloads", n=plan.paused_downloads)))
@@ -118,8 +118,8 @@ def _plan_lines(plan: LockPlanResource) -> list[str]:
         )
         lines += [f"  {setting.name} = {setting.value}" for setting in reset]
     if plan.tokens:
-        lines.append(f"These tokens end: {', '.join(plan.tokens)}.")
-    lines.append("These nodes keep full access. Remove a stranger's with `ariacluster node rm --force ID`:")
+        lines.append(f"These tokens stop working: {', '.join(plan.tokens)}.")
+    lines.append("These nodes keep full access. Remove any that isn't yours with `ariacluster node rm --force ID`:")
     lines += [
         f"  {member.id}  {member.address}  {member.name}{'' if member.online else '  (offline)'}"
         for member in plan.members

@@ -400,7 +400,8 @@ def _state_facts(task: TaskResource, now: datetime) -> list[tuple[str, Text]]:
     if task.status in ("downloading", "queued", "paused") or task.completed_bytes:
         facts.append(("progress", _progress_line(task)))
     if task.result and task.result.file_count:
-        sources = f"{units.format_size(task.internet_bytes)} from the internet, {units.format_size(task.home_bytes)} from home"
+        from_internet, from_disks = units.format_size(task.internet_bytes), units.format_size(task.home_bytes)
+        sources = f"{from_internet} from the internet, {from_disks} from your disks"
         facts.append(("received", Text(sources)))
     facts += _under_one_label("url", (Text(plain(url)) for url in task.urls[:1]))
     facts += _under_one_label("mirrors", (Text(plain(url)) for url in task.urls[1:]))
@@ -545,7 +546,7 @@ def _progress_line(task: TaskResource) -> Text:
 
 def _attempts(task: TaskResource, width: int, now: datetime) -> list[Text]:
     """Return the section `Errors` of a task's details, with a line for each failed attempt that is shown."""
-    if not task.failures:
+    if not task.shown_failures:
         return []
     lines = [Text(), Text("Errors", style="bold")]
     for failure in task.shown_failures:

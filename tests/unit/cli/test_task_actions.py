@@ -8,8 +8,9 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
+from ariacluster.cli.views.task_view import task_details
 from ariacluster.domain.task_spec import Priority, TaskSpec
-from ariacluster.protocol.task_resources import BulkResult, LiveNode, LiveResource
+from ariacluster.protocol.task_resources import AttemptResource, BulkResult, LiveNode, LiveResource
 from ariacluster_node.aria2.interface import Detail, DetailFile
 from ariacluster_node.tasks.live_details import LiveDetails
 from tests.support.cli import Run
@@ -192,6 +193,19 @@ async def test_show_prints_the_share_of_each_node(site: ServedSite, run: Run, mo
 async def test_starts_are_not_shown_as_used_attempts(site: ServedSite, run: Run) -> None:
     [task] = await site.put("downloading")
     assert "attempts at most 5" in " ".join((await run("show", task)).out.split())
+
+
+@pytest.mark.parametrize(("kind", "has_errors"), [("origin", True), ("lost", False)])
+async def test_details_have_no_section_for_errors_after_a_failover(
+    site: ServedSite, kind: str, has_errors: bool
+) -> None:
+    await site.put("completed")
+    [task] = site.tasks()
+    failure = AttemptResource(
+        attempt=1, node_id="a", node_name="nas", at=task.created_at, kind=kind, error_code=0, message="It has stopped."
+    )
+    lines = task_details(msgspec.structs.replace(task, failures=[failure]), 80, task.created_at)
+    assert ("Errors" in [line.plain for line in lines]) == has_errors
 
 
 async def test_delivery_to_the_same_node_says_how_to_send_files_again(site: ServedSite, run: Run) -> None:
