@@ -8,6 +8,7 @@ import re
 import secrets
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -266,6 +267,11 @@ def compare(sample: str, terminal: Terminal) -> None:
         assert missing_lines(screen, sample) == [], screen
 
 
+async def shows_idle_nodes(terminal: Terminal) -> bool:
+    """Return whether `node status` shows no speeds, which linger for some seconds after a transfer."""
+    return "B/s" not in await terminal.run("ariacluster node status")
+
+
 async def _run(terminal: Terminal, command: str) -> str:
     # Each example gets its own link. Whether a repeated link is a duplicate depends on the node that has downloaded it.
     command = command.replace(" URL", f" https://example.org/{secrets.token_hex(4)}/film.mp4")
@@ -432,6 +438,7 @@ async def test_guides(home: Home) -> None:
             await terminal.run("ariacluster add --watch https://example.org/failed.zip", 1)
         if page == "docs/disks.md":
             await terminal.run("ariacluster add --watch --copies all https://example.org/holiday.mkv")
+            await until(partial(shows_idle_nodes, terminal), "the copies have ended")
         for command in commands_of(page):
             if not re.search(f"{CHANGES_THE_SYSTEM}|{OF_OLLAMA}", command):
                 await run_example(terminal, command, page)
