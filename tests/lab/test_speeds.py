@@ -1,7 +1,7 @@
-"""The speeds and flows in `/status` agree with the counters of the network interfaces. The origin's host is the internet."""
+"""The speeds and flows in `/status` agree with the bytes that arrive at the hosts. The origin's host is the internet."""
 
 import asyncio
-import json
+import re
 import shlex
 import socket
 import time
@@ -40,6 +40,13 @@ MAX_RIPPLE = 0.3
 """The share by which the speed of one second may differ from the mean."""
 
 
+class Arrived(NamedTuple):
+    """The bytes that a host has received."""
+
+    from_internet: int
+    from_nodes: int
+
+
 class Home(NamedTuple):
     lab: Lab
     nodes: list[Host]
@@ -65,18 +72,29 @@ class Home(NamedTuple):
 
         await until(holds, f"the flows are {ends}")
 
+    async def start_counters(self) -> None:
+        """Count bytes where they arrive. A sender's counter would include the packets that a shaped link drops."""
+        rules = (
+            f"iifname != {PORT_OF_HOST} accept; ip saddr {self.client.address} accept; "
+            f"ip saddr {self.origin.host.address} counter accept; counter;"
+        )
+        for host in (self.origin.host, self.client, *self.nodes):
+            await shell(
+                host, f"nft 'table inet arrived {{ chain count {{ type filter hook input priority 0; {rules} }}; }}'"
+            )
+
     async def counters(self) -> Counter[str]:
-        """Return the bytes that the interfaces have carried, by the field of `/status` that should show them."""
-        internet, client, *nodes = await asyncio.gather(*map(_interface, (self.origin.host, self.client, *self.nodes)))
+        """Return the bytes that have arrived, by the field of `/status` that should show them."""
+        internet, client, *nodes = await asyncio.gather(*map(_arrived, (self.origin.host, self.client, *self.nodes)))
         return Counter(
-            download_speed=internet["tx"],
-            upload_speed=internet["rx"],
-            lan_speed=sum(node["tx"] for node in nodes) - internet["rx"] - client["rx"],
-            clients=client["rx"],
+            download_speed=sum(node.from_internet for node in nodes),
+            upload_speed=internet.from_nodes,
+            lan_speed=sum(node.from_nodes for node in nodes),
+            clients=client.from_nodes,
         )
 
     async def check(self, *ends: tuple[str, str]) -> list[Any]:
-        """Check that exactly these flows go on at the speeds of the interfaces. Return the status of each second."""
+        """Check that exactly these flows go on at the speeds of the counters. Return the status of each second."""
         await self.until_flows(*ends)
         await asyncio.sleep(SETTLE_S)
         before, began, statuses = await self.counters(), time.monotonic(), []
@@ -86,7 +104,8 @@ class Home(NamedTuple):
             to_clients = sum(flow["speed"] for flow in status["flows"] if flow["target"] == CLIENTS)
             statuses.append(status | {"clients": to_clients})
             assert (await self.flows()).keys() == set(ends)
-        carried, seconds = await self.counters() - before, time.monotonic() - began
+        carried, seconds = await self.counters(), time.monotonic() - began
+        carried.subtract(before)
         for field, length in carried.items():
             speeds = [status[field] for status in statuses]
             # A direction without files still carries acknowledgments and Raft's messages.
@@ -96,9 +115,9 @@ class Home(NamedTuple):
         return statuses
 
 
-async def _interface(host: Host) -> dict[str, int]:
-    [link] = json.loads(await shell(host, f"ip -json -stats link show {PORT_OF_HOST}"))
-    return {direction: link["stats64"][direction]["bytes"] for direction in ("rx", "tx")}
+async def _arrived(host: Host) -> Arrived:
+    table = await shell(host, "nft list table inet arrived")
+    return Arrived(*map(int, re.findall(r"bytes (\d+)", table)))
 
 
 @pytest.fixture
@@ -106,7 +125,9 @@ async def home() -> AsyncIterator[Home]:
     async with Lab(hosts=3) as lab:
         origin = await lab.origin()
         await start_cluster(lab)
-        yield Home(lab, list(lab.hosts), origin, await lab.add("client"))
+        home = Home(lab, list(lab.hosts), origin, await lab.add("client"))
+        await home.start_counters()
+        yield home
 
 
 async def test_followed_download_is_steady_and_ends_with_a_pause(home: Home) -> None:
@@ -138,7 +159,6 @@ async def test_delivery_is_no_download_and_ends_with_its_target(home: Home) -> N
 @pytest.mark.slow
 async def test_folder_of_small_files_is_steady(home: Home) -> None:
     node = home.nodes[0]
-    # Shaping at the switch would drop packets, which the origin's interface has already counted.
     await home.origin.host.shape(f"{8 * RATE}bit")
     links = "\n".join(home.origin.url(f"/bytes/{2 * RATE}/photo-{number}.jpg") for number in range(30))
     await node.post("/groups", {"name": "photos", "text": links, "defaults": {"node": node.name}})
