@@ -67,7 +67,12 @@ async def interrupt_copy(lab: Lab, origin: LanOrigin, size: int, victim: Host) -
     return await counted_bytes(receiver, name) - size
 
 
+@pytest.mark.serial
 async def test_copy_is_passed_on_and_resumes_after_crash_of_either_side() -> None:
+    """Both promises need a quiet machine.
+
+    A receiver bypasses one that takes more than 1.5 s for a piece, and the test has only 2 s to interrupt each copy.
+    """
     async with lan() as (lab, origin):
         first, *receivers = lab.hosts
         for receiver in receivers:
