@@ -74,7 +74,8 @@ async def test_sums_match_the_peers_over_pause_move_edit_and_restart(cluster: Cl
 
         received = 0
         for name in ("first", "second"):
-            async with libtorrent_peer(theirs, tmp_path / name) as peer:
+            # If both ends connect, the bytes on the connection that is dropped count only at the sender.
+            async with libtorrent_peer(theirs, tmp_path / name, settings={"enable_incoming_tcp": False}) as peer:
                 await until(lambda: peer.is_complete and peer.downloaded >= ours.total, "the peer has the file")
                 received += peer.downloaded
             if name == "first":
