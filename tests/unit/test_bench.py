@@ -113,17 +113,18 @@ async def test_signed_link_is_compared_with_plain_aria2c() -> None:
     assert psutil.Process().children() == []
 
 
-def test_comparison_shows_wins_ties_and_losses_in_both_tables_and_the_chart(tmp_path: Path) -> None:
+def test_comparison_shows_wins_ties_and_losses_in_the_tables_and_the_chart(tmp_path: Path) -> None:
     rows = [
         Row(what="Idle", peer="aria2", ours=80, theirs=20, unit="MB", is_in_readme=True),
         Row(what="File", peer="rsync", ours=10.5, theirs=10),
         Row(what="Folder", peer="rclone", ours=5, theirs=10),
     ]
-    write_documents(rows, "A caption.", tmp_path)
+    write_documents(rows, "A caption.", {"A new leader": "0.5 s"}, tmp_path)
     lost = "| Idle | 80 MB | aria2: **20 MB** |\n"
     others = "| File | 10.5 s | rsync: 10.0 s |\n| Folder | **5.0 s** | rclone: 10.0 s |\n"
     assert f"|---|\n{lost}{others}\nA caption.\n" in (tmp_path / "docs/reference/benchmarks.md").read_text("utf-8")
     assert f"|---|\n{lost}\n" in (tmp_path / "README.md").read_text("utf-8")
+    assert "|---|\n| A new leader | 0.5 s |\n\n<!--/failover-->" in (tmp_path / "docs/reference/benchmarks.md").read_text("utf-8")
 
     chart = ElementTree.parse(tmp_path / "docs/assets/benchmarks.svg")
     notes = [note.text for note in chart.findall("*[@class='note']")]

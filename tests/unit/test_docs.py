@@ -84,10 +84,10 @@ def test_readme_names_what_the_cluster_is_made_of() -> None:
     assert [word for word in further if word not in rest] == []
 
 
-def test_benchmarks_are_one_short_page_with_one_table_and_one_chart() -> None:
+def test_benchmarks_are_one_short_page_with_two_tables_and_one_chart() -> None:
     page = REFERENCE / "benchmarks.md"
     assert _count_words(page) <= MAX_BENCHMARK_WORDS
-    assert (_prose(page).count("\n|---"), _prose(page).count("![")) == (1, 1)
+    assert (_prose(page).count("\n|---"), _prose(page).count("![")) == (2, 1)
 
 
 def test_benchmarks_are_from_a_full_run() -> None:

@@ -1,4 +1,4 @@
-"""Compare a cluster with aria2, rclone, Syncthing and rsync, and write the results into the documentation."""
+"""Compare a cluster with aria2, rclone, Syncthing and rsync, measure its failover, and write the results into the docs."""
 
 import argparse
 import asyncio
@@ -8,7 +8,7 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -22,9 +22,10 @@ from tests.bench.files.cpu import require_rivals
 from tests.support.documentation.commands import ROOT
 from tests.support.servers.folder_servers import find_program
 
+from . import failover
 from .cases import CASES, FULL, QUICK
 from .chart import chart
-from .results import Row, replace_generated, table
+from .results import Row, failover_table, replace_generated, table
 
 TRIAL_FOLDER = ROOT / "build/peers"
 """A quick run writes here, so that its figures never get into the documentation."""
@@ -55,17 +56,24 @@ def describe_programs(aria2_version: object) -> str:
     return ", ".join(versions)
 
 
-def write_documents(rows: Sequence[Row], caption: str, folder: Path) -> None:
+def write_documents(rows: Sequence[Row], caption: str, failover_results: Mapping[str, str], folder: Path) -> None:
     """Write the README, the page and the chart with these results below `folder`."""
     heading = f"[Measured](docs/reference/benchmarks.md) on one machine with {os.cpu_count()} cores"
     generated = {
-        "README.md": table([row for row in rows if row.is_in_readme], heading),
-        "docs/reference/benchmarks.md": f"{table(rows, 'Less is better')}\n\n{caption}",
+        "README.md": {"peers": table([row for row in rows if row.is_in_readme], heading)},
+        "docs/reference/benchmarks.md": {
+            "peers": f"{table(rows, 'Less is better')}\n\n{caption}",
+            "failover": failover_table(failover_results),
+        },
     }
-    (folder / "docs/assets").mkdir(parents=True, exist_ok=True)
+    for subfolder in ("docs/assets", "docs/reference"):
+        (folder / subfolder).mkdir(parents=True, exist_ok=True)
     (folder / "docs/assets/benchmarks.svg").write_text(chart(rows), "utf-8")
-    for name, text in generated.items():
-        (folder / name).write_text(replace_generated((ROOT / name).read_text("utf-8"), text), "utf-8")
+    for name, texts in generated.items():
+        page = (ROOT / name).read_text("utf-8")
+        for marker, text in texts.items():
+            page = replace_generated(page, marker, text)
+        (folder / name).write_text(page, "utf-8")
 
 
 def main() -> None:
@@ -80,19 +88,22 @@ def main() -> None:
     if not is_quick and sum(psutil.cpu_percent(interval=3, percpu=True)) / 100 > BUSY_CORES:
         sys.exit("Other programs are using this machine, which would distort the results. Stop them, or add --quick.")
 
+    sizes = QUICK if is_quick else FULL
     rows: list[Row] = []
     began = time.monotonic()
     for case in CASES:
         progress(f"{case.__name__}, after {time.monotonic() - began:.0f} s")
-        rows += asyncio.run(case(QUICK if is_quick else FULL))
+        rows += asyncio.run(case(sizes))
+    progress(f"failover, after {time.monotonic() - began:.0f} s")
+    failover_results = asyncio.run(failover.measure(sizes))
 
     run = "a quick trial" if is_quick else "one run"
     caption = (
         f"All figures are from {run} on {datetime.now(UTC):%Y-%m-%d}, on {describe_machine()}.\nVersions: {programs}."
     )
     folder = TRIAL_FOLDER if is_quick else ROOT
-    write_documents(rows, caption, folder)
-    sys.stdout.write(f"{table(rows, 'Less is better')}\n\n{caption}\n\n")
+    write_documents(rows, caption, failover_results, folder)
+    sys.stdout.write(f"{table(rows, 'Less is better')}\n\n{failover_table(failover_results)}\n\n{caption}\n\n")
     sys.stdout.write(
         f"The run took {time.monotonic() - began:.0f} s. It has written the pages and the chart in {folder}.\n"
     )

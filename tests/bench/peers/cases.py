@@ -30,14 +30,16 @@ class Sizes(msgspec.Struct, frozen=True, kw_only=True):
     """The file that comes over three uplinks."""
     large_mb: int
     """The file for the comparisons on loopback."""
+    failover_mb: int
+    """The file whose node is killed."""
     folder_files: int
     links: int
     rounds: int
     """The rounds of the comparisons that take only seconds. They report the median."""
 
 
-FULL = Sizes(model_mb=300, relayed_mb=100, large_mb=1_000, folder_files=5_000, links=1_000, rounds=3)
-QUICK = Sizes(model_mb=30, relayed_mb=20, large_mb=100, folder_files=300, links=100, rounds=1)
+FULL = Sizes(model_mb=300, relayed_mb=100, large_mb=1_000, failover_mb=200, folder_files=5_000, links=1_000, rounds=3)
+QUICK = Sizes(model_mb=30, relayed_mb=20, large_mb=100, failover_mb=60, folder_files=300, links=100, rounds=1)
 
 
 async def model(sizes: Sizes) -> list[Row]:

@@ -1,7 +1,7 @@
 """The results of one run, and their tables in the README and on the page of the benchmarks."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Literal
 
 import msgspec
@@ -10,8 +10,6 @@ Unit = Literal["s", "s of CPU", "MB"]
 
 TIE = 1.1
 """Two results count as equal if they differ by less than this factor, because runs differ as much."""
-
-_GENERATED = re.compile(r"(<!--peers-->\n).*?(<!--/peers-->)", re.DOTALL)
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,10 +46,17 @@ def table(rows: Sequence[Row], heading: str) -> str:
     return "\n".join(lines)
 
 
-def replace_generated(page: str, text: str) -> str:
-    """Return the page with `text` between its two markers."""
-    changed, count = _GENERATED.subn(lambda found: f"{found[1]}\n{text}\n\n{found[2]}", page)
-    assert count == 1, "the page needs <!--peers--> and <!--/peers--> once"
+def failover_table(results: Mapping[str, str]) -> str:
+    """Return the results of the failover in Markdown."""
+    rows = (f"| {what} | {amount} |" for what, amount in results.items())
+    return "\n".join(["| One of three nodes fails | Result |", "|---|---|", *rows])
+
+
+def replace_generated(page: str, marker: str, text: str) -> str:
+    """Return the page with `text` between the two markers of this name."""
+    begin, end = f"<!--{marker}-->", f"<!--/{marker}-->"
+    changed, count = re.subn(f"{begin}\n.*?{end}", lambda _: f"{begin}\n\n{text}\n\n{end}", page, flags=re.DOTALL)
+    assert count == 1, f"the page needs {begin} and {end} once"
     return changed
 
 

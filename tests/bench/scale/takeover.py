@@ -82,7 +82,7 @@ async def _seconds_until_bytes(web: origin.Origin, paths: list[str], since: floa
     return loop_time() - since
 
 
-async def _lose_leader(program: Path, how: signal.Signals) -> dict[str, float]:
+async def lose_leader(program: Path, how: signal.Signals) -> dict[str, float]:
     """Send the signal to a leader with three downloads, and return the seconds until each goes on."""
     async with site_of(program) as site:
         web, content = site.web, random.Random(1).randbytes(SIZE // 2)
@@ -110,12 +110,12 @@ async def takeover(program: Path, is_quick: bool) -> list[Line]:
     """Kill a downloader that also leads. The full run also freezes one, which closes no connection."""
     lines = [
         Line(part="takeover", what=f"kill -9: {what}", ours=seconds, unit="s", aim="≤ 5 s")
-        for what, seconds in (await _lose_leader(program, signal.SIGKILL)).items()
+        for what, seconds in (await lose_leader(program, signal.SIGKILL)).items()
     ]
     if not is_quick:
         lines += [
             Line(part="takeover", what=f"silent drop: {what}", ours=seconds, unit="s")
-            for what, seconds in (await _lose_leader(program, signal.SIGSTOP)).items()
+            for what, seconds in (await lose_leader(program, signal.SIGSTOP)).items()
         ]
     return lines
 
