@@ -124,7 +124,9 @@ def test_comparison_shows_wins_ties_and_losses_in_the_tables_and_the_chart(tmp_p
     others = "| File | 10.5 s | rsync: 10.0 s |\n| Folder | **5.0 s** | rclone: 10.0 s |\n"
     assert f"|---|\n{lost}{others}\nA caption.\n" in (tmp_path / "docs/reference/benchmarks.md").read_text("utf-8")
     assert f"|---|\n{lost}\n" in (tmp_path / "README.md").read_text("utf-8")
-    assert "|---|\n| A new leader | 0.5 s |\n\n<!--/failover-->" in (tmp_path / "docs/reference/benchmarks.md").read_text("utf-8")
+    assert "|---|\n| A new leader | 0.5 s |\n\n<!--/failover-->" in (
+        tmp_path / "docs/reference/benchmarks.md"
+    ).read_text("utf-8")
 
     chart = ElementTree.parse(tmp_path / "docs/assets/benchmarks.svg")
     notes = [note.text for note in chart.findall("*[@class='note']")]
