@@ -289,9 +289,9 @@ def drain_sentence(node: NodeResource) -> str:
         if offline:
             return f"empty, and {node.shown_status}"
         return (
-            "empty, but read this before you switch it off:"
+            "no downloads left, but read this before you switch it off:"
             if node.stop_warnings
-            else "empty: you can switch it off now"
+            else "no downloads left: you can switch it off now"
         )
     left = f"{units.plural(node.tasks_left, 'download')} left"
     if offline:

@@ -442,7 +442,7 @@ def _option_facts(task: TaskResource, now: datetime) -> list[tuple[str, Text]]:
         ("folder", task.dir),
         ("checksum", task.checksum),
         ("priority", task.priority if task.priority != DEFAULT_PRIORITY else None),
-        ("only on", task.pinned_node_name or task.node),
+        ("download on", task.pinned_node_name or task.node),
         ("deliver to", None if task.group else task.deliver_to_name or task.deliver_to),
         ("copies", str(task.copies or "")),
         ("reuses", task.source),

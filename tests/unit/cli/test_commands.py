@@ -194,7 +194,7 @@ async def test_drain_wait_shows_remaining_tasks(site: ServedSite, api: ServedApi
     ran = await drain("table", 2, 1)
     assert (ran.code, ran.err) == (0, "")
     known = [line.split("  ")[-1].partition(";")[0] for line in ran.out.splitlines()]
-    assert known == ["3 downloads left", "1 download left", "empty: you can switch it off now"]
+    assert known == ["3 downloads left", "1 download left", "no downloads left: you can switch it off now"]
     ran = await drain("ndjson", 1, 1)
     assert [msgspec.json.decode(line, type=NodeResource).tasks_left for line in ran.out.splitlines()] == [2, 1, 0]
     ran = await drain("json", 1)
@@ -564,7 +564,7 @@ async def test_show_prints_all_details_of_a_task(site: ServedSite, run: Run) -> 
         "mirrors        http://b/x",
         "disk=big",
         "split=4",
-        "only on        alpha",
+        "download on    alpha",
         "priority       high",
     ):
         assert words in ran.out
