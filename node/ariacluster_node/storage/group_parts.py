@@ -417,7 +417,7 @@ def without_place(row: ManifestFile) -> ManifestFile:
 
 def as_removed(_number: int, row: ManifestFile | None) -> ManifestFile:
     """Return the row of a file that has left its group. It keeps its path, so that the file is replaced if it comes back."""
-    if row is None or row.is_borrowed or not row.is_hashed:
+    if row is None or row.is_borrowed:
         return NO_FILE
     return replace(row, name="")
 

@@ -615,7 +615,8 @@ class Manifests:
         rows = []
         for number, file in manifest.numbered_files:
             path = file.path.lower() if manifest.ignores_case else file.path
-            unhashed_by = writer if needs_digests and not file.is_hashed else ""
+            # A file without a name has left its group, so nobody will ask for its digests.
+            unhashed_by = writer if needs_digests and file.name and not file.is_hashed else ""
             rows.append(
                 (manifest.id, number, manifest.stamp, path, file.claim, unhashed_by, file.checksum, _encode(file))
             )

@@ -17,7 +17,7 @@ from ariacluster.domain.name_conflicts import Naming
 from ariacluster_node.storage.check_results import Proof
 from ariacluster_node.storage.group_parts import as_removed, digest_of_small
 from ariacluster_node.storage.interface import ORIGINALS, BatchRequest, ManifestFile, NewFile, RowsRequest
-from ariacluster_node.storage.manifests import Manifest
+from ariacluster_node.storage.manifests import Manifest, Manifests
 from ariacluster_node.storage.staging import LocalDownloadStorage
 
 from .steps import NODE, OTHER, A, B, Nodes, below, edit, faults, power_cuts, write
@@ -146,6 +146,16 @@ async def test_file_that_returns_to_its_group_replaces_its_old_version(folders: 
     await publish(folders, FIRST)
     await folders.files.change_rows(Manifest(id=A, task=A), [1], as_removed)
     assert await sizes(folders) == {2: 3}
+    assert await publish(folders, SECOND, changed_at=1) == {}
+    assert below(folders.root) == on_disk(SECOND)
+
+
+async def test_large_file_that_has_left_before_it_was_hashed_is_still_replaced(folders: LocalDownloadStorage) -> None:
+    staged = await folders.files.incoming_folder(A, "set") / "a"
+    staged.write_bytes(b"one")
+    await folders.files.publish_part(head_of(A), {1: NewFile(ManifestFile(name="set/a", size=3, modified=0), staged)})
+    await folders.files.change_rows(head_of(A), [1], as_removed)
+    assert await folders.files.from_manifests(Manifests.unhashed) == []
     assert await publish(folders, SECOND, changed_at=1) == {}
     assert below(folders.root) == on_disk(SECOND)
 
