@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
+from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.files.group_transfer import head_of
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.group_parts import as_removed
@@ -233,3 +234,27 @@ class EachKeeperHasAnotherFileOfTheUser(Story):
 
 def test_removed_copy_leaves_no_file_that_any_keeper_shows() -> None:
     EachKeeperHasAnotherFileOfTheUser(FOLDER).play()
+
+
+class OnlyOnSilentKeeper(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        node = self._cluster.machines["b"].node
+        assert node
+        await self._do("stall server")
+        request = GroupCreate(url=link_of(INDEX), defaults=TaskCreate(node="a", deliver_to="all"))
+        await answered(node, node.groups.add(request, by_owner=True))
+        path = f"{INDEX}/config"
+        await until(lambda: all(path in folder.files for folder in self._disks.folders))
+        await asyncio.sleep(0.5)
+        self._cluster.machines["a"].kill()
+        for folder in self._disks.folders[1:]:
+            self._disks.take(folder, path)
+            (folder.root / path).unlink()
+        self._origin.change([], gone=["config"])
+        assert not self._task.checkpoint
+        await answered(node, node.groups.sync(self._task.id, SyncRequest(force=True)))
+        assert path in self._origin.entries(self._task)
+
+
+def test_sync_of_an_unfinished_folder_keeps_a_file_that_only_a_silent_keeper_has() -> None:
+    OnlyOnSilentKeeper(FOLDER).play()

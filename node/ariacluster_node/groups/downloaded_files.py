@@ -97,7 +97,7 @@ class DownloadedFiles:
             rows = await self._rows(group, numbers_of_page(index), nodes)
             # Asking a silent node again would take its timeout for each page.
             nodes = {folder: nodes[folder] for folder in rows}
-            unasked = [copy for copy in copies if copy.folder not in rows and _may_have_files(group, copy)]
+            unasked = [copy for copy in copies if copy.folder not in rows and _may_have_files(group, copy, rows)]
             settled = [
                 rows[copy.folder] for copy in copies if copy.folder in rows and _is_settled(group, copy, keepers)
             ]
@@ -147,8 +147,12 @@ class DownloadedFiles:
         return rows
 
 
-def _may_have_files(group: Task, copy: Copy) -> bool:
-    return bool(copy.arrived_at or group.result or (group.checkpoint and group.checkpoint.completed_files))
+def _may_have_files(group: Task, copy: Copy, answers: dict[str, _Rows]) -> bool:
+    """Return whether any file of the group has been downloaded, so that the folder of this copy may have it."""
+    if copy.arrived_at or group.result or (group.checkpoint and group.checkpoint.completed_files):
+        return True
+    # A checkpoint is rare, and a sync may clear it. So the files of the nodes that have answered count, too.
+    return any(row.file.path for rows in answers.values() for row in rows.values())
 
 
 def _is_settled(group: Task, copy: Copy, keepers: list[str]) -> bool:
