@@ -258,3 +258,23 @@ class OnlyOnSilentKeeper(Story):
 
 def test_sync_of_an_unfinished_folder_keeps_a_file_that_only_a_silent_keeper_has() -> None:
     OnlyOnSilentKeeper(FOLDER).play()
+
+
+class CanceledReplacement(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        node = self._cluster.machines["a"].node
+        assert node
+        await answered(node, node.groups.add(GroupCreate(url=link_of(INDEX)), by_owner=True))
+        await self._wait_until_quiet(1)
+        await self._do("stall server")
+        self._origin.change(["q4"])
+        await self._sync()
+        await self._do("cancel; release server")
+        await self._sync()
+        await self._expect("completed", quiet_s=1)
+        path = f"{INDEX}/q4"
+        assert self._origin.commit_of(path, a.files[path].content) == self._origin.commit
+
+
+def test_canceled_replacement_can_be_repeated_although_the_server_sends_no_validator() -> None:
+    CanceledReplacement(FOLDER).play()

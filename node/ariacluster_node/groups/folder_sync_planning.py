@@ -189,6 +189,9 @@ class FolderPlanner:
                 differences[listed.path] = has_changed(file, listed)
                 if differences[listed.path] is None and file.validator:
                     undecided.append((file, listed))
+                if differences[listed.path] is None and file.is_restored:
+                    # An earlier sync has found a newer version, and that counts unless the server tells otherwise.
+                    differences[listed.path] = True
 
         async def ask_server(files: Iterator[tuple[KnownFile, Entry]]) -> None:
             async for file, listed in in_turns(files):
