@@ -30,6 +30,8 @@ class GroupChecks:
         self._last_visible: set[tuple[Folder, str]] = set()
         """The files of dropped copies for which every available keeper had the user's version at that time."""
         self._listed: dict[str, set[str]] = {}
+        self._without_keeper: set[str] = set()
+        """The groups whose latest download has run after all their keepers were removed from the cluster."""
 
     def on_changed(self, group: Task) -> None:
         for member in self._cluster.truth.members.values():
@@ -51,6 +53,10 @@ class GroupChecks:
         left = self._disks.released[group.id] - holders
         self._adopted -= {(group.id, folder, path) for folder in left for path in folder.files}
         self._note_last_visible(group)
+        if group.result is None:
+            self._without_keeper.discard(group.id)
+            if keepers and not keepers_of(group, folders_of(self._cluster.truth.members)):
+                self._without_keeper.add(group.id)
 
     def _note_last_visible(self, group: Task) -> None:
         reachable = {one.folder for one in self._cluster.machines.values() if one.node and not one.is_cut}
@@ -240,6 +246,7 @@ class GroupChecks:
                     self._adopted.add((model.id, folder, path))
                 continue
             is_inherited = file.task in self._disks.removed and is_selected(path.removeprefix(f"{MODEL}/"))
+            is_inherited &= model.id not in self._without_keeper  # Only a keeper inherits files.
             is_adopted = (model.id, folder, path) in self._adopted and self._origin.commit_of(path, file.content)
             if file.task == model.id or is_inherited or is_adopted:
                 foreign.append(path)
