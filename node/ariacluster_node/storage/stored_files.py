@@ -529,7 +529,7 @@ class StoredFiles(CheckedFiles):
         await read_in_thread(lambda: self._manifests.hand_over(head, is_deleted=is_deleted))
 
     async def forget_copy(self, group: Manifest) -> list[str]:
-        """Forget a group's deleted copy. Return the paths of the unchanged files that stay because they had left the group.
+        """Forget a group's deleted copy. Return the paths of the unchanged files that stay because it no longer lists them.
 
         While any unchanged file stays, the manifest does too, with all rows `as_removed`. Removing the group with its
         files then deletes these.
@@ -539,15 +539,22 @@ class StoredFiles(CheckedFiles):
             rows = self._manifests.files_of(group.id, numbers, with_removed=True).values()
             return [row for row in rows if row.claim and self._publisher.is_as_written(row)]
 
+        def staying_aside() -> list[str]:
+            owners = filter(None, map(self._manifests.owner_of, self._manifests.paths_set_aside(group.id)))
+            own = (owner.file for owner in owners if owner.belongs_to(group) and owner.head.id != group.id)
+            return [file.path for file in own if self._publisher.is_as_written(file)]
+
         pages = await self.pages(group.id)
         rows = [row for numbers in pages for row in await read_in_thread(staying, numbers)]
-        if not rows:
+        # A keeper's earlier download of a file has lost its row to the later one, and stays, too.
+        set_aside = await read_in_thread(staying_aside)
+        if not (rows or set_aside):
             await self.from_manifests(lambda manifests: manifests.forget([group.id]))
             return []
         for numbers in pages:
             listed = await read_in_thread(self._manifests.files_of, group.id, numbers)
             await self.change_rows(group, listed.keys(), as_removed)
-        return [row.path for row in rows if not row.name]
+        return [row.path for row in rows if not row.name] + set_aside
 
     async def discard_originals(self, group_id: str) -> None:
         """Delete the displaced files that a removed group has in `ORIGINALS`."""

@@ -150,6 +150,16 @@ async def test_file_that_returns_to_its_group_replaces_its_old_version(folders: 
     assert below(folders.root) == on_disk(SECOND)
 
 
+async def test_earlier_download_that_outlives_its_copy_goes_with_its_group(folders: LocalDownloadStorage) -> None:
+    head = Manifest(id=A, task=A, naming=Naming(renames=False, group_depth=0, keeps_older=True))
+    for data in (b"one", b"ONE"):
+        await publish_as(folders, head, {1: ("a", data)})
+    await folders.files.delete(A, Proof({digest_of_small(b"ONE")}, inf))
+    assert await folders.files.forget_copy(head) == ["set/a"]
+    await folders.files.delete(A)
+    assert below(folders.root) == {}
+
+
 async def test_large_file_that_has_left_before_it_was_hashed_is_still_replaced(folders: LocalDownloadStorage) -> None:
     staged = await folders.files.incoming_folder(A, "set") / "a"
     staged.write_bytes(b"one")
