@@ -4,8 +4,9 @@ from collections.abc import Iterator
 
 from ariacluster.domain.causes import details_of, http_status_in
 from ariacluster.domain.file_names import STAGING
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.path_patterns import group_selector
-from ariacluster.domain.task import CopyState, Task, TaskState
+from ariacluster.domain.task import CopyRole, CopyState, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster_node.state.file_locations import folders_of, keepers_of
 from ariacluster_node.storage.interface import ORIGINALS
@@ -28,7 +29,7 @@ class GroupChecks:
         self._adopted: set[tuple[str, Folder, str]] = set()
         """The group, folder and path of each file of the user that has been part of a completed model."""
         self._last_visible: set[tuple[Folder, str]] = set()
-        """The files of dropped copies for which every available keeper had the user's version at that time."""
+        """The files of dropped copies for which every available keeper had the user's version or a later download."""
         self._listed: dict[str, set[str]] = {}
         self._without_keeper: set[str] = set()
         """The groups whose latest download has run after all their keepers were removed from the cluster."""
@@ -67,6 +68,16 @@ class GroupChecks:
                 folder = self._markers[copy.folder]
                 hidden = (path for path in folder.files if all(_is_users(keeper, path) for keeper in keepers))
                 self._last_visible |= {(folder, path) for path in hidden}
+                if copy.role is CopyRole.LEAVING:
+                    self._last_visible |= {(folder, path) for path in self._first_downloads(group, folder, keepers)}
+
+    def _first_downloads(self, group: Task, folder: Folder, keepers: list[Folder]) -> Iterator[str]:
+        """Yield the files that the folder has as they were listed, while an index has sent newer ones to the keepers."""
+        for path, entry in self._origin.entries(group).items():
+            own = _content(folder, path)
+            if own and self._origin.is_right(path, entry, own):
+                if all(self._origin.is_older(path, own, _content(keeper, path) or b"") for keeper in keepers):
+                    yield path
 
     def when_listed(self, before: Task, after: Task) -> Iterator[str]:
         """Check that no file has left a folder of which a keeper has it, unless the user has excluded it."""
@@ -83,8 +94,14 @@ class GroupChecks:
             for folder in keepers:
                 file = folder.files.get(path)
                 is_own = file is not None and file.task == after.id and (folder, path) not in self._disks.touched_at
-                if is_own and self._origin.is_right(path, entry, _content(folder, path)):
+                if is_own and self._has_listed_version(folder, path, entry):
                     yield f"a file has left {after.id}, although a keeper has it: {folder.name}/{path}"
+
+    def _has_listed_version(self, folder: Folder, path: str, entry: Entry) -> bool:
+        """Without a checksum, no node can know that a rollback has brought back the bytes of a file that it has already."""
+        file = folder.files[path]
+        is_unknown = self._origin.was_brought_back(entry) and 1000 * file.arrived_at < entry.changed_at
+        return self._origin.is_right(path, entry, file.content) and not is_unknown
 
     def when_completed(self, group: Task) -> Iterator[str]:
         """Check the keepers at the moment of the commit. The user may have taken files away since they arrived."""
