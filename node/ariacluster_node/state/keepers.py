@@ -306,7 +306,9 @@ def without_job(copy: Copy) -> Copy:
     if copy.state is CopyState.PARTIAL and copy.job is CopyJob.DELIVERY and copy.arrived_at:
         # A keeper that has only missed a sync keeps its job and its files.
         return replace(copy, is_requested=False)
-    return _with_job_ended(copy) if copy.arrived_at and copy.state not in INCOMPLETE else _dismissed(copy)
+    # A copy that was being deleted may have lost files already, so its deletion goes on.
+    is_whole = copy.arrived_at and copy.state not in (*INCOMPLETE, CopyState.DROPPING)
+    return _with_job_ended(copy) if is_whole else _dismissed(copy)
 
 
 def _with_job_ended(copy: Copy) -> Copy:

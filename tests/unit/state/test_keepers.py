@@ -129,6 +129,15 @@ def test_canceled_move_leaves_the_group_where_it_was(is_target_lost: bool) -> No
     assert [copy.folder for copy in cluster.task.copies] == ["a"]
 
 
+def test_canceled_move_does_not_keep_a_copy_that_is_half_deleted() -> None:
+    cluster = settled()
+    cluster.apply(MOVE_TO_B)
+    cluster.report("b", arrived=True)
+    move_back = c.WantCopy("t", "a", CopyJob.USER, replaces="b")
+    assert not any(cluster.apply(c.DropCopy("t", "a", ("b",)), move_back, c.Cancel("t")))
+    assert (cluster.keepers(), cluster.settle()) == ("b", "b")
+
+
 def test_cancel_does_not_dismiss_a_keeper_that_has_missed_a_sync() -> None:
     cluster = settled(deliver_to="all")
     cluster.apply(c.MarkLost("b", 1), sync(cluster.task))
