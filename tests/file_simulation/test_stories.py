@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import patch
 
@@ -10,7 +11,8 @@ from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.files.group_transfer import head_of
-from ariacluster_node.storage.download_folder import DownloadFolder
+from ariacluster_node.storage import stored_files
+from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
 from ariacluster_node.storage.group_parts import as_removed
 from tests.support.waiting import until
 
@@ -278,3 +280,28 @@ class CanceledReplacement(Story):
 
 def test_canceled_replacement_can_be_repeated_although_the_server_sends_no_validator() -> None:
     CanceledReplacement(FOLDER).play()
+
+
+class CanceledWhilePublishing(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do("add --deliver-to a")
+        node, is_publishing = self._cluster.machines["b"].node, asyncio.Event()
+        assert node
+
+        async def in_slow_thread(error_code: str, work: Callable[..., object], *arguments: object) -> object:
+            if work.__name__ == "publish":  # Only this thread hangs.
+                node.process.hangs_until = self._loop.time() + 10
+                self._loop.call_later(0.001, setattr, node.process, "hangs_until", 0)
+                is_publishing.set()
+            return await in_thread(error_code, work, *arguments)
+
+        with patch.object(stored_files, "in_thread", in_slow_thread):
+            await self._user.run("copy b")
+            await is_publishing.wait()
+        await self._do("cancel; verify")
+        await asyncio.sleep(15)
+        assert not b.files
+
+
+def test_canceled_copy_is_deleted_only_after_its_last_files_have_been_published() -> None:
+    CanceledWhilePublishing(FOLDER).play()

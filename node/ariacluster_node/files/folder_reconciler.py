@@ -77,7 +77,7 @@ class _Running(NamedTuple):
 
     lane: Lane
     goal: object
-    """The task's goal when the work started (`_goal_of`). If the goal changes, the work is useless and is cancelled."""
+    """The task's goal (`_goal_of`) when the work was started or cancelled. If the goal changes, the work is cancelled."""
     work: asyncio.Task[None]
 
 
@@ -389,8 +389,10 @@ class FolderReconciler:
             task = self._replica.state.tasks.get(task_id)
             if running := self._running.get(task_id):
                 self._again.add(task_id)
-                if running.lane is not Lane.CHECK and running.goal != self._goal_of(task):
+                if running.lane is not Lane.CHECK and running.goal != (goal := self._goal_of(task)):
                     running.work.cancel()
+                    # A second cancellation would end the work while its thread still publishes files.
+                    self._running[task_id] = running._replace(goal=goal)
             elif task is None:
                 self.removals.add(task_id)
             else:
