@@ -31,6 +31,8 @@ class GroupChecks:
         self._last_visible: set[tuple[Folder, str]] = set()
         """The files of dropped copies for which every available keeper had the user's version or a later download."""
         self._listed: dict[str, set[str]] = {}
+        self._moved_from: dict[tuple[str, str], Folder] = {}
+        """By group and path, the only keeper of a folder with a schedule, from which the user has taken that file."""
         self._without_keeper: set[str] = set()
         """The groups whose latest download has run after all their keepers were removed from the cluster."""
 
@@ -68,16 +70,18 @@ class GroupChecks:
                 folder = self._markers[copy.folder]
                 hidden = (path for path in folder.files if all(_is_users(keeper, path) for keeper in keepers))
                 self._last_visible |= {(folder, path) for path in hidden}
-                if copy.role is CopyRole.LEAVING:
-                    self._last_visible |= {(folder, path) for path in self._first_downloads(group, folder, keepers)}
+            if keepers and copy.role is CopyRole.LEAVING:
+                folder = self._markers[copy.folder]
+                self._last_visible |= {(folder, path) for path in self._first_downloads(group, folder, keepers)}
 
     def _first_downloads(self, group: Task, folder: Folder, keepers: list[Folder]) -> Iterator[str]:
         """Yield the files that the folder has as they were listed, while an index has sent newer ones to the keepers."""
         for path, entry in self._origin.entries(group).items():
             own = _content(folder, path)
-            if own and self._origin.is_right(path, entry, own):
-                if all(self._origin.is_older(path, own, _content(keeper, path) or b"") for keeper in keepers):
-                    yield path
+            if not (own and self._origin.is_right(path, entry, own)):
+                continue
+            if all(self._origin.is_older(path, own, _content(keeper, path) or b"") for keeper in keepers):
+                yield path
 
     def when_listed(self, before: Task, after: Task) -> Iterator[str]:
         """Check that no file has left a folder of which a keeper has it, unless the user has excluded it."""
@@ -86,8 +90,12 @@ class GroupChecks:
         is_selected, staying = group_selector(after.spec.group), self._origin.entries(after)
         keepers = [self._markers[copy.folder] for copy in keepers_of(before, folders_of(self._cluster.truth.members))]
         for path, entry in self._origin.entries(before).items():
+            if before.spec.sync_schedule and len(keepers) == 1 and _is_taken(self._disks, keepers[0], path):
+                self._moved_from[after.id, path] = keepers[0]
             if path in staying or not is_selected(entry.path):
                 continue
+            if (emptied := self._moved_from.get((after.id, path))) and _is_taken(self._disks, emptied, path):
+                continue  # The sync may have been planned before the group got its second keeper.
             is_touched = any(touched == path for _, touched in self._disks.touched_at)
             if before.state is not TaskState.COMPLETED and entry.path not in self._origin.versions and not is_touched:
                 continue  # The source has deleted a file that the group may still have been waiting for.
@@ -136,7 +144,18 @@ class GroupChecks:
         yield from self.when_deleted()
         for group in self._groups.values():
             if group.state is TaskState.COMPLETED:
-                yield from self._incomplete(group, self._keepers(group) & self._running(), "has settled, but")
+                keepers = (self._keepers(group) & self._running()) - set(self._waiting_for_replace(group))
+                yield from self._incomplete(group, keepers, "has settled, but")
+
+    def _waiting_for_replace(self, model: Task) -> Iterator[Folder]:
+        """Yield the late keepers that have a removed download's files of another commit, and report that."""
+        for copy in model.copies:
+            if copy.job and copy.error.startswith("group.earlier_commit"):
+                folder = self._markers[copy.folder]
+                if any(
+                    folder.files[path].task in self._disks.removed for path in self._of_other_commits(model, folder)
+                ):
+                    yield folder
 
     def when_finished(self) -> Iterator[str]:
         """Check a cluster in which nothing keeps the groups from completing."""
@@ -284,6 +303,10 @@ class GroupChecks:
 
 def _may_continue(group: Task) -> bool:
     return group.state is not TaskState.COMPLETED or any(copy.job for copy in group.copies)
+
+
+def _is_taken(disks: GroupDisks, folder: Folder, path: str) -> bool:
+    return (folder, path) in disks.touched_at and path not in folder.files
 
 
 def _is_users(folder: Folder, path: str) -> bool:
