@@ -66,7 +66,9 @@ class GroupChecks:
         stored = (copy for copy in group.copies if copy.is_keeper and copy.state is CopyState.STORED)
         keepers = [folder for folder in reachable & {self._markers[copy.folder] for copy in stored} if not folder.away]
         for copy in group.copies:
-            if keepers and copy.state is CopyState.DROPPING:
+            # A partial copy is deleted without the state `DROPPING`.
+            is_partial_leaver = copy.state is CopyState.PARTIAL and copy.role is CopyRole.LEAVING
+            if keepers and (copy.state is CopyState.DROPPING or is_partial_leaver):
                 folder = self._markers[copy.folder]
                 hidden = (path for path in folder.files if all(_is_users(keeper, path) for keeper in keepers))
                 self._last_visible |= {(folder, path) for path in hidden}
