@@ -4,6 +4,9 @@ from collections.abc import Iterator
 from itertools import combinations
 from typing import TYPE_CHECKING
 
+from .machine import Machine
+from .network import API_PORT, RAFT_PORT
+
 if TYPE_CHECKING:
     from .rounds import Round
 
@@ -43,6 +46,17 @@ class PathChecks:
         """Return whether two of these voters have lacked a path for long."""
         now = self._home.loop.now
         return any(pair <= voters and now - until <= NOTICE_S for pair, until in self._lasted_until.items())
+
+    def has_only_raft_to_majority(self, machine: Machine) -> bool:
+        """Return whether the machine can follow a leader, but can't send a document to a majority of the voters."""
+        voter_ids = self._home.checks.voters
+        voters = [one for one in self._home.machines.values() if one.is_up and one.id in voter_ids]
+
+        def reaches_majority(sender: Machine, port: int) -> bool:
+            return 2 * sum(sender.reaches(voter, port) for voter in voters) > len(voter_ids)
+
+        may_follow = any(machine.reaches(voter, RAFT_PORT) and reaches_majority(voter, RAFT_PORT) for voter in voters)
+        return may_follow and not reaches_majority(machine, API_PORT)
 
     def when_lasting(self) -> Iterator[str]:
         """Yield the broken promises, after nothing has changed for longer than `LASTING_S`."""

@@ -13,7 +13,7 @@ from typing import Any
 import pysyncobj.syncobj
 import pytest
 
-from ariacluster.domain.errors import AriaClusterError, Conflict, TaskNotFound, UnknownOutcome
+from ariacluster.domain.errors import AriaClusterError, Conflict, NoQuorum, TaskNotFound, UnknownOutcome
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
@@ -278,7 +278,8 @@ class Round(Timeline):
             is_keeper &= self._group_adders.count(node.machine) > 1 or bool(self.checks.groups.files(node.machine))
             is_overtaken = len(self._group_adders) > 1 and isinstance(error, Conflict | TaskNotFound)
             is_steady = node.machine.is_up and woke_at == node.machine.woke_at
-            if not (group_id or is_keeper or is_overtaken) and is_steady:
+            lacks_majority = isinstance(error, NoQuorum) and self.checks.paths.has_only_raft_to_majority(node.machine)
+            if not (group_id or is_keeper or is_overtaken or lacks_majority) and is_steady:
                 self.fail(f"a group was refused: {error!r}")
         else:
             self.note(f"STEP confirms the group {result.task.id}")
