@@ -31,7 +31,8 @@ def new_download(kind: str, **options: Any) -> Callable[[Node], Any]:
     if kind == FILE:
         create = TaskCreate(url=f"{link_of(INDEX)}{LARGE_FILES[0]}", force=True, **options)
         return lambda node: node.submissions.submit(create, None)
-    group = GroupCreate(url=link_of(kind), defaults=TaskCreate(force=True, **options))
+    # A removed model may have left its files. Without `replace`, a later commit rightly fails instead of mixing with them.
+    group = GroupCreate(url=link_of(kind), replace=kind == MODEL, defaults=TaskCreate(force=True, **options))
     return lambda node: node.groups.add(group, by_owner=True)
 
 

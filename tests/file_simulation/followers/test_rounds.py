@@ -68,6 +68,10 @@ def test_origin_sends_little_again_after_the_downloader_is_lost(kind: str, fault
     LostDownloader(kind, fault).play()
 
 
+def test_model_completes_over_the_files_of_a_removed_one() -> None:
+    play("followers", 9, steps=7, script="add wait wait remove wait add wait")
+
+
 @pytest.mark.parametrize("seed", FIXED_SEEDS)
 def test_round_keeps_all_promises(seed: int) -> None:
     play("followers", seed)
