@@ -14,6 +14,7 @@ STORIES = {
     "leader loses both followers": (1026, "lsd firewall crash close_raft travel crash add_group"),
     "follower returns during a request": (1, "sss crash:b crash:c add_group:a start:b wait"),
     "only Raft reaches the leader": (1, "ld firewall:b close_api:a add_group:a wait"),
+    "the only node with a listing is gone": (1, "sss cut:c wait add_group:c heal_and_crash:c wait add_group:a wait"),
     "stalled downloads wait at the end": (1, "s add add add add add add add add outlast outlast"),
     "the only vote has yet to move": (20, "dl stop_and_crash:a start start crash:a leave_in_turn:b"),
     "a follower and the leader flap": (1, "sss flap:c flap:a"),

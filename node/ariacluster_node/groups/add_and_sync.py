@@ -217,7 +217,7 @@ class Groups:
         spec = replace(with_defaults(requested, self.replica.state), sync_schedule=schedule)
         groups = self._groups_like(spec)
         target = requested.deliver_to or self.targets.implied_for(spec, groups)
-        known = self._group_to_sync(spec, groups, target)
+        known = await self._group_to_sync(spec, groups, target)
         with closing(Draft((known and known.listing) or StoredListing(), self.clock.now())) as draft:
             plan = Plan(
                 id=known.id if known else token_hex(8),
@@ -305,7 +305,7 @@ class Groups:
             raise InvalidInput("group.token_for_hub_mirror", mirror=hub, hub=DEFAULT_HUB, field="hub")
         return replace(spec, group=group)
 
-    def _group_to_sync(self, spec: TaskSpec, groups: list[Task], target: str) -> Task | None:
+    async def _group_to_sync(self, spec: TaskSpec, groups: list[Task], target: str) -> Task | None:
         """Return which of the existing `groups` a request for `target` synchronizes; None if it needs a new group."""
         folders = self.targets.folders
         targets = set(named_folders(target, folders))
@@ -320,8 +320,12 @@ class Groups:
         # A node without a leader can't get files from other nodes, so only the groups that it has a copy of count.
         if self.replica.standalone:
             sources = [group for group in sources if group.copy_in(self.replica.folder)]
-        alike = (group for group in sources if has_same_selection(group.spec, spec))
-        return next(alike, None)
+        for group in sources:
+            # A node that has added a group alone may leave again before the others have its listing. Then its files are out
+            # of reach, too, so the target gets a download of its own.
+            if has_same_selection(group.spec, spec) and await self.listings.is_available(group_of(group.spec).listing):
+                return group
+        return None
 
     def _groups_like(self, spec: TaskSpec) -> list[Task]:
         """Return the groups with the same link as `spec`, the oldest first.

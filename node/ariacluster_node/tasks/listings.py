@@ -7,7 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import is_trusted, with_links, with_login
-from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
 from ariacluster.domain.task_spec import Listed, TaskSpec
 from ariacluster.domain.url_parser import server_of, split
@@ -29,6 +29,15 @@ class Listings:
     async def store_page(self, entries: Sequence[Entry]) -> str:
         """Store a page on a majority of the voters, and return its digest. Raises `NoQuorum` and `InvalidInput`."""
         return await self._documents.store(await finish_in_thread(_compress, entries))
+
+    async def is_available(self, listing: StoredListing) -> bool:
+        """Fetch the pages that are missing on this node, and return whether it has all of them now."""
+        try:
+            for digest in listing.pages:
+                await self._documents.ensure_local(digest)
+        except Unavailable:
+            return False
+        return True
 
     async def page(self, listing: StoredListing, index: int) -> dict[int, Entry]:
         """Return the entries of a page by file number, including dropped entries. The first page has the index 0.
