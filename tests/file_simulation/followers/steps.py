@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections.abc import Callable
-from functools import partial
 from random import Random
 from typing import Any
 
@@ -56,12 +55,17 @@ class FollowerSteps(Steps):
         is_adding = not all(request.done() for request in self._requests)
         if is_adding or not all(map(_has_ended, tasks)):
             return
-        for task in tasks:
-            self._ask(f"removes {task.id}", partial(_remove, task.id))
         self._origin.change(LARGE_FILES)
         options = {"deliver_to": self._target(), "copies": self._rng.choice((None, 2, 2, 3, "all"))}
         options["dir"] = self._rng.choice(("", "", USB))
-        self._ask(f"adds {self._kind}: {options}", new_download(self._kind, **options))
+
+        async def remove_and_add(node: Node) -> None:
+            # A refused removal ends the request, because two commits of a model rightly block each other in a folder.
+            for task in tasks:
+                await node.task_actions.remove(task.id, data=True)
+            await new_download(self._kind, **options)(node)
+
+        self._ask(f"removes {[task.id for task in tasks]} and adds {self._kind}: {options}", remove_and_add)
 
     def edit(self) -> None:
         task, patch = self._task(), TaskPatch(deliver_to=self._target())
@@ -127,7 +131,3 @@ class FollowerSteps(Steps):
 
 def _has_ended(task: Task) -> bool:
     return bool(task.result) or task.state in FINAL
-
-
-async def _remove(task_id: str, node: Node) -> None:
-    await node.task_actions.remove(task_id, data=True)
