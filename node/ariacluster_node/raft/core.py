@@ -179,6 +179,9 @@ class _SyncObj(Requests):
             self.__raftCommitIndex = max(self.__raftCommitIndex, meta.index)
             self._host.restore(meta)
             self._drop_behind(meta)  # The segment files still hold entries that were dropped before the restart.
+        if self.__raftCurrentTerm > self.__raftLog.getCurrentTerm():
+            # The library has taken the snapshot's term, which a full disk has kept out of the log. A saved vote is older.
+            self.__setCurrentTerm(self.__raftCurrentTerm, None)
         for command, index, _ in self.__raftLog[:]:
             try:
                 self._note_configuration(command, index)

@@ -896,6 +896,17 @@ def test_chunked_snapshot_replaces_the_log(b: Stage) -> None:
     assert [entry[1] for entry in b.log] == [50, 51]
 
 
+def test_restart_saves_a_term_that_only_the_snapshot_has(b: Stage) -> None:
+    b.wal.setCurrentTerm(1, "c")
+    b.disk.fail_with(FULL)
+    b.deliver("a", AppendEntries(5, 2, 0, 0, b.time, []))
+    b.disk.fail_with(None)
+    b.deliver("a", *pieces(b, *snapshot(50, 4)))
+    assert not b.wal.is_vote_saved
+    b.cut_power()
+    assert (b.wal.getCurrentTerm(), b.wal.getVotedForNodeId(), b.wal.is_vote_saved) == (4, None, True)
+
+
 def test_snapshot_of_known_entries_changes_nothing(b: Stage) -> None:
     b.append(2, 0, *(x(index, 4) for index in range(3, 60)), term=5)
     data, meta = snapshot(50, 4)
