@@ -30,6 +30,9 @@ class Windows:
             "PYTHONPATH": f"Z:{wine.CHECKOUT}",
             "COLUMNS": "1000",
         }
+        # Wine's server would otherwise end with its last program, and a program that starts at that moment fails.
+        server = await host.exec("wineserver", "--persistent", env=prefix)
+        assert server.code == 0, server.output
         return cls(host, prefix | own)
 
     async def start(self, *flags: str, module: str = "ariacluster_node.main") -> None:
