@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster.protocol import routes
 from tests.support import nodes, processes
 
 pytestmark = pytest.mark.integration
@@ -21,6 +22,13 @@ CHECKS = (
     "response_schema_conformance,unsupported_method,allow_header_conformance"
 )
 
+CONFIGURATION = f"""
+[[operations]]
+include-path = "{routes.TASK_FILE}"
+checks.not_a_server_error.expected-statuses = ["2xx", "3xx", "4xx", "503"]
+"""
+"""The random requests may start a download. Until that has bytes, the description promises 503 for its file."""
+
 
 @pytest.mark.slow
 async def test_responses_match_the_openapi_description(tmp_path: Path) -> None:
@@ -29,6 +37,7 @@ async def test_responses_match_the_openapi_description(tmp_path: Path) -> None:
         for number in range(3):
             status, known = await node.post("/tasks", {"url": f"http://127.0.0.1:9/{number}", "tags": {"a": "b"}})
             assert status == 201, known
+        (tmp_path / "schemathesis.toml").write_text(CONFIGURATION)
         tester = await processes.start(
             [
                 str(Path(sys.executable).with_name("schemathesis")), "run", f"http://{node.address}/openapi.json",
