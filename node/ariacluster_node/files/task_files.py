@@ -371,7 +371,8 @@ class TaskFiles:
         if entry.available == 0 and entry.length and not entry.completed:
             raise NotReady("file_error.not_started", name=name)
         if not entry.length:
-            raise NotReady("file_error.no_size", name=name)
+            # Before the server has answered, aria2 may have no name for the file either.
+            raise NotReady("file_error.no_size", name=name or name_of(task))
         file = await self.stored_files.open_partial(task.id, entry.path)
         running = RunningFile(self.replica, self.downloader, task, entry, detail.content_id, file)
         return FileContent(name, entry.length, 0, _etag(0, detail.content_id), file, running)

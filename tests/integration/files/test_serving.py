@@ -2,8 +2,10 @@
 
 import io
 import os
+import socket
 import zipfile
 from pathlib import Path
+from typing import Any
 
 import aiohttp
 import pytest
@@ -22,6 +24,7 @@ from tests.integration.files.steps import (
 from tests.support.cli import ariacluster, launch
 from tests.support.nodes import Cluster
 from tests.support.servers.origin import Origin
+from tests.support.waiting import until
 
 pytestmark = SHARED_NODES
 
@@ -74,6 +77,20 @@ async def test_share_link_ignores_unknown_parameters(cluster: Cluster, web: Orig
             assert (status, len(zipfile.ZipFile(io.BytesIO(body)).namelist())) == (200, 2)
         _, body = await read(node, f"/tasks/{task['id']}/archive?files=2&fresh=true")
         assert zipfile.ZipFile(io.BytesIO(body)).namelist() == ["shared/2"]
+
+
+async def test_reader_is_told_which_file_waits_for_a_silent_server(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        _, task = await node.post("/tasks", {"url": f"http://127.0.0.1:{silent.getsockname()[1]}/film.mkv"})
+
+        async def answer_without_size() -> dict[str, Any] | None:
+            _, problem = await node.get(f"/tasks/{task['id']}/files/1")
+            return problem if problem["detail_code"] == "file_error.no_size" else None
+
+        problem = await until(answer_without_size, "aria2 waits for the server")
+        await node.call("DELETE", f"/tasks/{task['id']}")
+    assert problem["detail_values"] == {"name": "film.mkv"}
 
 
 async def test_media_files_are_played_and_pages_are_saved(cluster: Cluster, web: Origin) -> None:
