@@ -1,7 +1,7 @@
 """Every option of aria2 1.37 (aria2 manual, "OPTIONS"): its valid values, and what the cluster does with it.
 
-The REST API, input files, aria2's RPC and docs/aria2-options.md are derived from `OPTIONS`. The functions at the end decide
-what a change of options means for a download that runs or seeds.
+The REST API, input files, aria2's RPC and docs/reference/aria2-options.md are derived from `OPTIONS`. The functions at the
+end decide what a change of options means for a download that runs or seeds.
 """
 
 import re

@@ -16,7 +16,7 @@ from ariacluster_node.api.server.client_limits import running_server
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Assign, Complete, Fail, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.documentation.generate import DOCS
+from tests.support.documentation.generate import REFERENCE
 from tests.support.fakes.site import SPEC, FakeSite
 from tests.support.waiting import until
 
@@ -87,7 +87,8 @@ async def test_every_metric_has_help_text(url: str) -> None:
     names = set(re.findall(r"^# TYPE (\w+)", text, re.MULTILINE))
     assert len(names) > 20
     assert set(re.findall(r"^# HELP (\w+) \w", text, re.MULTILINE)) == names
-    assert set(re.findall(r"ariacluster_\w+", (DOCS / "monitoring.md").read_text("utf-8"))) <= names
+    documented = set(re.findall(r"ariacluster_\w+", (REFERENCE / "monitoring.md").read_text("utf-8")))
+    assert documented and documented <= names
 
 
 async def test_openmetrics_format_is_supported(url: str) -> None:

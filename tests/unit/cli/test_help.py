@@ -119,7 +119,7 @@ def quoting_texts() -> Iterator[str]:
         for path in (ROOT / package).rglob("*.py"):
             if re.search(r"(?<!from )ariacluster ", path.read_text("utf-8")):  # Parsing all modules would take seconds.
                 yield from texts_in(path)
-    for pattern in ("README.md", "docs/*.md", "config/*", "compose*.yaml"):
+    for pattern in ("README.md", "docs/**/*.md", "config/*", "compose*.yaml"):
         yield from (path.read_text("utf-8") for path in ROOT.glob(pattern) if path.is_file())
 
 
