@@ -91,7 +91,8 @@ def test_benchmarks_are_one_short_page_with_two_tables_and_one_chart() -> None:
 
 
 def test_benchmarks_are_from_a_full_run() -> None:
-    assert "All figures are from one run on" in _prose(REFERENCE / "benchmarks.md"), "run scripts/bench peers"
+    page = _prose(REFERENCE / "benchmarks.md")
+    assert "All figures are from one run on" in page and "trial" not in page, "run scripts/bench peers"
 
 
 def test_readme_has_figures_of_the_benchmarks() -> None:
