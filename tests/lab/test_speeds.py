@@ -194,10 +194,13 @@ async def test_seeding_flows_to_the_internet(home: Home, tmp_path: Path) -> None
     async with AsyncExitStack() as stack:
         stack.push_async_callback(runner.cleanup)
         await web.SockSite(runner, listener).start()
-        await shell(internet, shlex.join([*peer, "--daemon", f"--dir={tmp_path}", "-V", "--seed-ratio=1"]))
+        # The first seed has no limit, because at a ratio of 1, aria2 may quit before its last bytes have arrived.
+        first_seed = shlex.join([*peer, f"--dir={tmp_path}", "-V", "--seed-ratio=0"])
+        first_seed_pid = await shell(internet, f"{first_seed} >/dev/null & echo $!")
         url = home.origin.put("/film.torrent", torrent.data, "application/x-bittorrent")
         task = await seeder.post("/tasks", {"url": url, "node": seeder.name, "options": {"seed-ratio": "0"}})
         await all_completed(home.lab, seeder, [task["id"]])
+        await shell(internet, f"kill -KILL {first_seed_pid}")
         await internet.shape(f"{8 * RATE}bit")
         await shell(internet, shlex.join([*peer, "--daemon", f"--dir={tmp_path / 'leecher'}"]))
 
