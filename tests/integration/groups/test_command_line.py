@@ -249,12 +249,12 @@ async def test_dry_run_of_sync_says_that_files_do_not_fit(site: Site, tmp_path: 
 
 
 async def test_name_never_selects_a_group_by_chance(site: Site) -> None:
-    for name, folder in (("twin", "a"), ("twin", "b"), ("a" * 16, "")):
+    for name, folder in (("lookalike", "a"), ("lookalike", "b"), ("a" * 16, "")):
         body = {"text": f"{site.url}/x", "name": name, "defaults": {"dir": folder, "paused": True}}
         assert (await site.node.post("/groups", body))[0] == 200
-    assert "matches 2 downloads" in (await site.run("rm", "twin", code=1)).err
+    assert "matches 2 downloads" in (await site.run("rm", "lookalike", code=1)).err
     await site.run("show", "a" * 16, code=1)
-    assert "Did you mean twin?" in (await site.run("show", "twi", code=1)).err
+    assert "Did you mean lookalike?" in (await site.run("show", "lookalik", code=1)).err
 
 
 async def test_links_of_files_get_the_saved_token(site: Site, tmp_path: Path) -> None:
