@@ -12,7 +12,7 @@ import pytest
 from tests.integration.files.steps import SHARED_NODES, ask, completed, restart, task_when
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
-from tests.support.servers.libtorrent_peer import libtorrent_peer
+from tests.support.servers.libtorrent_peer import LibtorrentPeer, libtorrent_peer
 from tests.support.servers.opentracker import Opentracker, Scrape
 from tests.support.servers.torrent import Torrent, make_torrent, tracker
 from tests.support.waiting import until
@@ -41,6 +41,14 @@ async def gets_more(node: Node, task: Any) -> Any:
     return await task_when(node, task, lambda found: found["completed_bytes"] > before + 4 * PIECE, "bytes arrive")
 
 
+async def gets_a_portion(node: Node, task: Any, seed: LibtorrentPeer) -> Any:
+    """Let some bytes arrive, and then hold the seed back. Otherwise it would send more while aria2 has stopped reading."""
+    seed.limit(300_000)
+    found = await gets_more(node, task)
+    seed.limit(1)
+    return found
+
+
 @pytest.mark.slow
 async def test_sums_match_the_peers_over_pause_move_edit_and_restart(cluster: Cluster, tmp_path: Path) -> None:
     content = write_content(tmp_path / "seed", 4 * SIZE)
@@ -54,18 +62,18 @@ async def test_sums_match_the_peers_over_pause_move_edit_and_restart(cluster: Cl
             leader = await cluster.leader()
             task = await upload(leader, ours, options={"seed-ratio": "0"})
             path = f"/tasks/{task['id']}"
-            await gets_more(leader, task)
+            await gets_a_portion(leader, task, seed)
             await ask(leader, "POST", f"{path}/pause")
             await until(lambda: tracked_by.events(PASSKEY) == ["started", "stopped"], "it has signed off")
             await ask(leader, "POST", f"{path}/resume")
-            first = (await gets_more(leader, task))["node_name"]
+            first = (await gets_a_portion(leader, task, seed))["node_name"]
             second = next(node for node in cluster.nodes if node.name != first and node is not leader)
             await ask(leader, "POST", f"{path}/move", {"node": second.name})
             await until(lambda: len(tracked_by.events(PASSKEY)) == 5, "it has moved")
-            await gets_more(leader, task)
+            await gets_a_portion(leader, task, seed)
             await ask(leader, "PATCH", path, {"options": {"bt-tracker-timeout": "30"}})
             await until(lambda: len(tracked_by.events(PASSKEY)) == 7, "it has restarted")
-            await gets_more(leader, task)
+            await gets_a_portion(leader, task, seed)
             seed.limit(0)
             await completed(leader, task)
             await until(lambda: "completed" in tracked_by.events(PASSKEY), "it has announced its completion")
