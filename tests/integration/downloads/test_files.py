@@ -14,6 +14,7 @@ from yarl import URL
 from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.servers import origin
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -88,9 +89,13 @@ async def test_share_file(tmp_path: Path) -> None:
         path = URL(json.loads(ran.out)["url"]).raw_path
         _, task = await cluster.nodes[0].get(f"/tasks/{task['id']}")
         holder = next(node for node in cluster.nodes if node.name == task["node_name"])
-        for node in cluster.nodes:
-            link = (await node.post(f"/tasks/{task['id']}/share", {}))[1]["url"]
-            assert link.startswith(f"http://{holder.address}/")
+
+        async def all_link_to_the_holder() -> bool:
+            answers = [await node.post(f"/tasks/{task['id']}/share", {}) for node in cluster.nodes]
+            return all(shared["url"].startswith(f"http://{holder.address}/") for _, shared in answers)
+
+        # Links avoid the holder until the status reports show a direct route to it, which the first ones may not.
+        await until(all_link_to_the_holder, "the links of all nodes name the node with the file")
         for node in cluster.nodes:
             assert (await fetch(node, path))[::2] == (200, CONTENT)
             assert (await fetch(node, path, Range="bytes=5-9"))[::2] == (206, CONTENT[5:10])
