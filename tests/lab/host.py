@@ -17,6 +17,7 @@ from aiohttp import web
 
 from ariacluster.protocol.routes import DEFAULT_PORT
 from tests.support.servers.origin import Origin
+from tests.support.servers.serving import SocketRunner
 from tests.support.waiting import guard
 
 from .control import LabError
@@ -321,10 +322,9 @@ class LanOrigin(Origin):
         """Start listening. It can't be reopened after `shut`."""
         app = web.Application()
         app.router.add_get("/{path:.*}", self._answer)
-        runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
-        await runner.setup()
+        runner = SocketRunner(app, access_log=None, shutdown_timeout=0.1)
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
         self._listener.bind((self.host.address, port or _ORIGIN_PORT))
         self._port = self._listener.getsockname()[1]
-        await web.SockSite(runner, self._listener).start()
+        await runner.listen(self._listener)
         self._runner = runner

@@ -10,6 +10,7 @@ from typing import Any
 
 from aiohttp import web
 
+from tests.support.servers.serving import SocketRunner
 from tests.support.servers.torrent import Torrent, Tracker, find_aria2c, make_torrent
 from tests.support.waiting import until
 
@@ -118,12 +119,11 @@ async def lan_swarm(origin: LanOrigin) -> AsyncIterator[LanSwarm]:
     swarm = LanSwarm(origin)
     app = web.Application()
     app.router.add_get("/announce", swarm.tracker.serve_announce)
-    runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
-    await runner.setup()
+    runner = SocketRunner(app, access_log=None, shutdown_timeout=0.1)
     try:
         listener = await origin.host.socket("tcp")
         listener.bind((origin.host.address, TRACKER_PORT))
-        await web.SockSite(runner, listener).start()
+        await runner.listen(listener)
         yield swarm
     finally:
         await runner.cleanup()

@@ -9,6 +9,7 @@ import pytest
 from aiohttp import web
 
 from ariacluster.domain.member import host_port
+from tests.support.servers.serving import SocketRunner
 from tests.support.servers.torrent import Tracker, find_aria2c, make_torrent
 from tests.support.waiting import until
 
@@ -27,10 +28,10 @@ async def test_both_sides_of_a_partition_seed_until_it_heals(tmp_path: Path) -> 
         first, *others = lab.hosts
         origin, tracker, app = await lab.origin(), Tracker(0), web.Application()
         app.router.add_get("/announce", tracker.serve_announce)
-        await (runner := web.AppRunner(app, access_log=None)).setup()
+        runner = SocketRunner(app, access_log=None)
         stack.push_async_callback(runner.cleanup)
         (listener := await origin.host.socket()).bind((origin.host.address, 0))
-        await web.SockSite(runner, listener).start()
+        await runner.listen(listener)
         (content := tmp_path / "film").write_bytes(origin.body("/bytes/600000/film"))
         torrent = await asyncio.to_thread(
             make_torrent, content, f"http://{host_port(*listener.getsockname())}/announce"

@@ -20,6 +20,7 @@ from ariacluster.protocol.cluster_resources import CLIENTS, INTERNET
 from tests.bench.dispatch.links import start_cluster
 from tests.support.servers.hub import Hub
 from tests.support.servers.scripted import Server, listening
+from tests.support.servers.serving import SocketRunner
 from tests.support.servers.torrent import Tracker, find_aria2c, make_torrent
 from tests.support.waiting import until
 
@@ -190,10 +191,10 @@ async def test_seeding_flows_to_the_internet(home: Home, tmp_path: Path) -> None
     torrent = await asyncio.to_thread(make_torrent, content, f"http://{host_port(*listener.getsockname())}/announce")
     (described := tmp_path / "film.torrent").write_bytes(torrent.data)
     peer = (str(find_aria2c()), "--no-conf", "--enable-dht=false", "--file-allocation=none", str(described))
-    await (runner := web.AppRunner(tracker, access_log=None)).setup()
+    runner = SocketRunner(tracker, access_log=None)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(runner.cleanup)
-        await web.SockSite(runner, listener).start()
+        await runner.listen(listener)
         # The first seed has no limit, because at a ratio of 1, aria2 may quit before its last bytes have arrived.
         first_seed = shlex.join([*peer, f"--dir={tmp_path}", "-V", "--seed-ratio=0"])
         first_seed_pid = await shell(internet, f"{first_seed} >/dev/null & echo $!")

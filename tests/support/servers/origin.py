@@ -44,6 +44,8 @@ from urllib.parse import quote, urlencode, urlsplit
 
 from aiohttp import web
 
+from tests.support.servers.serving import SocketRunner
+
 # Prime, so that the content never repeats at a multiple of the piece size and a misplaced piece changes the hash.
 _PERIOD = 1_048_583
 _BLOCK = random.Random(2).randbytes(_PERIOD)
@@ -151,14 +153,13 @@ class Origin:
         """Listen on a free port, or after `shut` on the previous one."""
         app = web.Application()
         app.router.add_get("/{path:.*}", self._answer)
-        runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1, max_field_size=_MAX_HEADER_BYTES)
-        await runner.setup()
+        runner = SocketRunner(app, access_log=None, shutdown_timeout=0.1, max_field_size=_MAX_HEADER_BYTES)
         listener = socket.socket()
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
         listener.bind(("127.0.0.1", port or self._port))
         self._port = listener.getsockname()[1]
-        await web.SockSite(runner, listener, ssl_context=self._tls).start()
+        await runner.listen(listener, self._tls)
         self._runner = runner
 
     async def shut(self) -> None:

@@ -4,7 +4,6 @@ import asyncio
 import hashlib
 import os
 import shutil
-import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
@@ -21,10 +20,8 @@ from tests.support import ports, processes
 from tests.support.bencoding import Bencodable as Bencodable
 from tests.support.bencoding import bencode as bencode
 from tests.support.folders import content_of
+from tests.support.servers.serving import served
 from tests.support.waiting import until
-
-_STEPS_TO_ACCEPT = 4
-"""The turns of the event loop after which a server handles a connection that it has accepted."""
 
 _INTERVAL_S = 1  # announce interval; short, because a client may announce before the seeder
 
@@ -269,19 +266,11 @@ async def tracker() -> AsyncIterator[Tracker]:
     app.router.add_get("/announce", serving.serve_announce)
     app.router.add_get("/{passkey}/announce", serving.serve_announce)
     app.router.add_get("/{name}.torrent", serving.serve_torrent)
-    runner = web.AppRunner(app, access_log=None)
-    await runner.setup()
-    listener = socket.create_server(("127.0.0.1", serving.port))
-    try:
-        await web.SockSite(runner, listener).start()
-        yield serving
-    finally:
-        serving.hangs = False
-        # A last announce may arrive right now, and asyncio leaks a connection if its server closes while it is set up.
-        asyncio.get_running_loop().remove_reader(listener)
-        for _ in range(_STEPS_TO_ACCEPT):
-            await asyncio.sleep(0)
-        await runner.cleanup()
+    async with served(app, port=serving.port):
+        try:
+            yield serving
+        finally:
+            serving.hangs = False
 
 
 @asynccontextmanager
