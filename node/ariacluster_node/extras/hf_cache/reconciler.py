@@ -158,12 +158,15 @@ class HfCacheReconciler:
             self._snapshots = await self._on_disk(self._links.snapshots) | self._snapshots
         is_first_round = True
         while await self._discard_stray_pins() or self._cache or self._snapshots:
-            await self._check_cache()
+            is_usable = await self._check_cache()
             is_ready = self._replica.has_own_tasks
             for task_id, group in self._audited().items():
                 await self._update(task_id)
                 if group.listing and not is_first_round:
                     await asyncio.sleep(1 / AUDITED_TASKS_PER_S + group.listing.file_count / AUDITED_FILES_PER_S)
+            if is_usable and is_ready:
+                # The problem ends only now, because whoever waits for its end expects to find the models.
+                self._problems.pop("", None)
             is_first_round = is_first_round and not is_ready
             if is_first_round:
                 await asyncio.sleep(until_next(START_INTERVAL_S))
@@ -189,14 +192,15 @@ class HfCacheReconciler:
         kept = {group.id: group for group in groups if _is_from_hub(group) and group.copy_in(self._files.folder)}
         return {task_id: snapshot.group for task_id, snapshot in self._snapshots.items()} | kept
 
-    async def _check_cache(self) -> None:
+    async def _check_cache(self) -> bool:
+        """Return whether links can be written to the cache, and record the problem if not."""
         try:
             if self._cache:
                 await self._on_disk(_prepare, self._cache)
         except _CacheFailed as error:
             self._problems[""] = error.message
-        else:
-            self._problems.pop("", None)
+            return False
+        return True
 
     async def _update(self, task_id: str, is_whole: bool = False) -> None:
         """Make one group's links match its files, and record any error instead of raising it.
