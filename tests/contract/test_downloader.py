@@ -15,6 +15,7 @@ import pytest
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.messages import to_text
+from ariacluster_node.aria2.bittorrent_gate import BitTorrentGate
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
@@ -27,7 +28,8 @@ from tests.support.aria2_programs import INSTALLED, NEXT, PACKAGED, program
 from tests.support.control_file import BLOCK
 from tests.support.fakes.downloader import FakeDownloader
 from tests.support.servers.origin import Origin, serving
-from tests.support.single_calls import add, remove
+from tests.support.servers.torrent import make_torrent, tracker
+from tests.support.single_calls import add, add_torrent, remove
 from tests.support.waiting import until
 
 A, B, C = "00000000000000aa", "00000000000000bb", "00000000000000cc"
@@ -130,7 +132,7 @@ def _job(gid: str, url: str, folder: Path = Path("/staging")) -> Job:
 
 
 @asynccontextmanager
-async def _real(aria2: str, tmp_path: Path) -> AsyncIterator[RealBench]:
+async def _real(aria2: str, tmp_path: Path, gate: BitTorrentGate | None = None) -> AsyncIterator[RealBench]:
     data, staging = tmp_path / "data", tmp_path / "staging"
     data.mkdir()
     staging.mkdir()
@@ -141,6 +143,7 @@ async def _real(aria2: str, tmp_path: Path) -> AsyncIterator[RealBench]:
         flags=Aria2Flags(slots=2, dht=False, lpd=False),
         aria2c=await program(aria2),
         timings=SupervisorTimings(check_interval=0.2, first_delay=0.1),
+        gate=gate,
     )
     async with serving() as origin:
         await downloader.start()
@@ -644,3 +647,22 @@ async def test_restarted_aria2c_accepts_a_batch_and_has_no_old_downloads(bench: 
 
     await until(takes, "another one takes it")
     assert set(await bench.downloader.poll()) == {B}
+
+
+@pytest.mark.parametrize("aria2", BINARIES)
+@pytest.mark.parametrize("keeps_permission", [True, False])
+async def test_removed_torrent_signs_off_only_while_the_node_may_use_bittorrent(
+    aria2: str, keeps_permission: bool, tmp_path: Path
+) -> None:
+    """No poll comes between the loss of the permission and the removal, as when a setting changes during the worker's round."""
+    is_allowed = True
+    (film := tmp_path / "film").write_bytes(bytes(SIZE))
+    async with tracker() as tracking, _real(aria2, tmp_path, BitTorrentGate(lambda: is_allowed)) as real:
+        link = tracking.publish(make_torrent(film, tracking.announce))
+        await add_torrent(real.downloader, _job(A, link, tmp_path / "staging"))
+        # aria2 signs off only at a tracker whose answer it has read, which the second announce shows.
+        await until(lambda: len(tracking.announces) > 1, "aria2 has announced twice")
+        is_allowed = keeps_permission
+        await remove(real.downloader, A)
+        assert await real.downloader.poll() == {}
+    assert any(announce.event == "stopped" for announce in tracking.announces) == keeps_permission

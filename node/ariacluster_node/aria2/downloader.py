@@ -333,6 +333,9 @@ class Aria2Downloader(Downloader):
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
         """Remove downloads as `Downloader.remove_all` describes: those that have ended in one call, the others step by step."""
+        if self._known_gids.intersection(gids):
+            # A removed torrent signs off at its trackers, and the node may have lost its permission since the last poll.
+            await self._end_forbidden_torrents()
         remaining = {gid for gid in gids if gid in self._known_gids}
         error: AriaClusterError | None = None
         try:
@@ -346,6 +349,12 @@ class Aria2Downloader(Downloader):
             if gid not in remaining:
                 self._forget(gid)
         return [(error or Unavailable("engine.not_removed", gid=gid)) if gid in remaining else None for gid in gids]
+
+    async def _end_forbidden_torrents(self) -> None:
+        """Restart aria2c without its downloads if it may have torrents, and this node may no longer use BitTorrent."""
+        if self._gate.must_end_aria2:
+            await self._supervisor.restart()
+            self._forget_everything()
 
     def _forget(self, gid: str) -> None:
         self._known_gids.discard(gid)
@@ -375,9 +384,7 @@ class Aria2Downloader(Downloader):
         await self._supervisor.rpc.multicall([Call("aria2.changePosition", (gid, 0, "POS_END")) for gid in waiting])
 
     async def poll(self) -> dict[str, Download]:
-        if self._gate.must_end_aria2:
-            await self._supervisor.restart()
-            self._forget_everything()
+        await self._end_forbidden_torrents()
         if self._known_gids:
             self._needed_at = time.monotonic()
         elif time.monotonic() - self._needed_at > self._timings.idle_timeout:
