@@ -61,14 +61,17 @@ async def test_demo_keeps_a_file_that_the_user_has_moved_and_does_not_claim_its_
 @pytest.mark.slow
 async def test_demo_fails_if_a_file_differs_from_its_source(tmp_path: Path) -> None:
     async with demo(tmp_path) as script:
-        await script.wait_for_text("Killing the leader", timeout=TIMEOUT_S)
-        [source] = tmp_path.glob("run/*/sources/film.mkv")
+        output = await script.wait_for_text("Killing the leader", timeout=TIMEOUT_S)
+        # A node that takes a download over would notice the change and start again, so the file must be on a survivor.
+        [target] = re.findall(r"delivery to (\w+)", output)
+        name = re.findall(rf"↓ (\S+) .* {target}\n", output)[0]
+        [source] = tmp_path.glob(f"run/*/sources/{name}")
         before = source.stat()
         with source.open("r+b") as file:
             file.write(b"other bytes")
         os.utime(source, ns=(before.st_atime_ns, before.st_mtime_ns))  # The nodes must not notice the change.
         assert await script.wait(timeout=TIMEOUT_S) == 1
-        assert re.findall(r"✗ (\S+): .* differs", await script.text()) == ["film.mkv"]
+        assert re.findall(r"✗ (\S+): .* differs", await script.text()) == [name]
 
 
 @pytest.mark.slow
