@@ -102,7 +102,8 @@ async def test_labels_are_plain_and_ages_are_true(watched: Watched, cluster: Bus
     await page.clock.set_system_time("2001-01-01")  # ages must not depend on the clock of the browser
     await watched.open("/downloads")
     await expect(page.get_by_role("columnheader")).to_contain_text(["Name", "Progress", "Speed", "Time left", "Node"])
-    await expect(page.locator(".ac-page")).not_to_contain_text("Leader")
+    await expect(page.locator("[data-task]").first).to_be_visible()
+    await expect(page.locator("#ac-content")).not_to_contain_text("Leader")
     await cluster.site.stop(cluster.nodes[1].me.name)  # the clock stands still, so its downloads stay there
     await expect(page.locator(".ac-dimmed .ac-td-status").first).to_have_text("Node offline")
     await expect(page.locator(".ac-td-eta", has_text="ago")).to_have_count(0)
