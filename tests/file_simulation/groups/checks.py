@@ -213,6 +213,13 @@ class GroupChecks:
         members = self._cluster.truth.members.values()
         return any(member.id in nodes and member.may_run(group.spec.node, ()) for member in members)
 
+    def waits_for_lost_keepers(self, group: Task) -> bool:
+        """Return whether the group is pending, and all its keepers are lost machines that the user has not removed."""
+        members = {member.folder for member in self._cluster.truth.members.values()}
+        keepers = [copy for copy in group.copies if copy.is_keeper and copy.folder in members]
+        are_lost = not any(self._markers[copy.folder] in self._running() for copy in keepers)
+        return group.state is TaskState.PENDING and are_lost and any(copy.arrived_at for copy in keepers)
+
     def _keepers(self, group: Task) -> set[Folder]:
         """Return those that the user has asked for, and those that the table claims."""
         members = {member.folder for member in self._cluster.truth.members.values()}

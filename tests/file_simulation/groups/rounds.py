@@ -50,7 +50,8 @@ class GroupRound(Round):
             self.fail(problem)
 
     def _is_at_rest(self, task: Task) -> bool:
-        return bool(task.result) or task.state in (*FINAL, TaskState.PAUSED) or not self._checks.can_run(task)
+        must_wait = not self._checks.can_run(task) or self._checks.waits_for_lost_keepers(task)
+        return bool(task.result) or task.state in (*FINAL, TaskState.PAUSED) or must_wait
 
     def _judge_commit(self, proposal: Proposal, applied: ApplyResult) -> None:
         for before, after in applied.changes:
