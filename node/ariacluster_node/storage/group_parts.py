@@ -283,6 +283,8 @@ class PartPublisher:
             is_vacant = owner.fate is Fate.DELETED or owner.is_left_to(head) or (is_own and not owner.head.task)
             if is_vacant and not (owner.file.is_borrowed or is_used_by_others(head, owners)):
                 return replace(row, replaces=found.fingerprint)
+            # An inherited file still names its writer as its owner, so it is only deleted if the row does, too.
+            found = replace(found, written_by=owner.file.written_by)
             return replace(found, claim=owner.file.claim, is_borrowed=owner.file.is_borrowed or not is_own)
         if old and old.replaces and old.replaces == fingerprint_of(lstat(target)):
             return replace(row, replaces=old.replaces)  # A crash has interrupted the file's replacement.

@@ -86,6 +86,17 @@ async def test_file_of_two_groups_goes_with_the_last(folders: LocalDownloadStora
     assert below(folders.root) == {}
 
 
+async def test_inherited_file_is_deleted_with_its_heir_after_an_identical_download(
+    folders: LocalDownloadStorage, fates: Fates
+) -> None:
+    await publish_as(folders, HEIR, FIRST)
+    fates[A] = Fate.GONE
+    await folders.files.release(OLD, is_deleted=False)
+    assert await publish_as(folders, HEIR, FIRST, changed_at=1) == {}
+    await folders.files.delete(B)
+    assert below(folders.root) == {}
+
+
 async def test_identical_file_of_the_user_is_not_replaced_later(folders: LocalDownloadStorage) -> None:
     write(folders.root, {"set/a": b"one"})
     await publish_as(folders, REPLACING, FIRST)
