@@ -70,7 +70,7 @@ class FolderPlanner:
             async for entry in downloaded.entries(plan.known):
                 namesakes.restore(entry)
         self._is_known = bytearray(self._listing.entries.next_number)
-        async for page in downloaded.pages(plan.known):
+        async for page in downloaded.pages(plan.known, plan.twins):
             await self._add_page(page)
         async for skipped in in_turns(self._listing.entries.skipped()):
             self._skip(skipped)

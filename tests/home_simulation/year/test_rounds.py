@@ -13,6 +13,10 @@ def test_year_keeps_all_promises(seed: int) -> None:
     play("years", seed, steps=20)
 
 
+def test_twins_that_share_their_files_become_one_in_an_update() -> None:
+    play("years", 1, script="leave:b wait add:b stay add_everywhere:a stay come_home:b wait wait update:a")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_missing_safeguard_is_noticed(name: str) -> None:
