@@ -7,13 +7,16 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import patch
 
+from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.files.group_transfer import head_of
+from ariacluster_node.groups.plan import Draft
 from ariacluster_node.storage import stored_files
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
 from ariacluster_node.storage.group_parts import as_removed
+from ariacluster_node.tasks.listings import Listings
 from tests.support.waiting import until
 
 from .cases.rounds import CaseRound, User
@@ -159,6 +162,43 @@ class DroppedInTransit(Story):
 
 def test_copy_in_transit_deletes_a_file_that_a_new_commit_has_dropped() -> None:
     DroppedInTransit(FOLDER).play()
+
+
+class CopiedWhileRollbackIsListed(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        assert isinstance(self._disks, GroupDisks)
+        checks, node, path = GroupChecks(self._cluster, self._disks), self._cluster.machines["a"].node, f"{INDEX}/q4"
+        assert node
+        await answered(
+            node, node.groups.add(GroupCreate(url=link_of(INDEX), defaults=TaskCreate(deliver_to="a")), by_owner=True)
+        )
+        await self._wait_until_quiet(1)
+        await self._do("stall b; copy b; stall server")
+        self._origin.roll_back()
+        store = Draft.store
+
+        async def store_after_copy(draft: Draft, listings: Listings) -> StoredListing:
+            assert path not in b.files
+            self._cluster.stalled.remove("b")
+            while path not in b.files:
+                await self._disks.on_event.wait(1)
+            return await store(draft, listings)
+
+        with patch.object(Draft, "store", store_after_copy):
+            await self._sync()
+        checks.on_changed(before := self._task)
+        self._origin.change([], gone=["q4"])
+        await self._sync()
+        assert path not in self._origin.entries(self._task)
+        # The source has the file again, so only the rollback explains why it has left.
+        self._origin.roll_back()
+        assert not list(checks.when_listed(before, self._task))
+        await self._do("release server")
+        assert a.on_disk()[path] == b.on_disk()[path]
+
+
+def test_file_that_is_copied_while_a_rollback_is_listed_counts_as_the_older_version() -> None:
+    CopiedWhileRollbackIsListed(FOLDER).play()
 
 
 class EditedAndGoneFromServer(Story):

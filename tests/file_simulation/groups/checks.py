@@ -1,5 +1,6 @@
 """Compare the groups in the table with the disks."""
 
+import time
 from collections.abc import Iterator
 
 from ariacluster.domain.causes import details_of, http_status_in
@@ -31,6 +32,8 @@ class GroupChecks:
         self._last_visible: set[tuple[Folder, str]] = set()
         """The files of dropped copies for which every available keeper had the user's version or a later download."""
         self._listed: dict[str, set[str]] = {}
+        self._committed_at: dict[tuple[str, int], float] = {}
+        """By group and `Entry.changed_at`, the time at which the first listing with such a changed entry was committed."""
         self._moved_from: dict[tuple[str, str], Folder] = {}
         """By group and path, the only keeper of a folder with a schedule, from which the user has taken that file."""
         self._without_keeper: set[str] = set()
@@ -41,7 +44,11 @@ class GroupChecks:
             self._markers[member.folder] = self._cluster.machines[member.name].folder
         for copy in group.copies:
             self._disks.visitors[self._markers[copy.folder]].add(group.id)
-        paths = set(self._origin.entries(group))
+        entries = self._origin.entries(group)
+        for entry in entries.values():
+            if entry.changed_at:
+                self._committed_at.setdefault((group.id, entry.changed_at), time.time())
+        paths = set(entries)
         self._dropped |= {(group.id, path) for path in self._listed.get(group.id, set()) - paths}
         self._listed[group.id] = paths
         self._disks.unlisted[group.id] = {path for owner, path in self._dropped if owner == group.id} - paths
@@ -110,7 +117,9 @@ class GroupChecks:
     def _has_listed_version(self, folder: Folder, path: str, entry: Entry) -> bool:
         """Without a checksum, no node can know that a rollback has brought back the bytes of a file that it has already."""
         file = folder.files[path]
-        is_unknown = self._origin.was_brought_back(entry) and 1000 * file.arrived_at < entry.changed_at
+        # The nodes go on fetching the earlier version while the source is listed, until that listing is committed.
+        is_earlier = file.arrived_at < self._committed_at.get((file.task, entry.changed_at), 0)
+        is_unknown = self._origin.was_brought_back(entry) and is_earlier
         return self._origin.is_right(path, entry, file.content) and not is_unknown
 
     def when_completed(self, group: Task) -> Iterator[str]:
