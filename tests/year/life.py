@@ -343,7 +343,7 @@ class Life:
 
     async def _follow(self, computer: Computer, wish: Wish, command: Sequence[str], accepted: asyncio.Event) -> None:
         lines, fills, was_full = [], self._fills, bool(self._full)
-        absences = self._absences_at_rest
+        absences, away = self._absences_at_rest, set(self._away)
 
         def on_line(line: str) -> None:
             lines.append(line)
@@ -364,7 +364,9 @@ class Life:
         may_fail = lacks_space or wish.is_in_doubt or (is_for_other and not accepted.is_set())
         # A group may be absorbed by its twin, or meet the twin's files after a trip (see docs/reference/folders.md).
         has_twin = sum(name == wish.place.model.name for name, _ in self._seen_groups) > 1
-        may_fail |= has_twin and (wish.side != CLUSTER or " is failed " not in told)
+        # A request merges only the twins that the cluster has at that moment, and not one that a laptop brings home later.
+        has_laptop_returned = bool(away - self._away)
+        may_fail |= has_twin and (wish.side != CLUSTER or has_laptop_returned or " is failed " not in told)
         if has_twin:
             self.judge.on_twins(Place(laptop, wish.place.model) for laptop in self.laptops)
         if code and not may_fail:
