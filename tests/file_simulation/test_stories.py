@@ -7,8 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import patch
 
+from msgspec.structs import replace
+
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import CopyState, Task, TaskState
+from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.files.group_transfer import head_of
@@ -16,6 +19,7 @@ from ariacluster_node.groups.plan import Draft
 from ariacluster_node.storage import stored_files
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
 from ariacluster_node.storage.group_parts import as_removed
+from ariacluster_node.storage.interface import NO_FILE
 from ariacluster_node.tasks.listings import Listings
 from tests.support.waiting import until
 
@@ -345,3 +349,25 @@ class CanceledWhilePublishing(Story):
 
 def test_canceled_copy_is_deleted_only_after_its_last_files_have_been_published() -> None:
     CanceledWhilePublishing(FOLDER).play()
+
+
+class DoubtedFileDeleted(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do("add --deliver-to a")
+        node = self._cluster.machines["a"].node
+        assert node
+        # A disk error has struck between the replacement of an older version and the record of the new file.
+        files = node.storage.files
+        head = head_of(self._task, files.folder)
+        await files.change_rows(head, [1], lambda _, row: replace(row or NO_FILE, replaces="older", is_doubted=True))
+        await self._do("move b")
+        [error] = [copy.error for copy in self._task.copies if copy.error]
+        assert "Delete it yourself" in to_text(error)
+        self._disks.take(a, path := to_text(error).split()[0])
+        (a.root / path).unlink()
+        await self._wait_until_quiet(20)
+        assert not a.files and len(self._task.copies) == 1
+
+
+def test_moved_copy_goes_once_the_user_has_deleted_its_doubted_file() -> None:
+    DoubtedFileDeleted(FOLDER).play()

@@ -347,7 +347,9 @@ class ProvenDeletion:
         """
         await self.files.hash(manifest_id)
         files, faults, _ = await self.files.check(manifest_id, Depth.SURE, numbers=numbers)
-        return {number: file for number, file in files.items() if number not in faults or file.replaces}
+        # A doubted file has been read at its path, so its replacement has ended. If it is missing, the user has deleted it.
+        may_have_older = {number for number, file in files.items() if file.replaces and not file.is_doubted}
+        return {number: file for number, file in files.items() if number not in faults or number in may_have_older}
 
     async def delete(
         self, task_id: str, manifest_id: str, proof: Proof | None = None, page: range | None = None
