@@ -59,6 +59,7 @@ class Life:
     _asleep: set[Computer] = field(default_factory=set)
     _full: dict[Computer, FullDisk] = field(default_factory=dict)
     _fills: int = 0
+    _homecomings: int = 0
     _absences: int = 0
     """How often a computer has left, slept or restarted."""
     _absences_at_rest: int = 0
@@ -235,6 +236,7 @@ class Life:
                 self.fail(f"--copies all has sent a laptop to the origin: {Place(laptop, model)}")
         await laptop.come_home()
         self._away.remove(laptop)
+        self._homecomings += 1
 
     async def sleep(self, place: Place) -> None:
         await place.computer.close_lid()
@@ -343,7 +345,7 @@ class Life:
 
     async def _follow(self, computer: Computer, wish: Wish, command: Sequence[str], accepted: asyncio.Event) -> None:
         lines, fills, was_full = [], self._fills, bool(self._full)
-        absences, away = self._absences_at_rest, set(self._away)
+        absences, homecomings = self._absences_at_rest, self._homecomings
 
         def on_line(line: str) -> None:
             lines.append(line)
@@ -365,7 +367,7 @@ class Life:
         # A group may be absorbed by its twin, or meet the twin's files after a trip (see docs/reference/folders.md).
         has_twin = sum(name == wish.place.model.name for name, _ in self._seen_groups) > 1
         # A request merges only the twins that the cluster has at that moment, and not one that a laptop brings home later.
-        has_laptop_returned = bool(away - self._away)
+        has_laptop_returned = self._homecomings > homecomings
         may_fail |= has_twin and (wish.side != CLUSTER or has_laptop_returned or " is failed " not in told)
         if has_twin:
             # If a laptop has merged the groups on its own, the NAS learns of that only later, too.
