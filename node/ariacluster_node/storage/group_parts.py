@@ -160,6 +160,22 @@ class PartPublisher:
             self._manifests.save_part(head, rows)
         return rows
 
+    def inherit_borrowed(self, head: Manifest, numbers: Collection[int]) -> None:
+        """Take over those of these files that the group has borrowed from a removed group.
+
+        A temporary copy only borrows such files (`Owner.is_left_to`), but it may become a keeper later.
+        """
+        rows = {}
+        with self._manifests.current():
+            claim = self._manifests.next_stamp()
+            for number, row in self._manifests.files_of(head.id, numbers).items():
+                owners = self._manifests.owners_of(row.path) if row.is_borrowed and row.claim else []
+                if self._is_left_over(head, owners) and owners[0].file.fingerprint == row.fingerprint:
+                    writer, _, file, _ = owners[0]
+                    rows[number] = replace(row, claim=claim, is_borrowed=False, written_by=file.written_by or writer.id)
+                    head = replace(head, ignores_case=writer.ignores_case)
+            self._manifests.save_part(head, rows)
+
     def forecast(
         self, head: Manifest, wanted: Mapping[int, ManifestFile], in_the_way: Mapping[int, tuple[str, int]]
     ) -> Forecast:

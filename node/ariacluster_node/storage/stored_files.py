@@ -352,6 +352,7 @@ class StoredFiles(CheckedFiles):
     async def check_page(self, head: Manifest, numbers: range) -> Findings:
         """Check one page of a group's files, and move displaced files to their usual paths where that is possible now.
 
+        A keeper also inherits the files that it has borrowed from a removed group while it was a temporary copy.
         A file whose move fails is reported as missing. Raises `Unavailable` if this system can't name one of the files.
         """
         files, faults, _ = findings = await self.check(head.id, numbers=numbers)
@@ -359,6 +360,10 @@ class StoredFiles(CheckedFiles):
             # In a shared folder, a Linux node may have used a name that Windows lacks. Fetching the file would store it twice.
             if isinstance(faults.get(number), Unavailable) and valid_path(file.path) != file.path:
                 raise faults[number]
+        borrowed = [number for number, file in files.items() if file.is_borrowed and number not in faults]
+        if borrowed and head.is_kept and await self.predecessors(head):
+            await in_thread("storage.cannot_write", self._parts.inherit_borrowed, head, borrowed)
+            files, faults, _ = findings = await self.check(head.id, numbers=numbers)
         displaced = {
             number: self.as_new_file(file)
             for number, file in files.items()

@@ -97,6 +97,32 @@ async def test_inherited_file_is_deleted_with_its_heir_after_an_identical_downlo
     assert below(folders.root) == {}
 
 
+@pytest.mark.parametrize(("head", "inherits"), [(HEIR, True), (STRANGER, False), (PASSING, False)])
+async def test_temporary_copy_inherits_once_it_is_a_keeper(
+    folders: LocalDownloadStorage, fates: Fates, head: Manifest, inherits: bool
+) -> None:
+    fates[A] = Fate.GONE
+    await publish_as(folders, replace(head, naming=PASSING.naming), FIRST)
+    findings = await folders.files.check_page(head, range(1, 3))
+    assert findings.faults == {}
+    assert {file.is_borrowed for file in findings.files.values()} == {not inherits}
+    await folders.files.forget_gone_groups()
+    await folders.files.delete(B)
+    assert below(folders.root) == ({} if inherits else on_disk(FIRST))
+
+
+async def test_new_keeper_does_not_inherit_files_of_the_user(folders: LocalDownloadStorage, fates: Fates) -> None:
+    users = {3: ("c", b"mine")}
+    write(folders.root, on_disk(users))
+    await publish_as(folders, OLD, users)
+    fates[A] = Fate.GONE
+    await publish_as(folders, PASSING, {**FIRST, **users})
+    edit(folders.root / "set/a", b"x")
+    await folders.files.check_page(HEIR, range(1, 4))
+    await folders.files.delete(B)
+    assert below(folders.root) == {"set/a": b"xne", "set/c": b"mine"}
+
+
 async def test_identical_file_of_the_user_is_not_replaced_later(folders: LocalDownloadStorage) -> None:
     write(folders.root, {"set/a": b"one"})
     await publish_as(folders, REPLACING, FIRST)
