@@ -108,8 +108,11 @@ class GroupChecks:
             is_touched = any(touched == path for _, touched in self._disks.touched_at)
             if before.state is not TaskState.COMPLETED and entry.path not in self._origin.versions and not is_touched:
                 continue  # The source has deleted a file that the group may still have been waiting for.
+            is_taken = any(_is_taken(self._disks, folder, path) for folder in self._disks.folders)
             for folder in keepers:
                 file = folder.files.get(path)
+                if is_taken and file and 1000 * file.arrived_at > after.spec.group.listing.listed_at:
+                    continue  # A transfer has brought the file only after the sync had begun, and found it deleted.
                 is_own = file is not None and file.task == after.id and (folder, path) not in self._disks.touched_at
                 if is_own and self._has_listed_version(folder, path, entry):
                     yield f"a file has left {after.id}, although a keeper has it: {folder.name}/{path}"
