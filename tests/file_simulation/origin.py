@@ -3,6 +3,7 @@
 import hashlib
 import random
 import sys
+import time
 from collections.abc import Sequence
 from functools import partial
 
@@ -44,6 +45,8 @@ class Origin:
         """The model's files by commit id, and then by a path like `model/config`."""
         self.sent_bytes = 0
         """The bytes of large files that have been sent. Only the rounds with followers count them."""
+        self._appeared_at: dict[str, float] = {}
+        """By path, when the source has last got a file that it didn't have."""
         self._rolled_back: set[tuple[str, int]] = set()
         """The paths and commits that have brought the content of the first commit back."""
         self._first_commits: dict[tuple[str, bytes], int] = {}
@@ -76,6 +79,7 @@ class Origin:
     def change(self, paths: Sequence[str], gone: Sequence[str] = ()) -> None:
         """Make a commit that writes these files, and deletes those that are `gone`."""
         self.commit += 1
+        self._appeared_at |= {path: time.time() for path in paths if path not in self.versions and self.commit > 1}
         self.versions = {path: at for path, at in self.versions.items() if path not in gone}
         self.versions |= dict.fromkeys(paths, self.commit)
         self._links = {url: file for url, file in self._links.items() if not url.startswith(link_of(INDEX))}
@@ -90,6 +94,10 @@ class Origin:
         paths = list(SIZES)[:FIRST_FILES]
         self._rolled_back |= {(path, self.commit + 1) for path in paths}
         self.change(paths, gone=list(SIZES)[FIRST_FILES:])
+
+    def has_lacked(self, path: str, since: float) -> bool:
+        """Return whether the source was without this file at any time after `since`, in seconds since the epoch."""
+        return path not in self.versions or self._appeared_at.get(path, 0) > since
 
     def was_brought_back(self, entry: Entry) -> bool:
         """Return whether a rollback has made the version that this entry of an index names."""

@@ -298,9 +298,12 @@ class Life:
         await self._heal()
         await self._until(self._check_united, PATIENCE_S)
         await asyncio.sleep(1)  # The leader gives `--copies all` its keepers.
-        keepers = self._keepers(await self._tasks(self.nas))
+        tasks = await self._tasks(self.nas)
+        keepers = self._keepers(tasks)
+        # A group from a trip also meets the files of a twin that was removed meanwhile.
+        refused = self._keepers([task for task in tasks if "another commit" in task["reason"]])
         for place in dict.fromkeys(keepers):
-            if keepers.count(place) > 1:
+            if keepers.count(place) > 1 or (place in refused and self._has_twins(place.model)):
                 await self._join_groups(place)
         await self._until(self._check_at_rest, PATIENCE_S)
         self._paused.clear()
@@ -365,7 +368,7 @@ class Life:
         is_for_other = computer is not wish.place.computer
         may_fail = lacks_space or wish.is_in_doubt or (is_for_other and not accepted.is_set())
         # A group may be absorbed by its twin, or meet the twin's files after a trip (see docs/reference/folders.md).
-        has_twin = sum(name == wish.place.model.name for name, _ in self._seen_groups) > 1
+        has_twin = self._has_twins(wish.place.model)
         # A request merges only the twins that the cluster has at that moment, and not one that a laptop brings home later.
         has_laptop_returned = self._homecomings > homecomings
         may_fail |= has_twin and (wish.side != CLUSTER or has_laptop_returned or " is failed " not in told)
@@ -375,6 +378,10 @@ class Life:
             self.judge.on_twins(Place(one, wish.place.model) for one in computers)
         if code and not may_fail:
             self.fail(f"--watch has failed for no reason: {wish.place}, exit code {code}, {told}")
+
+    def _has_twins(self, model: Model) -> bool:
+        """Return whether the model has had more than one group since the last rest."""
+        return sum(name == model.name for name, _ in self._seen_groups) > 1
 
     def _ask(self, place: Place) -> None:
         self._asked.add(place)

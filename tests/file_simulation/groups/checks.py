@@ -98,6 +98,7 @@ class GroupChecks:
             return
         is_selected, staying = group_selector(after.spec.group), self._origin.entries(after)
         keepers = [self._markers[copy.folder] for copy in keepers_of(before, folders_of(self._cluster.truth.members))]
+        listed_at = after.spec.group.listing.listed_at / 1000
         for path, entry in self._origin.entries(before).items():
             if before.spec.sync_schedule and len(keepers) == 1 and _is_taken(self._disks, keepers[0], path):
                 self._moved_from[after.id, path] = keepers[0]
@@ -106,12 +107,13 @@ class GroupChecks:
             if (emptied := self._moved_from.get((after.id, path))) and _is_taken(self._disks, emptied, path):
                 continue  # The sync may have been planned before the group got its second keeper.
             is_touched = any(touched == path for _, touched in self._disks.touched_at)
-            if before.state is not TaskState.COMPLETED and entry.path not in self._origin.versions and not is_touched:
+            was_gone = self._origin.has_lacked(entry.path, since=listed_at)
+            if before.state is not TaskState.COMPLETED and was_gone and not is_touched:
                 continue  # The source has deleted a file that the group may still have been waiting for.
             is_taken = any(_is_taken(self._disks, folder, path) for folder in self._disks.folders)
             for folder in keepers:
                 file = folder.files.get(path)
-                if is_taken and file and 1000 * file.arrived_at > after.spec.group.listing.listed_at:
+                if is_taken and file and file.arrived_at > listed_at:
                     continue  # A transfer has brought the file only after the sync had begun, and found it deleted.
                 is_own = file is not None and file.task == after.id and (folder, path) not in self._disks.touched_at
                 if is_own and self._has_listed_version(folder, path, entry):
