@@ -23,6 +23,7 @@ from ariacluster.host.files import (
     allow_holes,
     clone,
     is_in_use,
+    lstat,
     open_no_link,
     read_at,
     release_cache,
@@ -493,6 +494,7 @@ class IncomingFiles(Incoming):
             arrived, needed_bytes = {}, 0
             for number, file in files.items():
                 path = self._folder / str(number)
+                _discard_if_published(path)
                 followed = followed_files.resume(path, file)
                 with open(path, "ab", opener=open_no_link) as opened:
                     if followed or file.length < file.size:
@@ -576,6 +578,17 @@ class IncomingFiles(Incoming):
             sync_path(self._folder)
 
         await in_thread("storage.cannot_write", work)
+
+
+def _discard_if_published(path: Path) -> None:
+    """Remove an incoming file that also has another name, because writing to it would change the published file.
+
+    A crash leaves both names if it strikes between the link and the unlink with which a file is published.
+    """
+    with suppress(FileNotFoundError):
+        if lstat(path).st_nlink > 1:
+            followed_files.forget(path)
+            remove(path)
 
 
 @contextmanager

@@ -78,6 +78,14 @@ async def test_transfer_resumes_from_another_source(tmp_path: Path) -> None:
     assert files_in(tmp_path) == {"1": DATA} and second.sent == len(DATA) - 5 * MIB
 
 
+async def test_newer_version_is_not_written_into_a_file_whose_publication_was_interrupted(tmp_path: Path) -> None:
+    (incoming := tmp_path / "incoming").mkdir()
+    await Transfer(Sender(b"older"), IncomingFiles(incoming)).run()
+    os.link(incoming / "1", tmp_path / "published")  # The node has crashed before it could unlink the staged name.
+    await Transfer(Sender(b"newer"), IncomingFiles(incoming)).run()
+    assert files_in(tmp_path) == {"incoming/1": b"newer", "published": b"older"}
+
+
 async def test_pieces_follow_the_speed_of_the_link_and_never_span_blocks() -> None:
     now, lengths, meter = [0.0], [], TransferMeter(clock=lambda: now[0])
 
