@@ -47,10 +47,11 @@ async def run_demo(for_add: Sequence[str], folder: Path, output: Output) -> int:
     try:
         async with contextlib.AsyncExitStack() as stack:
             environment = _isolated_environment(stack.enter_context(tempfile.TemporaryDirectory(prefix="aria-demo-")))
-            failover = await _start_cluster(stack, folder, environment, output)
             if sources:
+                # The server must outlive the nodes, because aiohttp may print a traceback when it cuts off a download.
                 links = await stack.enter_async_context(sample_files.serving(sources))
                 for_add = [*links, *sample_files.ADD_OPTIONS]
+            failover = await _start_cluster(stack, folder, environment, output)
             await failover.add_downloads(for_add, environment)
             await failover.download_half()
             stranded = await failover.kill_leader()

@@ -30,7 +30,7 @@ async def serving(folder: Path) -> AsyncIterator[list[str]]:
     await asyncio.to_thread(_create_files, folder)
     app = web.Application()
     app.router.add_static("/", folder)
-    runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
+    runner = web.AppRunner(app, access_log=None, shutdown_timeout=2.0)
     await runner.setup()
     try:
         await web.TCPSite(runner, LOOPBACK, 0).start()
@@ -41,6 +41,6 @@ async def serving(folder: Path) -> AsyncIterator[list[str]]:
 
 
 def _create_files(folder: Path) -> None:
-    folder.mkdir()
+    folder.mkdir(parents=True)
     for name in NAMES:
         (folder / name).write_bytes(os.urandom(SIZE_BYTES))
