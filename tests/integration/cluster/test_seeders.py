@@ -168,12 +168,17 @@ async def test_edited_file_stays_as_it_is_and_another_node_seeds(tmp_path: Path)
 async def test_user_starts_and_stops_seeding(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path / "nodes", 1) as cluster:
         [node] = cluster.nodes
+
+        async def is_listed_as_seeding() -> bool:
+            return f"Seeding on {node.name}: ratio" in await run(node, "ls", "--all")
+
         async with downloaded(node, tmp_path) as (task, swarm):
             for ratio in (1, 2):  # At first it has never seeded, and then it has reached its ratio.
                 _, refusal = await node.post(f"/tasks/{task['id']}/start-seeding")
                 await follow_advice(node, refusal["detail"])
                 await seeds(task, node, node)
-                assert f"Seeding on {node.name}: ratio" in await run(node, "ls", "--all")
+                # The node's latest report may still have been about the seeding that has just ended.
+                await until(is_listed_as_seeding, "`ls` shows the seeder")
 
                 await run(node, "cancel", "--seeding", "film")
                 await ask(node, "POST", "/tasks/bulk", {"action": "resume", "matching": {"status": ["completed"]}})
