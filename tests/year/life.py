@@ -374,7 +374,7 @@ class Life:
         may_fail |= has_twin and (wish.side != CLUSTER or has_laptop_returned or " is failed " not in told)
         if has_twin:
             # If a laptop has merged the groups on its own, the NAS learns of that only later, too.
-            computers = self.laptops if wish.side == CLUSTER else [self.nas, *self.laptops]
+            computers = self.laptops if wish.side == CLUSTER else self.computers
             self.judge.on_twins(Place(one, wish.place.model) for one in computers)
         if code and not may_fail:
             self.fail(f"--watch has failed for no reason: {wish.place}, exit code {code}, {told}")

@@ -186,7 +186,7 @@ def _judge_download(group: Task, number: int, entry: Entry, evidence: _PageEvide
     found.sort(key=lambda row: (row.file.changed_at, row.file.attempt), reverse=True)
     if stored := next((row for row in found if _has_file(row, entry)), None):
         is_lacking = not all(_has_file(rows.get(number), entry) for rows in evidence.settled)
-        unshared = (rows[number] for rows in evidence.without_twin if number in rows)
+        rows_without_twin = (rows[number] for rows in evidence.without_twin if number in rows)
         return KnownFile(
             entry,
             is_downloaded=True,
@@ -194,7 +194,7 @@ def _judge_download(group: Task, number: int, entry: Entry, evidence: _PageEvide
             needs_retry=is_lacking,
             size=stored.file.size,
             validator=stored.file.validator,
-            is_borrowed=any(row.file.is_borrowed and not row.fault for row in unshared),
+            is_borrowed=any(row.file.is_borrowed and not row.fault for row in rows_without_twin),
         )
     # A model can't go back, because its other files may be replaced already. A node that is off may have the newer file.
     may_go_back = group.state is TaskState.CANCELED and not group.is_model and not evidence.unasked

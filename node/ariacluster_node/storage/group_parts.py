@@ -169,11 +169,14 @@ class PartPublisher:
         with self._manifests.current():
             claim = self._manifests.next_stamp()
             for number, row in self._manifests.files_of(head.id, numbers).items():
-                owners = self._manifests.owners_of(row.path) if row.is_borrowed and row.claim else []
+                if not (row.is_borrowed and row.claim):
+                    continue
+                owners = self._manifests.owners_of(row.path)
                 if self._is_left_over(head, owners) and owners[0].file.fingerprint == row.fingerprint:
-                    writer, _, file, _ = owners[0]
-                    rows[number] = replace(row, claim=claim, is_borrowed=False, written_by=file.written_by or writer.id)
-                    head = replace(head, ignores_case=writer.ignores_case)
+                    writer = owners[0]
+                    written_by = writer.file.written_by or writer.head.id
+                    rows[number] = replace(row, claim=claim, is_borrowed=False, written_by=written_by)
+                    head = replace(head, ignores_case=writer.head.ignores_case)
             self._manifests.save_part(head, rows)
 
     def forecast(

@@ -114,7 +114,7 @@ class GroupChecks:
             for folder in keepers:
                 file = folder.files.get(path)
                 if is_taken and file and file.arrived_at > listed_at:
-                    continue  # A transfer has brought the file only after the sync had begun, and found it deleted.
+                    continue  # The sync had already found the file deleted when a transfer brought this copy.
                 is_own = file is not None and file.task == after.id and (folder, path) not in self._disks.touched_at
                 if is_own and self._has_listed_version(folder, path, entry):
                     yield f"a file has left {after.id}, although a keeper has it: {folder.name}/{path}"
