@@ -33,7 +33,7 @@ from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.publisher import Publisher, attempt
 from ariacluster_node.storage.safe_paths import DATA, list_tree, missing_folders, remove
 from ariacluster_node.storage.stored_files import StoredFiles
-from ariacluster_node.storage.transfer import FolderSource, IncomingFiles
+from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, discard_if_published
 
 log = structlog.get_logger()
 
@@ -169,7 +169,9 @@ class LocalDownloadStorage(DownloadStorage):
             data = self._existing_data(task_id)
             # Keep the file outside the data folder, where the next `open` would delete it for lack of a control file.
             kept = data.with_name(f"complete-{name}")
-            if path is not None:
+            if path is None:
+                discard_if_published(kept)
+            else:
                 try:
                     sync_path(data / name / path)
                     replace(data / name / path, kept)

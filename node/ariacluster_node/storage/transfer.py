@@ -494,7 +494,7 @@ class IncomingFiles(Incoming):
             arrived, needed_bytes = {}, 0
             for number, file in files.items():
                 path = self._folder / str(number)
-                _discard_if_published(path)
+                discard_if_published(path)
                 followed = followed_files.resume(path, file)
                 with open(path, "ab", opener=open_no_link) as opened:
                     if followed or file.length < file.size:
@@ -580,10 +580,11 @@ class IncomingFiles(Incoming):
         await in_thread("storage.cannot_write", work)
 
 
-def _discard_if_published(path: Path) -> None:
-    """Remove an incoming file that also has another name, because writing to it would change the published file.
+def discard_if_published(path: Path) -> None:
+    """Remove a staged file that also has another name, because it is published already.
 
-    A crash leaves both names if it strikes between the link and the unlink with which a file is published.
+    A crash leaves both names if it strikes between the link and the unlink with which a file is published. Writing to the
+    staged name would change the published file, and reading it may return a user's edit.
     """
     with suppress(FileNotFoundError):
         if lstat(path).st_nlink > 1:

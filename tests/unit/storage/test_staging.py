@@ -262,3 +262,15 @@ async def test_slow_sync_says_nothing_about_the_next_download(
     with pytest.raises(Unavailable, match=r"No space"):
         await folders.sync(PublishRequest(A, 2, "", 7))
     assert (await folders.list_staging())[A].content_hash is None
+
+
+async def test_finished_file_of_a_group_is_not_reused_after_its_publication_was_interrupted(
+    folders: LocalDownloadStorage, root: Path
+) -> None:
+    write(await folders.open(A, discard_existing=True), {"1/film": b"downloaded"})
+    kept = await folders.finish_file(A, "1", "film")
+    assert kept is not None
+    os.link(kept, root / "film")  # The node has crashed before it could unlink the staged name.
+    (root / "film").write_bytes(b"edited")
+    assert await folders.finish_file(A, "1", None) is None
+    assert below(root) == {"film": b"edited"}
