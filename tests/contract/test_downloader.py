@@ -17,6 +17,7 @@ from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.messages import to_text
 from ariacluster_node.aria2.bittorrent_gate import BitTorrentGate
 from ariacluster_node.aria2.command_line import Aria2Flags
+from ariacluster_node.aria2.control_backups import BackupTimer
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
 from ariacluster_node.aria2.process import SupervisorTimings
@@ -666,3 +667,50 @@ async def test_removed_torrent_signs_off_only_while_the_node_may_use_bittorrent(
         await remove(real.downloader, A)
         assert await real.downloader.poll() == {}
     assert any(announce.event == "stopped" for announce in tracking.announces) == keeps_permission
+
+
+@asynccontextmanager
+async def _with_torrent(aria2: str, tmp_path: Path) -> AsyncIterator[tuple[RealBench, Callable[[], None]]]:
+    """Yield a downloader that runs the torrent A, and a function that takes away its permission for BitTorrent."""
+    is_forbidden = asyncio.Event()
+    (film := tmp_path / "film").write_bytes(bytes(SIZE))
+    async with tracker() as tracking, _real(aria2, tmp_path, BitTorrentGate(lambda: not is_forbidden.is_set())) as real:
+        link = tracking.publish(make_torrent(film, tracking.announce))
+        await add_torrent(real.downloader, _job(A, link, tmp_path / "staging"))
+        yield real, is_forbidden.set
+
+
+@pytest.mark.parametrize("aria2", BINARIES)
+async def test_job_that_is_added_while_forbidden_torrents_end_is_downloaded(aria2: str, tmp_path: Path) -> None:
+    async with _with_torrent(aria2, tmp_path) as (real, forbid):
+        downloader = real.downloader
+        forbid()
+        await asyncio.gather(downloader.poll(), add(downloader, real.quick(B)), remove(downloader, A))
+
+        async def has_ended() -> bool:
+            return (await downloader.poll())[B].status not in ("active", "waiting")
+
+        await until(has_ended, "the download has ended")
+        assert (await downloader.poll())[B].status == "complete"
+
+
+@pytest.mark.parametrize("aria2", BINARIES)
+async def test_unchecked_download_is_not_complete_if_aria2c_ends_during_the_poll(
+    aria2: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with _with_torrent(aria2, tmp_path) as (real, forbid):
+        downloader = real.downloader
+        await add(downloader, msgspec.structs.replace(real.quick(B), checksum="sha-256=" + "0" * 64))
+
+        async def has_ended() -> bool:
+            return (await downloader.poll())[B].status == "error"
+
+        await until(has_ended, "the checksum has failed")
+
+        async def wait_for_slow_disk(*_: object) -> None:
+            forbid()
+            await remove(downloader, A)
+
+        monkeypatch.setattr(BackupTimer, "back_up_if_due", wait_for_slow_disk)
+        with pytest.raises(Unavailable):
+            await downloader.poll()

@@ -36,7 +36,7 @@ from ariacluster_node.aria2.interface import (
 )
 from ariacluster_node.aria2.linked_documents import Ended, Fault, Verdict, check_completed, fault_of_empty
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
-from ariacluster_node.aria2.rpc import Call, Refused, Rpc
+from ariacluster_node.aria2.rpc import DOWN, Call, Refused, Rpc
 from ariacluster_node.aria2.running_checksum import RunningChecksum
 from ariacluster_node.aria2.seeding_layout import lay_out
 from ariacluster_node.aria2.status import (
@@ -186,6 +186,7 @@ class Aria2Downloader(Downloader):
         self._throttle = Throttle(lambda: self._limits.download_limit if self._limits else 0)
         self._running: dict[str, _Running] = {}
         self._hashing_turn = asyncio.Lock()
+        self._ending_torrents = asyncio.Lock()
         self._backups = BackupTimer()
         self._finish_timer = removal.FinishTimer()
         self._broken: dict[str, Download] = {}
@@ -352,9 +353,11 @@ class Aria2Downloader(Downloader):
 
     async def _end_forbidden_torrents(self) -> None:
         """Restart aria2c without its downloads if it may have torrents, and this node may no longer use BitTorrent."""
-        if self._gate.must_end_aria2:
-            await self._supervisor.restart()
-            self._forget_everything()
+        # Without the lock, a second caller would also forget the jobs that the new aria2c has got meanwhile.
+        async with self._ending_torrents:
+            if self._gate.must_end_aria2:
+                await self._supervisor.restart()
+                self._forget_everything()
 
     def _forget(self, gid: str) -> None:
         self._known_gids.discard(gid)
@@ -393,7 +396,8 @@ class Aria2Downloader(Downloader):
             # Relays may bring the small files of groups even while aria2c is stopped.
             self._totals = Aria2Totals(relayed_speed=self._balancer.relayed_speed)
             return {}
-        found = families(await list_entries(self._supervisor.rpc), self._metalink_gids())
+        rpc = self._supervisor.rpc
+        found = families(await list_entries(rpc), self._metalink_gids())
         # aria2's own total is an average that includes a stopped or finished download for ten more seconds.
         active = [entry for family in found.values() for entry in family if entry.status == "active"]
         self._totals = Aria2Totals(
@@ -429,6 +433,9 @@ class Aria2Downloader(Downloader):
         for gid in downloads.keys() & self._running.keys():
             with self._guard(gid):
                 downloads[gid] = judge_ftp_login(self._running[gid].gateway, downloads[gid])
+        if rpc.closed.is_set():
+            # The jobs were forgotten when aria2c ended, so a download may seem complete although it has skipped its checks.
+            raise Unavailable(DOWN)
         return self._first_speeds.hide(downloads, time.monotonic())
 
     @contextlib.contextmanager
