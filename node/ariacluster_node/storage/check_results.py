@@ -41,8 +41,9 @@ class Findings(NamedTuple):
     @property
     def edited(self) -> set[int]:
         """The numbers of the files whose bytes the user has changed. In a group, they stay and count as present."""
-        changed = (number for number, fault in self.faults.items() if isinstance(fault, Conflict))
-        return {number for number in changed if not self.files[number].is_displaced}
+        changed = {number for number, fault in self.faults.items() if isinstance(fault, Conflict)}
+        # A file has a fault but no row if its row was removed during the check.
+        return {number for number in changed & self.files.keys() if not self.files[number].is_displaced}
 
     @property
     def losses(self) -> dict[int, AriaClusterError]:

@@ -13,6 +13,7 @@ import zipfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 from blake3 import blake3
@@ -20,8 +21,9 @@ from blake3 import blake3
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.storage import checked_files
-from ariacluster_node.storage.check_results import Proof
+from ariacluster_node.storage.check_results import Depth, Proof
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
+from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.staging import LocalDownloadStorage
 
 from .steps import FILES, A, B, Nodes, below, content, download, edit, faults, publish_all, refuse, write
@@ -374,3 +376,19 @@ async def test_file_edited_as_soon_as_its_folder_appears_stays(
     await folders.files.check(manifest)
     assert await folders.files.delete(manifest) == ["album/edited"]
     assert not (root / "album/intact").exists()
+
+
+async def test_edited_file_that_is_forgotten_during_a_check_counts_as_lost(
+    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    manifest = await download(folders, {"film": b"downloaded"})
+    edit(root / "film", b"edited")
+    note = Manifests.note
+
+    def note_and_forget(manifests: Manifests, *arguments: Any, **fields: Any) -> None:
+        note(manifests, *arguments, **fields)
+        manifests.forget([manifest])
+
+    monkeypatch.setattr(Manifests, "note", note_and_forget)
+    findings = await folders.files.check(manifest, Depth.FULL)
+    assert (list(findings.losses), findings.kept) == ([1], [])
