@@ -237,7 +237,7 @@ class Publisher:
                 if not (is_retry or is_pending):
                     raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), min(move.staged.values()))
                 set_permissions = prepare(checked(move.target).rpartition("/")[0], False)
-                if is_retry and self._has_appeared(move):
+                if is_retry and (self._has_appeared(move) or self._was_edited_elsewhere(move, files)):
                     # The file gets no fingerprint, because a user may have edited it since the first try.
                     if is_pending:
                         delete(self._staged(min(move.staged.values())))
@@ -390,6 +390,14 @@ class Publisher:
         """
         source = self._staged(min(move.staged.values()))
         return not self._is_pending(move) or _is_same_file(source, self._root / checked(move.target))
+
+    def _was_edited_elsewhere(self, move: Move, files: Sequence[ManifestFile]) -> bool:
+        """Return whether a crash has left a pending file in both places, and the user has moved and edited it since."""
+        if move.tree:
+            return False
+        [(number, path)] = move.staged.items()
+        status, file = lstat(self._staged(path)), files[number - 1]
+        return status.st_nlink > 1 and not is_unchanged(status, file.size, file.modified)
 
     def _staged(self, path: str) -> Path:
         """Return the full path of a staged file. Raises `Unavailable` unless the manifest's `path` is in a staging folder."""

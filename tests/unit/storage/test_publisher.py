@@ -122,6 +122,15 @@ async def test_name_taken_during_a_power_cut_is_not_overwritten(nodes: Nodes, ro
     assert below(root) == THEIRS | BESIDE
 
 
+async def test_file_that_was_moved_and_edited_after_a_crash_is_not_published_again(nodes: Nodes, root: Path) -> None:
+    await crash_before_the_renames(nodes.start(root), {"film": b"downloaded"})
+    [staged] = root.rglob("film")
+    os.link(staged, root / "mine")  # The crash came between link and unlink, and the user has renamed the file since.
+    (root / "mine").write_bytes(b"edited")
+    await nodes.start(root).list_staging()
+    assert below(root) == {"mine": b"edited"}
+
+
 async def test_path_belongs_to_the_file_that_arrives_last_whenever_it_was_planned(nodes: Nodes, root: Path) -> None:
     await crash_before_the_renames(nodes.start(root), {"film": b"same"})
     other = nodes.start(root, OTHER)
