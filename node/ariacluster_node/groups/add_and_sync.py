@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import added_secrets, has_same_route, has_server_secrets, is_encrypted, is_trusted
 from ariacluster.domain import folder_links, path_patterns, task_validation
-from ariacluster.domain.errors import Conflict, InvalidInput
+from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, quantization_of
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import Task, TaskState, name_of
@@ -102,6 +102,16 @@ class Groups:
 
         The change is committed when this returns.
         """
+        try:
+            return await self._add_or_sync(request, by_owner)
+        except Duplicate as error:
+            if all(group.id != error.task for group in self._groups_like(self._validate(request))):
+                raise
+        # A group with the same link has taken the folder while the source was listed: another user has added it, or a node
+        # has handed it over. A new plan synchronizes that group, as if this request had come a moment later.
+        return await self._add_or_sync(request, by_owner)
+
+    async def _add_or_sync(self, request: GroupCreate, by_owner: bool) -> GroupResult:
         # Requests for the same named list run one at a time. A script may add its links in parallel, and all requests but one
         # would otherwise be refused as outdated.
         lock = self._list_locks.setdefault(request.name or "", asyncio.Lock()) if request.text else nullcontext()

@@ -105,6 +105,23 @@ async def test_folder_of_another_account_is_another_group(node: SiteNode) -> Non
     assert (await add(node, "ftp://bob:secret@one/d/", name="other")).created
 
 
+@pytest.mark.parametrize("step", ["list_files", "change"])
+async def test_request_syncs_a_group_that_gets_its_folder_meanwhile(
+    node: SiteNode, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    owner = node.engine.lister if step == "list_files" else node.replica
+    original = getattr(owner, step)
+
+    async def after_other_request(*arguments: object, **options: object) -> object:
+        monkeypatch.setattr(owner, step, original)
+        await add(node, include=["x"])
+        return await original(*arguments, **options)
+
+    monkeypatch.setattr(owner, step, after_other_request)
+    assert not (await add(node, include=["y"])).created
+    assert await paths(node) == ["x", "y"]
+
+
 async def test_running_group_is_edited_without_a_restart_if_nothing_is_new(node: SiteNode) -> None:
     task = (await add(node, include=["x"])).task.id
     await node.replica.propose([Assign(task, 1, node.replica.node_id, ""), Start(task, 1)])
