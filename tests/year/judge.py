@@ -34,6 +34,7 @@ class Wish:
     """A request to have a model in a place."""
 
     place: Place
+    asked_on: Computer
     versions: Versions
     needs_nobody: bool
     """The computer knows of the wish, so it must fulfill it even if it reaches no other."""
@@ -99,6 +100,10 @@ class Judge:
             if wish.place in places:
                 wish.is_in_doubt = True
                 wish.may_lose_files |= with_data
+        for wish in self._recent_wishes:
+            # A request that a computer has not handed over yet goes with its download. The target keeps the files that it has.
+            if wish.side != CLUSTER and Place(wish.asked_on, wish.place.model) in places:
+                wish.is_in_doubt = True
         self.owed = [wish for wish in self.owed if not wish.is_in_doubt]
         if with_data:
             self._kept = {place: files for place, files in self._kept.items() if place not in places}

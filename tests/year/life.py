@@ -330,7 +330,7 @@ class Life:
         needs_nobody = computer is target.computer or reaches_target
         if "sync" in command and target.model in self._everywhere:
             needs_nobody = False  # The computer may keep the model only because of `--copies all`.
-        wish = Wish(target, target.model.versions, needs_nobody, side)
+        wish = Wish(target, computer, target.model.versions, needs_nobody, side)
         self._ask(Place(computer, target.model))
         self._ask(target)
         self.judge.on_request(wish)

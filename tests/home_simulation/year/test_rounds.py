@@ -17,6 +17,10 @@ def test_twins_that_share_their_files_become_one_in_an_update() -> None:
     play("years", 1, script="leave:b wait add:b stay add_everywhere:a stay come_home:b wait wait update:a")
 
 
+def test_deletion_on_a_trip_withdraws_the_delivery_asked_for_there() -> None:
+    play("years", 1, script="leave:b wait add_for_nas:b add:b delete:b")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_missing_safeguard_is_noticed(name: str) -> None:
