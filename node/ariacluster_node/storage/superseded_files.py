@@ -42,7 +42,9 @@ class SupersededFiles:
             except (FileNotFoundError, NotADirectoryError):
                 return None
         related = (owner for owner in owners if owner.belongs_to(head) or owner.is_left_to(head))
-        unchanged = next((owner for owner in related if owner.file.fingerprint == fingerprint), None)
+        # After an interrupted replacement, the path still has the older version that the row `replaces`.
+        matching = (owner for owner in related if fingerprint in (owner.file.fingerprint, owner.file.replaces))
+        unchanged = next(matching, None)
         if unchanged is None:
             return None
         return next((owner for owner in owners if is_used_by_others(head, [owner])), unchanged)
@@ -58,6 +60,8 @@ class SupersededFiles:
             if owner and may_supersede(head, owner):
                 with self._publisher.folders_lock:
                     target = self._move(PurePosixPath(path), depth=len(PurePosixPath(head.dir).parts) + 1)
+                if not owner.file.fingerprint:
+                    continue  # The row has the checksum of the version that never arrived, so it must not record this file.
                 new_path, fingerprint = target.relative_to(self._root).as_posix(), fingerprint_of(lstat(target))
                 claim = self._manifests.next_stamp()
                 moved.append(replace(owner.file, path=new_path, fingerprint=fingerprint, claim=claim))

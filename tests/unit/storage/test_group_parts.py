@@ -134,6 +134,19 @@ async def test_deletion_after_a_crash_leaves_no_old_version(nodes: Nodes, tmp_pa
         assert await folders.files.delete(A, proof) == [] and below(cut.root) == {}
 
 
+@pytest.mark.medium
+async def test_superseded_file_leaves_although_a_crash_has_interrupted_its_replacement(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    for cut in power_cuts(tmp_path):
+        await publish(folders := nodes.start(cut.root), {1: FIRST[1]})
+        with cut.armed():
+            await publish(folders, {1: SECOND[1]}, changed_at=1)
+        await nodes.start(cut.root).files.move_aside(head_of(A), ["set/a"])
+        [(path, content)] = ((path, data) for path, data in below(cut.root).items() if data)
+        assert path != "set/a" and content in (b"one", b"ONE")
+
+
 async def test_file_belongs_to_its_group_although_the_disk_fails_after_its_link(folders: LocalDownloadStorage) -> None:
     with patch.object(Path, "unlink", side_effect=OSError(errno.EIO, "Input/output error")):
         await publish(folders, FIRST)
