@@ -1,5 +1,6 @@
 """The listing of a group: its files, numbered from 1 and stored in pages."""
 
+from collections.abc import Mapping
 from itertools import accumulate
 
 import msgspec
@@ -121,6 +122,11 @@ class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_de
     """Whether that request came from an owner or `admin`; see `Naming.may_move_users_files`."""
     skipped: Skipped = Skipped()
     """The files and folders of the source that the listing has left out."""
+
+
+def wanted_versions(entries: Mapping[int, Entry]) -> dict[int, int]:
+    """Return the `changed_at` of the entries that are still part of their group, by number."""
+    return {number: entry.changed_at for number, entry in entries.items() if not entry.is_dropped}
 
 
 def numbers_of_page(index: int) -> range:

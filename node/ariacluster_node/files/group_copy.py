@@ -152,8 +152,14 @@ class GroupCopy:
         while first <= max(1, last):
             page = await self.transfer.rows(senders, RowsRequest(task=group.id, first=first))
             theirs = {number: row.file for number, row in page.rows.items() if row.file.path}
-            own = await self._files.check_page(self.transfer.head, range(first, first + PAGE_ENTRIES))
+            numbers = range(first, first + PAGE_ENTRIES)
+            versions = {number: file.changed_at for number, file in theirs.items()}
+            own = await self._files.check_page(self.transfer.head, numbers, versions)
             errors = await self._match_page(senders, theirs, own)
+            displaced = {number: file for number, file in own.files.items() if file.is_displaced}
+            if any(file.changed_at < versions.get(number, 0) for number, file in displaced.items()):
+                # If the wanted version has turned out to have the same bytes, the file may move to its usual path now.
+                await self._files.check_page(self.transfer.head, numbers, versions)
             edited_there = {number for number, row in page.rows.items() if cause_of(row.fault) is Cause.FILE_CHANGED}
             for number in edited_there & errors.keys():
                 if cause_of(errors[number].message) is Cause.SENDER_FAILED:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
-from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
+from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page, wanted_versions
 from ariacluster.domain.task import Task
 from ariacluster_node.storage.disk_account import NoRoom, Reservation
 from ariacluster_node.storage.group_parts import Forecast
@@ -89,7 +89,7 @@ class GroupSpace:
     async def _subtract_existing(self, needs: _Needs, index: int, entries: Mapping[int, Entry]) -> None:
         """Reduce `needs` by the files that the folder has already, for the `entries` on the listing's page with this index."""
         # The check comes first because it can free space: it moves displaced files over the older ones that had their names.
-        findings = await self._files.check_page(self._head, numbers_of_page(index), entries)
+        findings = await self._files.check_page(self._head, numbers_of_page(index), wanted_versions(entries))
         rows = findings.files
         lacking = {number: entry for number, entry in entries.items() if not entry.is_dropped}
         for number in lacking.keys() & rows.keys() - findings.losses.keys():

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import split_path
-from ariacluster.domain.listing import Entry
 from ariacluster.host.files import delete, is_link, lstat, stored_bytes
 from ariacluster.host.paths import valid_path
 from ariacluster_node.peers.status_report import Disk, disk_for, disk_problem
@@ -350,10 +349,11 @@ class StoredFiles(CheckedFiles):
             if head and head.is_kept and not os.path.lexists(self._root / valid_path(file.usual_path))
         }
 
-    async def check_page(self, head: Manifest, numbers: range, entries: Mapping[int, Entry] = {}) -> Findings:
+    async def check_page(self, head: Manifest, numbers: range, versions: Mapping[int, int]) -> Findings:
         """Check one page of a group's files, and move displaced files to their usual paths where that is possible now.
 
-        A displaced file stays where it is if `entries` asks for a newer version, because it might replace a newer file.
+        `versions` has the wanted `changed_at` by file number. A displaced file of an older version stays where it is, because
+        the file at its usual path may be newer.
         A keeper also inherits the files that it has borrowed from a removed group while it was a temporary copy.
         A file whose move fails is reported as missing. Raises `Unavailable` if this system can't name one of the files.
         """
@@ -366,11 +366,10 @@ class StoredFiles(CheckedFiles):
         if borrowed and head.is_kept and await self.predecessors(head):
             await in_thread("storage.cannot_write", self._parts.inherit_borrowed, head, borrowed)
             files, faults, _ = findings = await self.check(head.id, numbers=numbers)
-        wanted_version = {number: entry.changed_at for number, entry in entries.items() if not entry.is_dropped}
         displaced = {
             number: self.as_new_file(file)
             for number, file in files.items()
-            if file.is_displaced and number not in faults and file.changed_at >= wanted_version.get(number, 0)
+            if file.is_displaced and number not in faults and file.changed_at >= versions.get(number, 0)
         }
         if not (displaced and head.is_kept):
             return findings

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ariacluster.domain import path_patterns
 from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable, explain
-from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
+from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page, wanted_versions
 from ariacluster.domain.task import MAX_HOME_NOTES, FailureKind, Result
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download, Job
@@ -381,7 +381,8 @@ class GroupRun:
         """
         entries = await self._page(self._listing, index)
         await delete_dropped_files(self._files, self._replica.state.tasks.get(self._group.id, self._group), entries)
-        files, faults, _ = findings = await self._files.check_page(self._transfer.head, numbers_of_page(index), entries)
+        findings = await self._files.check_page(self._transfer.head, numbers_of_page(index), wanted_versions(entries))
+        files, faults, _ = findings
         wanted = {number: entry for number, entry in entries.items() if not entry.is_dropped}
         dropped = files.keys() - wanted.keys()
         if (

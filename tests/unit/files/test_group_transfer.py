@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, NotFound, NotReady, Unavailable
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Result
 from ariacluster_node.files.group_copy import GroupCopy
@@ -15,12 +16,8 @@ from ariacluster_node.state.commands import Assign, Complete, SetFolder, Submit,
 from ariacluster_node.storage.interface import BatchRequest, FileRow, Rows, RowsRequest
 from tests.support.fakes.site import FakeSite
 from tests.support.models.group_cluster import GROUP, sync
-from tests.unit.storage.steps import A, below, edit
+from tests.unit.storage.steps import A, below, edit, write
 from tests.unit.storage.test_group_parts import FIRST, on_disk, publish
-
-
-async def no_entries(_listing: object, _index: int) -> dict[int, Any]:
-    return {}
 
 
 class Pair:
@@ -29,11 +26,15 @@ class Pair:
     def __init__(self, site: FakeSite) -> None:
         self.site = site
         self.sender, self.keeper = site.nodes.values()
+        self.entries: dict[int, Entry] = {}
+
+    async def _read_page(self, _listing: object, _index: int) -> dict[int, Entry]:
+        return self.entries
 
     def copy(self) -> GroupCopy:
         node = self.keeper
         context = TransferContext(
-            node.replica, node.disk.files, self.site.peers, node.bandwidth, asyncio.Semaphore(4), no_entries
+            node.replica, node.disk.files, self.site.peers, node.bandwidth, asyncio.Semaphore(4), self._read_page
         )
         return GroupCopy(context, node.task(A), list)
 
@@ -70,6 +71,30 @@ async def test_small_files_come_in_one_batch_and_only_once(pair: Pair) -> None:
 
 async def test_file_with_other_digests_is_replaced_although_its_version_is_the_same(pair: Pair) -> None:
     await publish(pair.keeper.disk, {1: ("a", b"own")})
+    assert await pair.copy().match_result()
+    assert pair.arrived == on_disk(FIRST)
+
+
+async def displace_older_version(pair: Pair, newer: bytes) -> None:
+    """Give the keeper an older version of `a` under a numbered name, although its usual path is free again."""
+    folder = pair.keeper.download_folder
+    write(folder, {"set/a": b"the user's"})
+    await publish(pair.keeper.disk, {1: ("a", b"one")})
+    (folder / "set/a").unlink()
+    await publish(pair.sender.disk, {1: ("a", newer)}, changed_at=1)
+    pair.entries[1] = Entry(path="a", url="", changed_at=1)
+
+
+async def test_outdated_displaced_file_does_not_take_its_usual_path(pair: Pair) -> None:
+    await displace_older_version(pair, b"ONE")
+    edit(pair.sender.download_folder / "set/a", b"x")  # The newer version can't arrive.
+    with pytest.raises(Unavailable):
+        await pair.copy().match_result()
+    assert "set/a" not in pair.arrived
+
+
+async def test_displaced_file_takes_its_usual_path_if_the_newer_version_has_the_same_bytes(pair: Pair) -> None:
+    await displace_older_version(pair, b"one")
     assert await pair.copy().match_result()
     assert pair.arrived == on_disk(FIRST)
 

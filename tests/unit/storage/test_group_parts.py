@@ -215,13 +215,13 @@ async def test_file_waits_aside_until_its_name_is_free(folders: LocalDownloadSto
     write(folders.root, {"set/a": b"mine"})
     assert await publish(folders, FIRST) == {}
     head, page = head_of(A), range(1, 3)
-    assert (await folders.files.check_page(head, page)).kept == [1]
+    assert (await folders.files.check_page(head, page, {})).kept == [1]
     assert await folders.files.small_files(BatchRequest(A, [1])) == {1: b"one"}
     assert below(folders.root) == on_disk(FIRST) | {"set/a": b"mine", f"{ORIGINALS}/{A}/set/a": b"one"}
     (folders.root / "set/a").unlink()
     if is_restored:
         write(folders.root, {"set/a": b"one"})
-    findings = await folders.files.check_page(head, page)
+    findings = await folders.files.check_page(head, page, {})
     assert (findings.kept, findings.faults, below(folders.root)) == ([], {}, on_disk(FIRST))
     assert not (folders.root / ORIGINALS).exists()
 

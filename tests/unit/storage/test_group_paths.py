@@ -159,7 +159,7 @@ async def test_windows_does_not_take_a_name_of_a_shared_folder_for_missing(
     await publish(folders, {1: ("a:b", b"1")})
     request.getfixturevalue("windows")
     with pytest.raises(Unavailable, match="Windows does not allow"):
-        await folders.files.check_page(head_of(A), range(1, 2))
+        await folders.files.check_page(head_of(A), range(1, 2), {})
 
 
 @pytest.mark.usefixtures("windows")

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.listing import Entry
 from ariacluster.domain.name_conflicts import Naming
 from ariacluster_node.storage.group_parts import Forecast, as_removed
 from ariacluster_node.storage.interface import ManifestFile, NewFile
@@ -15,7 +14,7 @@ from ariacluster_node.storage.manifests import Fate, Manifest, Manifests
 from ariacluster_node.storage.staging import LocalDownloadStorage
 
 from .steps import A, B, Nodes, below, edit, faults, power_cuts, write
-from .test_group_parts import FIRST, SECOND, Files, on_disk, publish_as
+from .test_group_parts import FIRST, SECOND, on_disk, publish_as
 from .test_manifests import forget
 
 Fates = dict[str, Fate]
@@ -105,7 +104,7 @@ async def test_temporary_copy_inherits_once_it_is_a_keeper(
 ) -> None:
     fates[A] = Fate.GONE
     await publish_as(folders, replace(head, naming=PASSING.naming), FIRST)
-    findings = await folders.files.check_page(head, range(1, 3))
+    findings = await folders.files.check_page(head, range(1, 3), {})
     assert findings.faults == {}
     assert {file.is_borrowed for file in findings.files.values()} == {not inherits}
     await folders.files.forget_gone_groups()
@@ -120,7 +119,7 @@ async def test_new_keeper_does_not_inherit_files_of_the_user(folders: LocalDownl
     fates[A] = Fate.GONE
     await publish_as(folders, PASSING, {**FIRST, **users})
     edit(folders.root / "set/a", b"x")
-    await folders.files.check_page(HEIR, range(1, 4))
+    await folders.files.check_page(HEIR, range(1, 4), {})
     await folders.files.delete(B)
     assert below(folders.root) == {"set/a": b"xne", "set/c": b"mine"}
 
@@ -184,13 +183,13 @@ async def test_file_is_replaced_after_its_edit_was_undone(
 ) -> None:
     path = folders.root / "set/a"
     edit(path, b"x")
-    assert (await folders.files.check_page(OLD, range(1, 3))).kept == [1]
+    assert (await folders.files.check_page(OLD, range(1, 3), {})).kept == [1]
     if has_fetched_original:
         await publish_as(folders, OLD, {1: FIRST[1]})
     path.unlink()  # Editors write a new file.
     path.write_bytes(b"one")
     os.utime(path, (1, 1))
-    assert (await folders.files.check_page(OLD, range(1, 3))).kept == []
+    assert (await folders.files.check_page(OLD, range(1, 3), {})).kept == []
     await publish_as(folders, OLD, SECOND, changed_at=1)
     assert below(folders.root) == on_disk(SECOND)
 
@@ -209,12 +208,11 @@ async def test_heir_replaces_a_file_although_a_crash_has_interrupted_its_replace
         assert below(cut.root) == on_disk(SECOND)
 
 
-@pytest.mark.parametrize(("listed_version", "expected"), [(0, SECOND), (1, FIRST)])
+@pytest.mark.parametrize(("listed_version", "expected"), [(0, b"ONE"), (1, b"one")])
 async def test_displaced_file_replaces_another_only_while_it_is_the_listed_version(
-    folders: LocalDownloadStorage, fates: Fates, listed_version: int, expected: Files
+    folders: LocalDownloadStorage, fates: Fates, listed_version: int, expected: bytes
 ) -> None:
     fates[A] = Fate.GONE
     await publish_as(folders, HEIR, SECOND)
-    entries = {number: Entry(path=name, url="", changed_at=listed_version) for number, (name, _) in SECOND.items()}
-    await folders.files.check_page(REPLACING, range(1, 3), entries)
-    assert (folders.root / "set/a").read_bytes() == expected[1][1]
+    await folders.files.check_page(REPLACING, range(1, 3), dict.fromkeys(SECOND, listed_version))
+    assert (folders.root / "set/a").read_bytes() == expected
