@@ -48,8 +48,9 @@ class KnownFile(NamedTuple):
     is_borrowed: bool = False
     """Whether a node uses an identical file that was already in its folder (`ManifestFile.is_borrowed`).
 
-    Such a file is taken for the user's. This is false where a twin of the group has a copy, because the twin may have
-    downloaded the file. Only that node can tell, and it refuses an update of the user's file (`check_updatable`).
+    Such a file is taken for the user's. The field stays False for a folder in which a twin of the group has a copy, because
+    the twin may have downloaded the file. Only that folder's node can tell, and it refuses an update of the user's file
+    (`check_updatable`).
     """
     is_moved_away: bool = False
     """Whether a user has taken the file from a group that `accepts_moved_files`, now or before its entry was dropped."""

@@ -300,12 +300,12 @@ class LocalTable:
             # This node has nothing to delete, and must not delete the files of others.
             has_files_elsewhere = task.has_arrived or bool(folders_with_files(task))
             return self.is_own(task) and not has_files_elsewhere
-        if isinstance(command, Remove) and not command.data and self._has_unshared_sync(task):
+        if isinstance(command, Remove) and not command.data and self._has_sync_for_other_keepers(task):
             # The group may stay in the cluster with its older listing, and would then bring the older files back.
             return False
         return self.is_own(task)
 
-    def _has_unshared_sync(self, task: Task) -> bool:
+    def _has_sync_for_other_keepers(self, task: Task) -> bool:
         """Return whether this node has synced a group without a leader, and other folders keep that group, too."""
         change = self.changes.get(task.id)
         if change is None or change.base.listing == task.listing:

@@ -306,7 +306,9 @@ class PartPublisher:
             found = replace(found, written_by=owner.file.written_by)
             return replace(found, claim=owner.file.claim, is_borrowed=owner.file.is_borrowed or not is_own)
         # A crash may have interrupted the file's replacement, by this group or by a removed one whose files it inherits.
-        previous = owner.file if owner and owner.is_left_to(head) and not is_used_by_others(head, owners) else old
+        previous = old
+        if owner and owner.is_left_to(head) and not is_used_by_others(head, owners):
+            previous = owner.file
         if previous and previous.replaces and previous.replaces == fingerprint_of(lstat(target)):
             return replace(row, replaces=previous.replaces)
         if replaces := self._publisher.replaceable(row.path, head, own_name=row.name):
