@@ -119,9 +119,9 @@ class Node:
         self._in, self._out = self.process.stdin, self.process.stdout
 
     def reads(self, **expected: Any) -> dict[str, Any]:
-        """Return the first state that has these values; raise `AssertionError` with the last state after 20 s."""
+        """Return the first state that has these values; raise `AssertionError` with the last state if none comes."""
         state: dict[str, Any] = {}
-        watchdog = threading.Timer(20, self.process.kill)
+        watchdog = threading.Timer(guard(20), self.process.kill)
         watchdog.start()
         try:
             for line in self._out:
@@ -134,7 +134,7 @@ class Node:
 
     def end(self) -> None:
         self._in.close()
-        assert self.process.wait(20) == 0
+        assert self.process.wait(guard(20)) == 0
 
 
 @pytest.fixture

@@ -125,13 +125,6 @@ async def content(folders: LocalDownloadStorage, manifest: str, number: int = 1)
     return data
 
 
-def refuse(code: int) -> Callable[..., None]:
-    def call(*_args: object, **_kwargs: object) -> None:
-        raise OSError(code, os.strerror(code))
-
-    return call
-
-
 class PowerLoss(Exception):
     pass
 

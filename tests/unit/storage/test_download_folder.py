@@ -14,9 +14,10 @@ from ariacluster_node.storage.download_folder import SAVED_FILE
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.machine import LocalMachine
 from tests.support.control_file import control_file
+from tests.support.disk_calls import refuse
 from tests.support.single_calls import discard, publish
 
-from .steps import NODE, OTHER, A, Nodes, below, download, faults, receive, refuse, without_backups, write
+from .steps import NODE, OTHER, A, Nodes, below, download, faults, receive, without_backups, write
 
 HALF = {"film.mkv": b"12345", "film.mkv.aria2": control_file(5, have=(0,))}
 

@@ -9,8 +9,9 @@ import pytest
 from ariacluster_node.storage.interface import BLOCK_BYTES, ManifestFile, NewFile
 from ariacluster_node.storage.pins import NoHardLinks
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from tests.support.disk_calls import refuse
 
-from .steps import NODE, OTHER, A, Nodes, edit, refuse
+from .steps import NODE, OTHER, A, Nodes, edit
 from .test_group_parts import FIRST, SECOND, head_of, publish
 
 

@@ -13,7 +13,7 @@ from ariacluster.domain.errors import NotFound, Unavailable
 from ariacluster.host.files import move_new
 from ariacluster_node.storage.interface import BLOCK_BYTES, OpenRequest, PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from tests.support.disk_calls import MOVES, publish_by, refuse_call, wrap_call
+from tests.support.disk_calls import MOVES, Way, publish_by, refuse, wrap_call
 from tests.support.single_calls import discard, publish
 
 from .steps import (
@@ -34,7 +34,6 @@ from .steps import (
     power_cuts,
     publish_all,
     receive,
-    refuse,
     write,
 )
 
@@ -89,7 +88,7 @@ async def test_each_file_gets_a_unique_name(nodes: Nodes, root: Path) -> None:
 @pytest.mark.parametrize("way", ["rename", "link", "placeholder"])
 @pytest.mark.parametrize("theirs", [b"just now", b""])
 async def test_name_taken_just_before_the_move_is_not_overwritten(
-    nodes: Nodes, root: Path, monkeypatch: pytest.MonkeyPatch, way: str, theirs: bytes
+    nodes: Nodes, root: Path, monkeypatch: pytest.MonkeyPatch, way: Way, theirs: bytes
 ) -> None:
     folders = nodes.start(root)
     write(await folders.open(A, discard_existing=True), FILES)
@@ -180,7 +179,7 @@ async def test_copy_keeps_a_file_and_a_folder_with_one_name_apart(folders: Local
     ("way", "seeding"), [("rename", False), ("link", False), ("placeholder", False), ("rename", True), ("link", True)]
 )
 async def test_download_recovers_from_a_crash_at_any_moment(
-    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str, seeding: bool
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: Way, seeding: bool
 ) -> None:
     """In the end, every file exists once and nothing else is left."""
     publish_by(monkeypatch, way)
@@ -335,7 +334,7 @@ async def test_partly_published_files_stay_listed(
     write(await folders.open(A, discard_existing=True), FILES)
     with monkeypatch.context() as patch:
         publish_by(patch, "link")
-        refuse_call(patch, "link", errno.ENOSPC)
+        wrap_call(patch, "link", refuse(errno.ENOSPC))
         with pytest.raises(Unavailable, match="No space left on device"):
             await publish(folders, A, 1, "")
     theirs = {"film.mkv": b"12345", "album/notes": b"mine"}
@@ -380,7 +379,7 @@ async def test_discard_needs_no_free_space(
         write(await folders.open(task, discard_existing=True), {"d/f": b"1"})
     await publish(folders, B, 1, "")
     for name in ("fsync", "mkdir", "link", "rename_new"):
-        refuse_call(monkeypatch, name, errno.ENOSPC)
+        wrap_call(monkeypatch, name, refuse(errno.ENOSPC))
     assert await folders.discard_all([A, B, C]) == [None] * 3
     assert below(root) == {"d/f": b"1"}
     assert os.listdir(root / ".ariacluster" / NODE) == []

@@ -16,11 +16,12 @@ from ariacluster_node.storage import transfer
 from ariacluster_node.storage.interface import PublishRequest
 from ariacluster_node.storage.safe_paths import remove
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from tests.support.disk_calls import refuse
 from tests.support.folders import files_in
 from tests.support.single_calls import discard, publish
 from tests.support.waiting import until
 
-from .steps import COPY, FILES, NODE, OTHER, A, B, Nodes, below, download, faults, power_cuts, receive, refuse, write
+from .steps import COPY, FILES, NODE, OTHER, A, B, Nodes, below, download, faults, power_cuts, receive, write
 
 pytestmark = pytest.mark.medium  # CI runs the quick tests without the right to mount
 

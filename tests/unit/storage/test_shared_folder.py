@@ -12,7 +12,7 @@ import pytest
 from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.control_file import control_file
-from tests.support.disk_calls import publish_by
+from tests.support.disk_calls import Way, publish_by
 from tests.support.single_calls import discard, publish
 
 from .steps import A, Nodes, below, faults, write
@@ -51,7 +51,7 @@ async def test_receipts_are_per_node(nodes: Nodes, sharing: list[LocalDownloadSt
 @pytest.mark.parametrize("way", ["rename", "link", "placeholder"])
 @pytest.mark.medium
 async def test_nodes_that_publish_at_the_same_moment_overwrite_nothing(
-    sharing: list[LocalDownloadStorage], root: Path, monkeypatch: pytest.MonkeyPatch, way: str
+    sharing: list[LocalDownloadStorage], root: Path, monkeypatch: pytest.MonkeyPatch, way: Way
 ) -> None:
     real = os.replace
 

@@ -17,9 +17,10 @@ from ariacluster_node.storage import finished_downloads
 from ariacluster_node.storage.interface import PublishRequest, StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.control_file import control_file
+from tests.support.disk_calls import refuse
 from tests.support.single_calls import discard, publish
 
-from .steps import FILES, NODE, A, Nodes, PowerLoss, below, refuse, write
+from .steps import FILES, NODE, A, Nodes, PowerLoss, below, write
 
 
 async def test_published_files_are_intact_until_their_owner_changes_one(

@@ -25,9 +25,9 @@ from ariacluster_node.storage.check_results import Depth, Proof
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from tests.support.disk_calls import wrap_call
+from tests.support.disk_calls import refuse, wrap_call
 
-from .steps import FILES, A, B, Nodes, below, content, download, edit, faults, publish_all, refuse, write
+from .steps import FILES, A, B, Nodes, below, content, download, edit, faults, publish_all, write
 
 LARGE = random.Random(1).randbytes(2 * BLOCK_BYTES + 5)
 """Too large to be hashed while it is published."""

@@ -15,11 +15,12 @@ from ariacluster_node.storage.disk_account import DiskAccount, NoRoom, Reservati
 from ariacluster_node.storage.interface import BLOCK_BYTES, Generation, Inventory, InventoryFile
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
 from ariacluster_node.system.speed_meter import TransferMeter
+from tests.support.disk_calls import refuse
 from tests.support.fakes.download_storage import MemoryIncoming, MemorySource
 from tests.support.folders import files_in
 from tests.support.waiting import until
 
-from .steps import refuse, write
+from .steps import write
 
 MIB = 1 << 20
 DATA = random.Random(1).randbytes(2 * BLOCK_BYTES + 5)

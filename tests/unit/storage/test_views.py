@@ -12,10 +12,11 @@ from ariacluster.domain.errors import Conflict, NotFound, Unavailable
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.views import View
+from tests.support.disk_calls import refuse
 from tests.support.folders import files_in
 from tests.support.single_calls import discard
 
-from .steps import COPY, FILES, A, below, edit, faults, publish_all, receive, refuse, write
+from .steps import COPY, FILES, A, below, edit, faults, publish_all, receive, write
 
 CONTENT = {"d/a": os.urandom(BLOCK_BYTES + 1), "d/b": b"2"}
 """The download is too large to be hashed when it is published."""

@@ -14,9 +14,10 @@ from ariacluster_node.storage import publisher
 from ariacluster_node.storage.manifests import Fate
 from ariacluster_node.storage.safe_paths import is_unchanged, list_tree, real_folder, remove
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from tests.support.disk_calls import refuse
 from tests.support.single_calls import publish
 
-from .steps import FILES, A, B, below, download, receive, refuse, write
+from .steps import FILES, A, B, below, download, receive, write
 
 
 @pytest.mark.parametrize("call", ["fsync", "replace"])
