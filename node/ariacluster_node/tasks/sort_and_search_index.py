@@ -96,7 +96,8 @@ class LazyIndex:
         self._generation = 0
         """Counts how often the index was cleared, so that a build in progress can tell that it must start again."""
         self._complete = False
-        self._used_at = 0.0
+        self._used_at: float | None = None
+        """When the index was last asked for (monotonic seconds); None while it is empty and follows no changes."""
 
     async def ready(self) -> None:
         """Build the index if necessary, and return once it is complete."""
@@ -107,12 +108,13 @@ class LazyIndex:
 
     def follow(self, applied: ApplyResult | None) -> None:
         """Update the index after a log entry, or clear it if it is unused or if the whole state was replaced (None)."""
+        if self._used_at is None:
+            return
         if applied is None:
             self._forget()
         elif self._clock.monotonic() - self._used_at > KEEP_S:
-            if self._used_at:
-                self._forget()
-                self._used_at = 0.0
+            self._forget()
+            self._used_at = None
         else:
             for change in applied.changes:
                 self.change(change)

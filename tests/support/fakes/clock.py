@@ -4,9 +4,9 @@
 class FakeClock:
     """Implement `MachineClock`. Time passes only in `advance`; `jump` changes only the wall clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, monotonic_s: float = 1_000.0) -> None:
         self._now_ms = 1_700_000_000_000
-        self._monotonic_s = 1_000.0
+        self._monotonic_s = monotonic_s
 
     def now(self) -> int:
         return self._now_ms

@@ -31,6 +31,7 @@ from ariacluster_node.state.snapshot import take
 from ariacluster_node.tasks import query as query_module
 from ariacluster_node.tasks import sort_and_search_index as task_index_module
 from ariacluster_node.tasks.query import TaskQuery
+from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.models.copy_cluster import report
 
@@ -262,6 +263,17 @@ async def test_unused_indexes_are_dropped(site: FakeSite, listing: TaskQuery) ->
     await site.commit(Pause(task_id(1)))
     assert not task_index._search.by_seq and not task_index._orders["name"]._sorted
     assert await found(listing, sort="name", q="iso") == "20"
+
+
+async def test_index_forgets_a_task_from_the_first_minutes_after_boot(site: FakeSite) -> None:
+    clock = FakeClock(monotonic_s=30)
+    replica = site.nodes["m"].replica
+    index = task_index_module.SortIndex(replica, clock, task_index_module.SORT_KEYS["name"])
+    replica.watch(index.follow)
+    await site.commit(Submit(task_id(9), spec("early")))
+    clock.advance(task_index_module.KEEP_S + 1)
+    await site.commit(Remove(task_id(9)))
+    assert sorted(await index.seqs()) == list(replica.state.order)
 
 
 async def test_groups_have_running_tasks_first() -> None:
