@@ -72,7 +72,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextlib.asynccontextmanager
-async def cluster(names: str, *, open_nodes: str) -> AsyncIterator[list[Peer]]:
+async def cluster(names: str, *, open_nodes: str, voters: int = 5) -> AsyncIterator[list[Peer]]:
     site, peers = FakeSite(), []
     async with contextlib.AsyncExitStack() as stack:
         for node in await site.up(names):
@@ -80,6 +80,7 @@ async def cluster(names: str, *, open_nodes: str) -> AsyncIterator[list[Peer]]:
             peers.append(peer := Peer(node, await stack.enter_async_context(server)))
             peer.set_open(node.me.name in open_nodes)
             await site.commit(Register(peer.member))
+        del site.consensus.voters[voters:]
         for peer in peers:
             await peer.client.start()
             stack.push_async_callback(peer.client.stop)
@@ -206,6 +207,20 @@ async def test_slow_member_is_waited_for_and_lacks_no_path(monkeypatch: pytest.M
         answers.set()
         await a.link_to(b, dialed=True)
         assert dialed.count(address) == 1
+
+
+async def test_learners_of_a_growing_cluster_link_to_each_other_last(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member_links, "SMALL_CLUSTER", 2)
+    monkeypatch.setattr(member_links, "SETTLE_PER_MEMBER_S", 3600.0)
+    async with cluster("abc", open_nodes="abc", voters=1) as (a, b, c):
+        await b.link_to(a, dialed=True)
+        await c.link_to(a, dialed=True)
+        await b.reaches(a)  # This takes longer than the handshake of a link.
+        assert b.links.best(c.id) is None
+        # No firewall is blamed for the link that waits.
+        await until(lambda: not a.node.node_status.missing_paths and c.id not in b.node.member_links.routes())
+        b.node.member_links._settles_at = 0.0
+        await b.link_to(c, dialed=True)
 
 
 # -- addresses --------------------------------------------------------------------------------------------------

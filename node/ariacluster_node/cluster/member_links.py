@@ -40,6 +40,12 @@ DEBOUNCE_S = 0.1
 DEBOUNCE_PER_MEMBER_S = 0.02
 """A large cluster collects changes for longer, because each node sends its presence to each member."""
 
+SMALL_CLUSTER = 5
+"""The number of members up to which all links are dialed at once."""
+
+SETTLE_PER_MEMBER_S = 0.3
+"""Seconds for each further member, for which no new member must have appeared before the learners are dialed."""
+
 STAGGER_S = 0.3
 """Seconds by which each address of a member is dialed before the next one (as in RFC 8305, section 5)."""
 
@@ -105,6 +111,8 @@ class MemberLinks:
         """The `Presence.forwarded` of the linked members that have any."""
         self._followed_at: dict[str, float] = {}
         """The loop time at which this node last followed each leader, by id."""
+        self._settles_at = 0.0
+        """The loop time from which the cluster no longer counts as growing."""
         self._hinted_dials = asyncio.Semaphore(MAX_HINTED_DIALS)
         self._wake = WakeEvent()
         self._dialers: dict[str, _Dialer] = {}
@@ -121,6 +129,7 @@ class MemberLinks:
                     others = self.local_node.access.certificates.keys() - {self.local_node.member.id}
                     self._update(others)
                     for node in sorted(others - dialers.keys()):
+                        self._settles_at = loop_time() + SETTLE_PER_MEMBER_S * (len(others) + 1 - SMALL_CLUSTER)
                         dialers[node] = group.create_task(self._keep_dialing(node))
                     for node in sorted(dialers.keys() - others):
                         dialers.pop(node).cancel()
@@ -276,10 +285,24 @@ class MemberLinks:
         """Return the sort key for a member's handshake: the leader first, then the voters, then members without any link."""
         status = self.replica.status
         is_leader = status is not None and node == status.leader
-        is_voter = status is not None and node in status.voters
         has_link = self.links.best(node) is not None
         # Each node begins with the ids after its own, so that not all dial the same member at the same time.
-        return not is_leader, not is_voter, has_link, node < self.replica.node_id, node
+        return not is_leader, not self._is_voter(node), has_link, node < self.replica.node_id, node
+
+    def _is_voter(self, node: str) -> bool:
+        status = self.replica.status
+        return status is not None and node in status.voters
+
+    async def _wait_while_cluster_grows(self, node: str) -> None:
+        """Hold back the handshake with a learner while new members keep appearing.
+
+        When many nodes start together, hundreds of these handshakes would slow down the voters, which admit the new members.
+        Until there is a link, requests go to the learner's main address.
+        """
+        while loop_time() < self._settles_at:
+            if self._is_voter(node):  # A new member learns only later who votes.
+                return
+            await asyncio.sleep(until_next(POLL_INTERVAL_S))
 
     def _candidates(self, node: str) -> tuple[list[str], set[str]]:
         """Return the API addresses of a member that come from members, the best first, and those that anybody has announced."""
@@ -324,6 +347,7 @@ class MemberLinks:
             return None
         dialer.on_their_way.add(address)
         try:
+            await self._wait_while_cluster_grows(dialer.node)
             async with self._handshakes.turn(dialer.node):
                 if is_hint or loop_time() - dialer.failing_since > HOPELESS_AFTER_S:
                     # A stranger may have the address, or the path may drop large packets. That must not hide a missing path.
