@@ -6,12 +6,13 @@ so this module has to protect only what all tabs share: the state of the cluster
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from urllib.parse import quote, urlencode
 
 from starlette.requests import HTTPConnection
 from starlette.responses import RedirectResponse
+from starlette.status import WS_1008_POLICY_VIOLATION
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden, Unauthorized
@@ -100,13 +101,16 @@ class Logins:
         return given
 
     @asynccontextmanager
-    async def while_valid(self, given: str) -> AsyncIterator[None]:
-        """Run the block, but cancel it without an error when the credential stops being valid. Enter it right after `check`."""
+    async def while_valid(self, given: str) -> AsyncIterator[Callable[[], bool]]:
+        """Run the block, but cancel it without an error when the credential stops being valid. Enter it right after `check`.
+
+        The block gets a function that returns whether this has happened.
+        """
         try:
             async with asyncio.timeout(None) as request:
                 self._requests[request] = given
                 try:
-                    yield
+                    yield request.expired
                 finally:
                     self._requests.pop(request, None)
         except TimeoutError:
@@ -202,8 +206,14 @@ class LoginMiddleware:
             has_answered = True
             await send(message)
 
-        async with self._logins.while_valid(credential.get()):
-            await self._app(scope, receive, send_answer)
+        async def receive_while_valid() -> Message:
+            # Engine.IO swallows a cancellation that arrives together with a message, and would keep its WebSocket open.
+            if has_ended():
+                return {"type": f"{scope['type']}.disconnect", "code": WS_1008_POLICY_VIOLATION}
+            return await receive()
+
+        async with self._logins.while_valid(credential.get()) as has_ended:
+            await self._app(scope, receive_while_valid, send_answer)
             return
         # The login has ended, and `while_valid` has cancelled the request.
         if not has_answered:
