@@ -193,14 +193,18 @@ async def rot(node: Node, task: Any, path: Path, *, standalone: bool = False) ->
     # Only the first write to a mapped page changes the file's times.
     with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:  # noqa: ASYNC230
         before = os.fstat(file.fileno())
-        mapped[-1] = mapped[-1]
-        os.utime(file.fileno(), ns=(before.st_atime_ns, before.st_mtime_ns))
-        if standalone:  # a verification needs the cluster, but a read renews the fingerprint, too
-            assert await read(node, f"/tasks/{task['id']}/files/1") == (200, mapped[:])
-        else:
-            assert not (await verify(node, task))["damaged"]
-        mapped[-1] ^= 1
-        return mapped[:]
+        while True:
+            mapped[-1] = mapped[-1]
+            os.utime(file.fileno(), ns=(before.st_atime_ns, before.st_mtime_ns))
+            if standalone:  # a verification needs the cluster, but a read renews the fingerprint, too
+                assert await read(node, f"/tasks/{task['id']}/files/1") == (200, mapped[:])
+            else:
+                assert not (await verify(node, task))["damaged"]
+            mapped[-1] ^= 1
+            if os.fstat(file.fileno()).st_mtime_ns == before.st_mtime_ns:
+                return mapped[:]
+            # The kernel has written the page to the disk meanwhile, so this write has left a trace. Undo it, and try again.
+            mapped[-1] ^= 1
 
 
 async def run(*command: str | Path) -> str:
