@@ -6,7 +6,7 @@ the real state after each proposal. `copy_rules` has the part about finished fil
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -72,7 +72,7 @@ from ariacluster_node.state.commands import (
     Withdraw,
 )
 from ariacluster_node.state.file_locations import MIN_FOLLOWED_BYTES
-from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
+from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS, TAKEOVER_WINDOW_MS
 from ariacluster_node.state.origin_servers import Hold, hash_links
 from ariacluster_node.state.retry import connection_failure
 from ariacluster_node.state.state_machine import ApplyResult, apply
@@ -316,7 +316,7 @@ class Witness:
         if isinstance(command, Edit):
             self._judge_edit(command, before, after, at)
         elif isinstance(command, Fail) or (isinstance(command, Release) and not command.only_if_idle):
-            _judge_end(command, before, after, at)
+            _judge_end(command, before, after, at, _node_to_return_to(command, before, at, self._members))
         elif isinstance(command, Complete | CompleteEarlier):
             files = copy_rules.judge_download(before, after, self._members)
             files["result"] = msgspec.structs.replace(
@@ -581,30 +581,45 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
     raise AssertionError(command)
 
 
-def _judge_end(command: Fail | Release, before: Task, after: Task, at: int) -> None:
+def _node_to_return_to(command: Fail | Release, before: Task, at: int, members: Mapping[str, Member]) -> str:
+    """Return the node to whose data a task goes back because the server has failed its take-over; empty if there is none."""
+    if not (isinstance(command, Fail) and command.kind in retry.SERVER_FAILURES and before.failures):
+        return ""
+    last = before.failures[-1]
+    is_take_over = last.kind is FailureKind.LOST and at - last.at <= TAKEOVER_WINDOW_MS
+    is_available = last.node in members and not members[last.node].lost_since
+    return last.node if is_take_over and is_available and last.node in before.spare_nodes else ""
+
+
+def _judge_end(command: Fail | Release, before: Task, after: Task, at: int, back_to: str) -> None:
     """Check the end of an attempt. The retry decision itself is tested with `retry`."""
     failure = after.failures[-1]
     lost = isinstance(command, Release)
     assert (failure.attempt, failure.node, failure.at) == (before.attempt, before.node, at)
     assert failure.message == command.message
-    assert after.failures[:-1] == before.failures[-(len(after.failures) - 1) :] or len(after.failures) == 1
+    earlier = tuple(msgspec.structs.replace(known, ran=-1) for known in before.failures) if back_to else before.failures
+    assert after.failures[:-1] == earlier[-(len(after.failures) - 1) :] or len(after.failures) == 1
     assert len(after.failures) == min(16, len(before.failures) + 1)
     useless, failed_attempts = False, before.failed_attempts
     if isinstance(command, Fail):
         assert (failure.kind, failure.code, failure.ran) == (command.kind, command.code, -1)
         useless = command.code in USELESS
-        failed_attempts += retry.counts_as_attempt(before, failure)
+        failed_attempts += retry.counts_as_attempt(before, failure) and not back_to
     else:
         assert (failure.kind, failure.code) == (FailureKind.LOST, 0)
         ran = max(0, at - command.silent_ms - before.updated_at)
         assert failure.ran == (ran if before.state is D and command.crashed else -1)
+    data = dict(NO_DATA) if useless and failure.kind is not FailureKind.LINK else {}
+    if back_to:
+        with_data = () if data else (*before.spare_nodes, before.data_node)
+        data |= {"data_node": back_to, "spare_nodes": tuple(node for node in with_data if node not in (None, back_to))}
     again = after.state is P
     assert after == msgspec.structs.replace(
         before,
         state=P if again else TaskState.FAILED,
         failures=after.failures,
         failed_attempts=failed_attempts,
-        **(NO_DATA if useless and failure.kind is not FailureKind.LINK else {}),
+        **data,
         reason=failure.message if again else after.reason,
         not_before=after.not_before if again else 0,
         updated_at=at,
