@@ -44,7 +44,7 @@ SMALL_CLUSTER = 5
 """The number of members up to which all links are dialed at once."""
 
 SETTLE_PER_MEMBER_S = 0.3
-"""Seconds for each further member, for which no new member must have appeared before the learners are dialed."""
+"""Seconds of quiet for each member beyond `SMALL_CLUSTER`. With 32 members, learners are dialed 8 s after the last join."""
 
 STAGGER_S = 0.3
 """Seconds by which each address of a member is dialed before the next one (as in RFC 8305, section 5)."""
@@ -129,7 +129,8 @@ class MemberLinks:
                     others = self.local_node.access.certificates.keys() - {self.local_node.member.id}
                     self._update(others)
                     for node in sorted(others - dialers.keys()):
-                        self._settles_at = loop_time() + SETTLE_PER_MEMBER_S * (len(others) + 1 - SMALL_CLUSTER)
+                        further_members = max(0, len(others) + 1 - SMALL_CLUSTER)
+                        self._settles_at = loop_time() + SETTLE_PER_MEMBER_S * further_members
                         dialers[node] = group.create_task(self._keep_dialing(node))
                     for node in sorted(dialers.keys() - others):
                         dialers.pop(node).cancel()

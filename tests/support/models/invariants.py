@@ -604,22 +604,25 @@ def _judge_end(command: Fail | Release, before: Task, after: Task, at: int, back
     if isinstance(command, Fail):
         assert (failure.kind, failure.code, failure.ran) == (command.kind, command.code, -1)
         useless = command.code in USELESS
-        failed_attempts += retry.counts_as_attempt(before, failure) and not back_to
+        if retry.counts_as_attempt(before, failure) and not back_to:
+            failed_attempts += 1
     else:
         assert (failure.kind, failure.code) == (FailureKind.LOST, 0)
         ran = max(0, at - command.silent_ms - before.updated_at)
         assert failure.ran == (ran if before.state is D and command.crashed else -1)
-    data = dict(NO_DATA) if useless and failure.kind is not FailureKind.LINK else {}
+    drops_data = useless and failure.kind is not FailureKind.LINK
+    data_fields = dict(NO_DATA) if drops_data else {}
     if back_to:
-        with_data = () if data else (*before.spare_nodes, before.data_node)
-        data |= {"data_node": back_to, "spare_nodes": tuple(node for node in with_data if node not in (None, back_to))}
+        with_data = () if drops_data else (*before.spare_nodes, before.data_node)
+        spare_nodes = tuple(node for node in with_data if node not in (None, back_to))
+        data_fields |= {"data_node": back_to, "spare_nodes": spare_nodes}
     again = after.state is P
     assert after == msgspec.structs.replace(
         before,
         state=P if again else TaskState.FAILED,
         failures=after.failures,
         failed_attempts=failed_attempts,
-        **data,
+        **data_fields,
         reason=failure.message if again else after.reason,
         not_before=after.not_before if again else 0,
         updated_at=at,
