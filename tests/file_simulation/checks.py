@@ -90,7 +90,10 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
     ):
         yield "a job does not end"
     wanted = len(folders) if task.spec.copies == "all" else int(task.spec.copies or 1)
-    if sum(copy.is_keeper for copy in intact) >= wanted and not any(copy.job for copy in task.copies):
+    # A delivery may wait for a lost machine, and the temporary copies then wait with it.
+    awaits_target = task.state is TaskState.DELIVERING and task.delivery_due
+    is_under_way = awaits_target or any(copy.job for copy in task.copies)
+    if sum(copy.is_keeper for copy in intact) >= wanted and not is_under_way:
         left = (copy for copy in intact if copy.is_temporary and not _is_doubted(task, copy, folders[copy.folder]))
         yield from (f"the temporary copy in {folders[copy.folder].name} is left" for copy in left)
     emptied = {
