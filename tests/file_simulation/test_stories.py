@@ -3,10 +3,11 @@
 import asyncio
 import errno
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from unittest.mock import patch
 
+import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.listing import StoredListing
@@ -16,10 +17,13 @@ from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.files.group_transfer import head_of
 from ariacluster_node.groups.plan import Draft
-from ariacluster_node.storage import stored_files
+from ariacluster_node.storage import checked_files, stored_files
+from ariacluster_node.storage.check_results import Depth, Findings
+from ariacluster_node.storage.checked_files import CheckedFiles
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
 from ariacluster_node.storage.group_parts import as_removed
 from ariacluster_node.storage.interface import NO_FILE
+from ariacluster_node.storage.manifests import ALL_NUMBERS
 from ariacluster_node.tasks.listings import Listings
 from tests.support.waiting import until
 
@@ -371,3 +375,28 @@ class DoubtedFileDeleted(Story):
 
 def test_moved_copy_goes_once_the_user_has_deleted_its_doubted_file() -> None:
     DoubtedFileDeleted(FOLDER).play()
+
+
+class UnreadableBeforeDeletion(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do("add --deliver-to a")
+        original, errors = CheckedFiles._look, [OSError(errno.EIO, "Input/output error")]
+
+        def look(
+            files: CheckedFiles, manifest_id: str, depth: Depth = Depth.QUICK, numbers: Collection[int] = ALL_NUMBERS
+        ) -> Findings:
+            if not (errors and depth is Depth.SURE and files._root == a.root):
+                return original(files, manifest_id, depth, numbers)
+            with patch.object(checked_files, "open_regular", side_effect=errors.pop()):
+                return original(files, manifest_id, depth, numbers)
+
+        with patch.object(CheckedFiles, "_look", look):
+            await self._do("move b")
+            await self._wait_until_quiet(20)
+        assert not errors
+        assert not a.files and len(self._task.copies) == 1
+
+
+@pytest.mark.parametrize("kind", [FILE, FOLDER])
+def test_moved_copy_goes_although_its_disk_has_failed_during_the_last_check(kind: str) -> None:
+    UnreadableBeforeDeletion(kind).play()

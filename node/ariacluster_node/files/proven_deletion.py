@@ -344,9 +344,14 @@ class ProvenDeletion:
         """Hash and check files of this folder, and return the rows of the intact ones by number.
 
         Rows whose replacement a crash has interrupted are included, because their older version may still be on the disk.
+        Raises `Unavailable` if a file can't be read now.
         """
         await self.files.hash(manifest_id)
         files, faults, _ = await self.files.check(manifest_id, Depth.SURE, numbers=numbers)
+        for fault in faults.values():
+            # Such a file would get no proof. If its disk came back before the deletion, it would be left behind for good.
+            if isinstance(fault, Unavailable):
+                raise fault
         # A doubted file has been read at its path, so its replacement has ended. If it is missing, the user has deleted it.
         may_have_older = {number for number, file in files.items() if file.replaces and not file.is_doubted}
         return {number: file for number, file in files.items() if number not in faults or number in may_have_older}
