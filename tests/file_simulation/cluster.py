@@ -1,6 +1,7 @@
 """Nodes with their real services and storage. Only the consensus, the network, aria2 and the clocks are simulated."""
 
 import asyncio
+import contextvars
 import os
 import random
 import time
@@ -216,7 +217,9 @@ class Node(Wiring):
         except* StartFailed:
             if not self.process.error_rate:
                 raise
-            self.process.kill()  # A real node ends with this error, too.
+            # A real node ends with this error, too. Somebody starts it again, or the others might never have a majority.
+            asyncio.get_running_loop().call_later(5, self.machine.start, context=contextvars.Context())
+            self.process.kill()
 
     def _on_kill(self) -> None:
         cluster = self.machine.cluster
