@@ -194,7 +194,7 @@ class GroupChecks:
                 differing = (
                     path for path, entry in entries if not self._origin.is_right(path, entry, _content(folder, path))
                 )
-                users = {path for path in differing if _is_users(folder, path)}
+                users = {path for path in differing if _is_users(folder, path) or self._was_left_to_user(folder, path)}
                 if copy.is_keeper and users != set(copy.kept.paths if copy.kept else ()):
                     yield f"the kept files are not those of the user: {users} in {folder.name} of {group}"
             if any(copy.job for copy in copies):
@@ -208,6 +208,10 @@ class GroupChecks:
                 own = [path for path in self._own_files(folder, group.id) if (folder, path) not in self._last_visible]
                 if left := [path for path in own if not all(_is_users(keeper, path) for keeper in keepers)]:
                     yield f"a temporary copy is left in {folder.name}: {left} of {group}"
+
+    def _was_left_to_user(self, folder: Folder, path: str) -> bool:
+        """Return whether a dropped copy has left this file behind, because no keeper showed the same one."""
+        return path in folder.files and (folder, path) in self._last_visible
 
     def when_deleted(self) -> Iterator[str]:
         for folder in self._disks.folders:
