@@ -99,10 +99,6 @@ class Origin:
         """Return whether the source was without this file at any time after `since`, in seconds since the epoch."""
         return path not in self.versions or self._appeared_at.get(path, 0) > since
 
-    def was_brought_back(self, entry: Entry) -> bool:
-        """Return whether a rollback has made the version that this entry of an index names."""
-        return (entry.path, int(entry.version or 0)) in self._rolled_back
-
     def is_older(self, path: str, content: bytes, other: bytes) -> bool:
         """Return whether the source has had these bytes at the path only before the `other` ones."""
         return self.commit_of(path, content) < self._first_commits.get((path, other), 0)

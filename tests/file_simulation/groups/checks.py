@@ -120,12 +120,15 @@ class GroupChecks:
                     yield f"a file has left {after.id}, although a keeper has it: {folder.name}/{path}"
 
     def _has_listed_version(self, folder: Folder, path: str, entry: Entry) -> bool:
-        """Without a checksum, no node can know that a rollback has brought back the bytes of a file that it has already."""
+        """Return whether the folder has fetched the file as the version that `entry` lists.
+
+        A file that has arrived earlier may have the same bytes, after a rollback or because the index was ahead of its
+        listing. Without a checksum, no node can know that.
+        """
         file = folder.files[path]
         # The nodes go on fetching the earlier version while the source is listed, until that listing is committed.
         is_earlier = file.arrived_at < self._committed_at.get((file.task, entry.changed_at), 0)
-        is_unknown = self._origin.was_brought_back(entry) and is_earlier
-        return self._origin.is_right(path, entry, file.content) and not is_unknown
+        return self._origin.is_right(path, entry, file.content) and not is_earlier
 
     def when_completed(self, group: Task) -> Iterator[str]:
         """Check the keepers at the moment of the commit. The user may have taken files away since they arrived."""
