@@ -1,6 +1,6 @@
 # A node of Aria Cluster. `docker compose up -d` starts three (compose.yaml), compose.node.yaml one; see docs/docker.md.
-# BASE is any Debian or Ubuntu with Python 3.11 or newer and its venv module.
-ARG BASE=python:3.13-slim-trixie
+# BASE is any Debian or Ubuntu with Python 3.14 or newer and its venv module.
+ARG BASE=python:3.15-slim-trixie
 
 FROM ${BASE} AS build
 COPY pyproject.toml requirements.lock README.md LICENSE /src/

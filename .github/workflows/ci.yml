@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 40 # the run takes at most 22 minutes on two cores
     container:
       # `.ci/run` installs Debian's packages as root; Ubuntu has Chromium only as a snap.
-      image: python:3.11-bookworm
+      image: python:3.14-trixie
       # The lab creates network namespaces and mounts. Tests kill nodes, and an init process must reap their children.
       options: --privileged --init
     steps:
@@ -42,7 +42,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       # Editable, because `python -m pytest` imports the checkout's `ariacluster` in any case.
       - run: python -m pip install --constraint requirements.lock --editable . pytest pytest-asyncio pytest-timeout
       - run: python -m pytest --confcutdir tests/contract/host tests/contract/host

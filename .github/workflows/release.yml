@@ -17,8 +17,7 @@ jobs:
   package:
     strategy:
       matrix:
-        # The oldest and the newest. For 3.15, the wheel of orjson needs a newer glibc than bookworm has.
-        python: [3.11-bookworm, 3.15-trixie]
+        python: [3.14-trixie, 3.15-trixie]
     runs-on: ubuntu-latest
     timeout-minutes: 60
     container: # see ci.yml for the reasons

@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     container: # see ci.yml for the reasons
-      image: python:3.11-trixie # For the newest Python, the wheel of orjson needs a newer glibc than bookworm has.
+      image: python:3.14-trixie
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

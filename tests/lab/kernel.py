@@ -1,4 +1,4 @@
-"""System calls missing from Python 3.11 or from conda's builds. They raise OSError."""
+"""System calls that some builds of Python lack, such as conda's. They raise OSError."""
 
 import ctypes
 import os

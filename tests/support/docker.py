@@ -1,7 +1,7 @@
 """A private, offline Docker daemon in temporary namespaces, with its data in memory.
 
-No registry is used. The base image is built from the machine's Debian packages and the required wheels. Both are kept
-in the user's cache folder, because building them takes longer than the test.
+No registry is used. The base image is built from the machine's Debian packages, the Python of the tests, and the required
+wheels. Packages and wheels are kept in the user's cache folder, because building them takes longer than the test.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ import platformdirs
 import psutil
 
 from tests.lab.available import namespaces, path
-from tests.support import cgroups, processes
+from tests.support import cgroups, processes, pythons
 from tests.support.commands import ROOT, Failed, output_of
 from tests.support.waiting import until
 
@@ -30,7 +30,6 @@ ASKED_FOR = "TEST_DOCKER"
 """1: fail instead of skipping if Docker is missing. 0: always skip."""
 
 BASE = "base:with-wheels"
-PYTHON = "/usr/bin/python3"
 _PACKAGES = ("ca-certificates", "python3", "python3-venv", "aria2", "tini")
 _MEMORY_BYTES = 3_000_000_000
 
@@ -44,8 +43,13 @@ exec dockerd --data-root "$1/root" --exec-root /run/docker --pidfile /run/docker
     --exec-opt native.cgroupdriver=cgroupfs --cgroup-parent "/$2"
 """
 
-_WITH_WHEELS = """
+_WITH_PYTHON = """
 FROM base:plain
+COPY . /usr/local
+"""
+
+_WITH_WHEELS = """
+FROM base:python
 COPY . /wheels
 ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
 """
@@ -59,7 +63,7 @@ def missing() -> str | None:
     if sys.platform != "linux" or os.geteuid() != 0:
         return "a Docker daemon of our own needs root on Linux"
     needs = {"dockerd": "docker.io", "docker": "docker.io", "docker-compose": "docker-compose", "ip": "iproute2"}
-    needs |= {"mmdebstrap": "mmdebstrap", "iptables": "iptables", "nsenter": "util-linux", PYTHON: "python3"}
+    needs |= {"mmdebstrap": "mmdebstrap", "iptables": "iptables", "nsenter": "util-linux"}
     if lacking := {package for program, package in needs.items() if not shutil.which(program, path=path())}:
         return f"missing programs: apt-get install {' '.join(sorted(lacking))}"
     if psutil.virtual_memory().available < _MEMORY_BYTES:
@@ -127,6 +131,11 @@ async def daemon(folder: Path) -> AsyncIterator[Docker]:
         docker = Docker(folder, inside.pid, f"test{secrets.token_hex(3)}")
         await docker.docker("import", str(plain), "base:plain")
         recipe = folder / "Dockerfile"
+        if python := pythons.own_folder():
+            recipe.write_text(_WITH_PYTHON)
+            await docker.docker("build", "--quiet", "--tag", "base:python", "--file", str(recipe), str(python))
+        else:
+            await docker.docker("tag", "base:plain", "base:python")
         recipe.write_text(_WITH_WHEELS)
         await docker.docker("build", "--quiet", "--tag", BASE, "--file", str(recipe), str(wheels))
         yield docker
@@ -160,10 +169,10 @@ async def _plain(folder: Path) -> Path:
 async def _wheels(folder: Path) -> Path:
     """Fetch the runtime and build dependencies for the Python of the base image."""
     lock = ROOT / "requirements.lock"
-    kept = _cache() / f"wheels-{hashlib.sha256(lock.read_bytes()).hexdigest()[:16]}"
+    kept = _cache() / f"wheels-{sys.implementation.cache_tag}-{hashlib.sha256(lock.read_bytes()).hexdigest()[:16]}"
     if not kept.exists():
         fresh = folder / "wheels"
-        pip = [sys.executable, "-m", "pip", "--python", PYTHON, "wheel", "--quiet", "--wheel-dir", str(fresh)]
+        pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--wheel-dir", str(fresh)]
         await output_of(*pip, "--constraint", lock, ROOT, "setuptools")
         for ours in fresh.glob("ariacluster-*"):
             ours.unlink()

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
 
-NEEDS = ("msgspec==0.19.0", "sortedcontainers==2.4.0", "structlog")
+NEEDS = ("msgspec==0.22.0", "sortedcontainers==2.4.0", "structlog")
 """Pinned to the oldest supported versions (pyproject.toml): the cluster state must not depend on them either."""
 
 
@@ -27,6 +27,15 @@ class Python(NamedTuple):
         return subprocess.Popen(
             [self.program, str(script), *arguments], env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE
         )
+
+
+def own_folder() -> Path | None:
+    """Return the folder with `bin` and `lib` of the running Python, or None if that is the distribution's Python.
+
+    A test copies it to its machine, whose distribution may only have a Python that is too old.
+    """
+    folder = Path(sys.base_prefix).resolve()
+    return None if folder == Path("/usr") else folder
 
 
 def others(folder: Path) -> tuple[list[Python], list[str]]:
@@ -57,7 +66,7 @@ def others(folder: Path) -> tuple[list[Python], list[str]]:
 def _programs() -> Iterator[str]:
     """Search the PATH and the folders of pyenv and uv."""
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
-    for minor in range(11, 20):
+    for minor in range(14, 20):
         yield from filter(None, [shutil.which(f"python3.{minor}")])
         yield from map(str, sorted(pyenv.glob(f"versions/3.{minor}.*/bin/python")))
         yield from map(str, sorted(Path.home().glob(f".local/share/uv/python/cpython-3.{minor}.*/bin/python3")))

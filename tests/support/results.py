@@ -1,6 +1,6 @@
 """A pytest plugin that remembers results, for `scripts/test --failed` and for a slow run that was interrupted.
 
-Each folder has one file of test ids for each environment, such as `3.14.txt` or `3.11-locked.txt`.
+Each folder has one file of test ids for each environment, such as `3.15.txt` or `3.14-locked.txt`.
 """
 
 import os

@@ -20,7 +20,7 @@ from unittest.mock import MagicMock, patch
 
 os.environ["NICEGUI_STORAGE_PATH"] = tempfile.mkdtemp(prefix="ariacluster-ui-test-")
 
-import httpx
+import httpx2
 import msgspec
 from nicegui import ElementFilter, core, ui
 from nicegui.testing import User
@@ -154,7 +154,7 @@ async def visit(cluster: BusySite) -> AsyncIterator[Visitor]:
         ui.run(build_page)
         async with (
             core.app.router.lifespan_context(core.app),
-            httpx.AsyncClient(transport=httpx.ASGITransport(core.app), base_url="http://test") as client,
+            httpx2.AsyncClient(transport=httpx2.ASGITransport(core.app), base_url="http://test") as client,
         ):
             yield Visitor(User(client), store)
 

@@ -34,7 +34,7 @@ from ariacluster_ui.uploads import Uploads, too_large
 
 log = structlog.get_logger()
 
-NICEGUI_VERSION = "3.18.0"
+NICEGUI_VERSION = "4.2.0"
 
 RECONNECT_TIMEOUT_S = 25.0
 """How long a laptop may be offline before its page has to reload."""

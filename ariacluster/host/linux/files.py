@@ -10,9 +10,6 @@ from pathlib import Path
 
 assert sys.platform == "linux"
 
-_FICLONE = 0x40049409
-"""Python has this constant only from version 3.12 on."""
-
 _OWNER = "user.ariacluster"
 """The extended attribute that names the manifest of a published file."""
 
@@ -33,7 +30,7 @@ def clone(source: int, target: int) -> None:
     The two files share their blocks only until one of them is changed. See ioctl_ficlone(2).
     """
     with suppress(OSError):
-        fcntl.ioctl(target, _FICLONE, source)
+        fcntl.ioctl(target, fcntl.FICLONE, source)
 
 
 def release_cache(descriptor: int, offset: int, length: int) -> None:

@@ -149,7 +149,7 @@ async def finish(work: Awaitable[T]) -> T:
     """
     future = asyncio.ensure_future(work)
     try:
-        # From Python 3.14 on, `asyncio.shield` would log an error that the work raises after the cancellation.
+        # `asyncio.shield` would log an error that the work raises after the cancellation.
         await asyncio.wait([future])
         return future.result()
     except asyncio.CancelledError:
@@ -178,8 +178,7 @@ def keeping_cancellation() -> Iterator[None]:
 
 
 async def _wait(tasks: list[asyncio.Task[Any]], return_when: str) -> None:
-    # Not a `TaskGroup`: before Python 3.13, it drops a cancellation that arrives together with an error, so a caller
-    # that handles the error keeps running.
+    # A `TaskGroup` would wrap the error in a group, and can't stop when the first task returns.
     try:
         done, _ = await asyncio.wait(tasks, return_when=return_when)
     finally:

@@ -115,8 +115,7 @@ async def keep_running(service: Callable[[], Coroutine[Any, Any, T]]) -> T:
     while True:
         began, run = loop_time(), asyncio.create_task(service())
         try:
-            # The service runs in a task of its own, because before Python 3.13, a `TaskGroup` inside it would drop a
-            # cancellation that arrives together with an error.
+            # The service runs in a task of its own, so that an error in its clean-up can't replace our cancellation.
             await asyncio.wait({run})
         finally:
             await cancel_and_wait(run)

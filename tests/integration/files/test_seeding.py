@@ -58,7 +58,7 @@ def write_files(folder: Path) -> None:
 async def fetch_whole_piece(swarm: Swarm, folder: Path) -> None:
     """Download the only piece that has no bytes of another file than `b`."""
     async with libtorrent_peer(swarm.torrent, folder) as peer:
-        await until(lambda: peer.handle.have_piece(3), "the peer has the piece")
+        await until(lambda: 3 in peer.pieces, "the peer has the piece")
 
 
 async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Cluster, tmp_path: Path) -> None:

@@ -19,8 +19,8 @@ from tests.support.servers.origin import serving
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs_sources, pytest.mark.timeout(900)]
 
 FOLDER = ROOT / ".venv" / "aarch64"
-PYTHON = FOLDER / "bin" / "python3.11"
-PACKAGES = FOLDER / "lib" / "python3.11" / "site-packages"
+PYTHON = FOLDER / "bin" / "python3.14"
+PACKAGES = FOLDER / "lib" / "python3.14" / "site-packages"
 ARIA2C = PACKAGES / "aria2c" / "bin" / "aria2c"
 PATH = f"{os.environ['PATH']}:{ROOT}/.venv/uv/bin"
 LOCK = ROOT / "requirements.lock"
@@ -47,7 +47,7 @@ def install() -> None:
     """Install Python and the dependencies for aarch64 into `FOLDER`."""
     shutil.rmtree(FOLDER, ignore_errors=True)
     create = ["micromamba", "create", "--quiet", "--yes", "--platform=linux-aarch64", "--channel=conda-forge"]
-    subprocess.run([*create, "--prefix", FOLDER, "python=3.11", "sysroot_linux-aarch64>=2.28"], check=True)
+    subprocess.run([*create, "--prefix", FOLDER, "python=3.14", "sysroot_linux-aarch64>=2.28"], check=True)
     pip = [
         "uv",
         "pip",
@@ -60,7 +60,7 @@ def install() -> None:
         "--constraint",
         str(LOCK),
     ]
-    machine = ["--python-platform=aarch64-manylinux_2_28", "--python-version=3.11"]
+    machine = ["--python-platform=aarch64-manylinux_2_28", "--python-version=3.14"]
     subprocess.run(
         [*pip, *machine, "--requirements", ROOT / "pyproject.toml"], check=True, env=os.environ | {"PATH": PATH}
     )

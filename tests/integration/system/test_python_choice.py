@@ -11,10 +11,9 @@ from tests.support.commands import ROOT
 
 pytestmark = pytest.mark.integration
 
-GOOD = "sys.version_info = (3, 11)"
-OLD = "sys.version_info = (3, 10, 13)"
+GOOD = "sys.version_info = (3, 14)"
+OLD = "sys.version_info = (3, 13, 9)"
 NO_ENSUREPIP = f"{GOOD}; sys.modules['ensurepip'] = None"
-NO_WHEELS = "import platform; platform.libc_ver = lambda: ('glibc', '2.36'); sys.version_info = (3, 15)"
 FAILING = "sys.exit(127)"
 
 PYTHON = """
@@ -62,13 +61,13 @@ def machine(tmp_path: Path) -> Machine:
 
 
 def test_python3_is_preferred(machine: Machine) -> None:
-    machine.add_python("shims/python3.12")
+    machine.add_python("shims/python3.15")
     default = machine.add_python("bin/python3")
     assert machine.chosen_python() == default
 
 
-@pytest.mark.parametrize("flaw", [OLD, NO_ENSUREPIP, NO_WHEELS, FAILING])
-@pytest.mark.parametrize("name", ["python3", "python3.12"])
+@pytest.mark.parametrize("flaw", [OLD, NO_ENSUREPIP, FAILING])
+@pytest.mark.parametrize("name", ["python3", "python3.15"])
 def test_unsuitable_python_is_passed_over(machine: Machine, flaw: str, name: str) -> None:
     machine.add_python("shims/python3", flaw)
     suitable = machine.add_python(f"bin/{name}")

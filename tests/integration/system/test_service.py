@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.support import systemd
+from tests.support import pythons, systemd
 from tests.support.commands import Failed
 from tests.support.documentation.commands import blocks_of, commands_of, outputs_of
 from tests.support.systemd import Systemd
@@ -215,19 +215,22 @@ async def test_installation_guide_works_as_written(machine: Systemd) -> None:
         await machine.write(name, Path(name).read_text())
     await machine.write("/etc/sudoers.d/ann", "Defaults !env_reset, !fqdn\nann ALL=NOPASSWD: ALL\n")
     await machine.run("useradd", "--create-home", "ann")
+    if python := pythons.own_folder():
+        await machine.run("cp", "--archive", f"{python}/.", "/opt/python-of-ann")
+        await machine.run("ln", "--symbolic", "--force", "/opt/python-of-ann/bin/python3", "/usr/local/bin/")
     await machine.run("git", "init", "--bare", "--initial-branch=main", "/home/ann/upstream")
     await machine.run("git", "-C", "/home/ann/upstream", "fetch", "--depth=1", ROOT, "HEAD:main")
     await machine.run("git", "clone", "/home/ann/upstream", "/home/ann/clone")
     await machine.run("git", "clone", "/home/ann/upstream", "/home/ann/author")
     # Reading the package index takes most of pip's time, so the four installations share one download.
-    pip = [sys.executable, "-m", "pip", "--python=/usr/bin/python3", "download", "--dest=/srv/wheels"]
+    pip = [sys.executable, "-m", "pip", "download", "--dest=/srv/wheels"]
     await machine.run(*pip, "/home/ann/author", "pip", "setuptools", "wheel", online=True)
     await machine.run("chown", "-R", "ann", "/home/ann")
     session = ["--uid=ann", "-pDelegate=yes", "-pRuntimeDirectory=ann", "-EXDG_RUNTIME_DIR=/run/ann"]
     await machine.run("systemd-run", *session, systemd.SYSTEMD, "--user")
 
     async def run(command: str) -> str:
-        login = "export PATH=~/.local/bin:/usr/local/bin:/usr/bin XDG_RUNTIME_DIR=/run/ann"
+        login = "export PATH=~/.local/bin:/usr/local/bin:/usr/bin XDG_RUNTIME_DIR=/run/ann PIPX_DEFAULT_PYTHON=python3"
         login += " PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/wheels; unset XDG_DATA_HOME XDG_CONFIG_HOME; cd ~/clone"
         return await machine.run("runuser", "ann", "-c", f"{login}; {command}")
 

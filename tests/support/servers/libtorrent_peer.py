@@ -1,5 +1,10 @@
-"""A peer on loopback that runs libtorrent, as qBittorrent and Deluge do. It counts bytes independently of aria2."""
+"""A peer on loopback that runs libtorrent, as qBittorrent and Deluge do. It counts bytes independently of aria2.
 
+libtorrent has no wheels for the Pythons that we support, so it runs in a process of its own, from Debian's package.
+"""
+
+import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -8,8 +13,12 @@ from typing import Any
 import pytest
 
 from tests.support import ports
+from tests.support.commands import Failed, output_of
 from tests.support.servers.torrent import Torrent
 from tests.support.waiting import until
+
+_PYTHON = "/usr/bin/python3"
+_PROGRAM = Path(__file__).with_name("libtorrent_session.py")
 
 _SETTINGS = {
     # Nothing may leave loopback.
@@ -32,36 +41,35 @@ _SETTINGS = {
 
 
 class LibtorrentPeer:
-    """One torrent in a session of its own. Made by `libtorrent_peer`."""
+    """One torrent in a session of its own. Made by `libtorrent_peer`. Its numbers may be a second old."""
 
-    def __init__(self, handle: Any, port: int) -> None:
-        self.handle = handle
-        """libtorrent's `torrent_handle`."""
+    def __init__(self, commands: asyncio.StreamWriter, port: int) -> None:
+        self._commands = commands
         self.port = port
-
-    @property
-    def uploaded(self) -> int:
-        """The bytes of content that it has sent. The count may be a second old."""
-        return int(self.handle.status().total_payload_upload)
-
-    @property
-    def downloaded(self) -> int:
-        """The bytes of content that it has received, including repeated ones. The count may be a second old."""
-        return int(self.handle.status().total_payload_download)
-
-    @property
-    def is_complete(self) -> bool:
+        self.is_ready = False
+        """Whether it has checked its files."""
+        self.uploaded = 0
+        """The bytes of content that it has sent."""
+        self.downloaded = 0
+        """The bytes of content that it has received, including repeated ones."""
+        self.is_complete = False
         """Whether it has all pieces."""
-        return bool(self.handle.status().is_seeding)
+        self.pieces: list[int] = []
+        """The indexes of the pieces that it has."""
 
     def limit(self, rate: int) -> None:
         """Limit each direction to this many bytes per second; 0 for no limit."""
-        self.handle.set_upload_limit(rate or -1)
-        self.handle.set_download_limit(rate or -1)
+        _send(self._commands, rate)
 
-    def connect(self, port: int) -> None:
-        """Connect to a peer on loopback without asking a tracker."""
-        self.handle.connect_peer(("127.0.0.1", port))
+    async def follow(self, reports: asyncio.StreamReader) -> None:
+        """Keep the attributes up to date until the program ends."""
+        async for line in reports:
+            report = json.loads(line)
+            self.is_ready = True
+            self.uploaded = report["uploaded"]
+            self.downloaded = report["downloaded"]
+            self.is_complete = report["is_complete"]
+            self.pieces = report["pieces"]
 
 
 @asynccontextmanager
@@ -72,26 +80,31 @@ async def libtorrent_peer(
 
     `rate`: as in `LibtorrentPeer.limit`. `settings`: further settings of libtorrent. Waits until the files are checked.
     """
-    libtorrent = pytest.importorskip("libtorrent")
-    port = ports.free_port()
-    session = libtorrent.session(_SETTINGS | {"listen_interfaces": f"127.0.0.1:{port}"} | (settings or {}))
     try:
-        added = libtorrent.load_torrent_buffer(torrent.data)
-        added.save_path = str(folder)
-        added.flags &= ~(libtorrent.torrent_flags.auto_managed | libtorrent.torrent_flags.paused)
-        added.upload_limit = added.download_limit = rate or -1
-        peer = LibtorrentPeer(session.add_torrent(added), port)
-        ready = (libtorrent.torrent_status.downloading, libtorrent.torrent_status.seeding)
-        await until(lambda: peer.handle.status().state in ready, "libtorrent has checked its files")
+        await output_of(_PYTHON, "-I", "-c", "import libtorrent")
+    except (Failed, FileNotFoundError):
+        pytest.skip("no libtorrent on this machine: apt-get install python3-libtorrent")
+    port = ports.free_port()
+    settings = _SETTINGS | {"listen_interfaces": f"127.0.0.1:{port}"} | (settings or {})
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(_PYTHON, "-I", _PROGRAM, stdin=pipe, stdout=pipe)
+    assert process.stdin and process.stdout
+    peer = LibtorrentPeer(process.stdin, port)
+    following = asyncio.create_task(peer.follow(process.stdout))
+    try:
+        _send(process.stdin, {"settings": settings, "torrent": torrent.data.hex(), "folder": str(folder), "rate": rate})
+        await until(lambda: peer.is_ready, "libtorrent has checked its files")
         yield peer
     finally:
-        # The end of a session blocks all threads until its tracker has answered, which may run on this event loop.
-        session.pause()
-        handles = session.get_torrents()
-        await until(lambda: not any(map(_is_announcing, handles)), "libtorrent has signed off")
-        del session
+        process.stdin.close()
+        try:
+            await until(lambda: process.returncode is not None, "libtorrent has signed off")
+        finally:
+            if process.returncode is None:
+                process.kill()
+            await process.wait()
+            await following
 
 
-def _is_announcing(handle: Any) -> bool:
-    endpoints = (endpoint for tracker in handle.trackers() for endpoint in tracker["endpoints"])
-    return any(state["updating"] for endpoint in endpoints for state in endpoint["info_hashes"])
+def _send(commands: asyncio.StreamWriter, value: object) -> None:
+    commands.write(json.dumps(value).encode() + b"\n")

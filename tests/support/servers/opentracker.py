@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -48,12 +49,14 @@ class Opentracker:
 
     async def scrape(self, torrent: Torrent) -> Scrape:
         """Ask it for the numbers of a torrent."""
-        libtorrent = pytest.importorskip("libtorrent")
         infohash = bytes.fromhex(torrent.infohash)
         url = URL(f"http://127.0.0.1:{self.port}/scrape?info_hash={quote_from_bytes(infohash, '')}", encoded=True)
         async with aiohttp.request("GET", url) as response:
-            numbers = libtorrent.bdecode(await response.read())[b"files"].get(infohash, {})
-        return Scrape(*(numbers.get(key, 0) for key in (b"complete", b"incomplete", b"downloaded")))
+            answer = await response.read()
+        assert answer.startswith(b"d5:files"), answer
+        # The answer is bencoded, and has no numbers for a torrent that nobody has announced.
+        numbers = dict(re.findall(rb"\d:(complete|incomplete|downloaded)i(\d+)e", answer))
+        return Scrape(*(int(numbers.get(key, 0)) for key in (b"complete", b"incomplete", b"downloaded")))
 
 
 def _write_whitelist(work: Path, torrents: tuple[Torrent, ...]) -> None:

@@ -179,8 +179,7 @@ async def listening(
         has_ended = True
         server.close()
         for task, writer in connections.items():
-            with suppress(AttributeError):  # Python 3.11 raises it if `close` has already sent the rest
-                writer.transport.abort()
+            writer.transport.abort()
             task.cancel()
         for result in await asyncio.gather(*connections, return_exceptions=True):
             if isinstance(result, Exception):

@@ -199,7 +199,7 @@ async def test_listing_gives_up_on_a_stopped_node_at_the_deadline(api: ServedApi
 async def test_silent_node_fails_at_the_deadline() -> None:
     async def hold(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            await reader.read()  # Since Python 3.12, a server that closes waits for its connections.
+            await reader.read()  # A server that closes waits for its connections.
         finally:
             writer.close()
 
