@@ -90,7 +90,7 @@ def parse(text: str) -> tuple[str, dict[str, Any]] | None:
         return None
     try:
         values = msgspec.json.decode(found[2] or "{}")
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return None
     return found[1], values
 

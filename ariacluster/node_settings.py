@@ -282,7 +282,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             return None
         return usual_hf_cache() if self.hf_cache == "on" else Path(os.path.abspath(os.path.expanduser(self.hf_cache)))
 
-    def for_other_programs(self) -> "Settings":
+    def for_other_programs(self) -> Settings:
         """Return a copy of the settings that other programs may read: without secrets, and with absolute folders."""
         return msgspec.structs.replace(
             self,

@@ -23,7 +23,7 @@ def find_zone(name: str) -> ZoneInfo | None:
     try:
         return ZoneInfo(name) if name else None
     # `ZoneInfo` recurses for each dot in the name, so a name with many dots raises `RecursionError`.
-    except (KeyError, ValueError, OSError, RecursionError):
+    except KeyError, ValueError, OSError, RecursionError:
         return None
 
 

@@ -151,7 +151,7 @@ def parse_time(text: str, now: datetime) -> datetime | None:
             then = local.replace(hour=int(clock[1]), minute=int(clock[2]), second=0, microsecond=0)
             return (then if then > local else then + timedelta(days=1)).astimezone(UTC)
         return datetime.fromisoformat(text).astimezone(UTC)
-    except (ValueError, OverflowError, OSError):  # Windows knows no local time before 1970.
+    except ValueError, OverflowError, OSError:  # Windows knows no local time before 1970.
         return None
 
 

@@ -37,7 +37,7 @@ def run_command(work: Callable[[], Awaitable[int | None]], output: Output, *, de
 
     try:
         return asyncio.run(report_errors()) or ExitCode.DONE
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         return ExitCode.INTERRUPTED
     except BrokenPipeError:
         # The reader has closed the pipe (`| head`). Flushing the rest at exit must not fail again.

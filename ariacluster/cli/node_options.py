@@ -3,13 +3,11 @@
 import inspect
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 
 from ariacluster import node_settings
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 SECTIONS: dict[str, dict[str, str | None]] = {
     "Options": {"dir": "FOLDER", "name": "NAME", "slots": "N", "tags": "KEY=VALUE", "data": "FOLDER"},
@@ -65,7 +63,7 @@ ConfigOption = Annotated[
 ]
 
 
-def with_node_options(*, shown: Collection[str] = node_settings.FIELDS) -> Callable[[F], F]:
+def with_node_options[F: Callable[..., Any]](*, shown: Collection[str] = node_settings.FIELDS) -> Callable[[F], F]:
     """Give a command one option per setting, which it receives as `**options`. The help lists only those `shown`."""
 
     def decorate(function: F) -> F:

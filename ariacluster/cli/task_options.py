@@ -43,7 +43,7 @@ ARGUMENTS = {name: f"--{name.replace('_', '-')}" for name in TaskPatch.__struct_
 """The command line option for each field of a task in the API, so that an error can name what the user has typed."""
 
 
-async def node_on_this_machine(client: "NodeClient", hint: str = "--deliver-to") -> str:
+async def node_on_this_machine(client: NodeClient, hint: str = "--deliver-to") -> str:
     """Return the id of the node on this machine, which `--deliver-to here` means. The client may talk to another node.
 
     Raises a usage error about the option `hint` if there is no such node, or several.

@@ -5,7 +5,7 @@ import re
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 import typer
 from msgspec.structs import replace
@@ -30,8 +30,6 @@ from ariacluster.domain.task import ATTENTION, FINAL, UNFINISHED_STATES, TaskSta
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster.units import plural
-
-T = TypeVar("T")
 
 NAMES_OR_FILTER = "Give either names or a filter, not both."
 
@@ -155,7 +153,7 @@ def describe_selected(count: int, description: str) -> str:
     return f"{plural(count, 'download')} ({description})" if description else plural(count, "download")
 
 
-async def for_each(
+async def for_each[T](
     output: Output,
     targets: Mapping[str, str],
     run: Callable[[str], Awaitable[T]],

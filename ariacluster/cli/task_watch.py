@@ -97,7 +97,7 @@ class View(Protocol):
     def gone(self, task: TaskResource) -> None:
         """Report a task that was removed from the list."""
 
-    def draw(self, watch: "Watch", problem: str) -> None:
+    def draw(self, watch: Watch, problem: str) -> None:
         """Redraw the progress of all tasks, several times a second. `problem` says why the node can't be reached, if so."""
 
 

@@ -6,7 +6,7 @@ import os
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.client import local_nodes
@@ -15,8 +15,6 @@ from ariacluster.host import children, processes, signals
 from ariacluster.installed_programs import find_program
 from ariacluster.line_breaks import wrapped_for
 from ariacluster.node_settings import TEMPORARY_NODE
-
-T = TypeVar("T")
 
 POLL_INTERVAL_S = 0.05
 
@@ -80,7 +78,7 @@ def run_instead(*arguments: str) -> NoReturn:
     processes.replace_process("ariacluster", arguments, find_program("ariacluster"))
 
 
-async def with_temporary_node(options: Sequence[str], work: Callable[[RunningNode], Awaitable[T]]) -> T:
+async def with_temporary_node[T](options: Sequence[str], work: Callable[[RunningNode], Awaitable[T]]) -> T:
     """Start a node with these options of `up`, run `work` once its API answers, and stop it. Raises `NodeEnded`."""
     with tempfile.TemporaryFile() as log:
         # The node doesn't get the terminal's Ctrl-C. It is stopped only after the work has ended.
@@ -105,7 +103,7 @@ async def with_temporary_node(options: Sequence[str], work: Callable[[RunningNod
         raise NodeEnded(log.read().decode(errors="replace").rstrip(), max(ExitCode.FAILED, await node_exit))
 
 
-async def _when_running(pid: int, work: Callable[[RunningNode], Awaitable[T]]) -> T:
+async def _when_running[T](pid: int, work: Callable[[RunningNode], Awaitable[T]]) -> T:
     """Wait until the node with this process id has registered on this machine, then run `work` with it."""
     while True:
         for node in local_nodes.running():

@@ -71,13 +71,13 @@ class Invocation:
         self.debug = self.debug or debug
 
     @cached_property
-    def output(self) -> "Output":
+    def output(self) -> Output:
         """The printer for this run's results, in the format that `--output` has chosen."""
         from ariacluster.cli.output import Output
 
         return Output(self.format or "table")
 
-    def client(self, *, sends_password: bool = False) -> "AbstractAsyncContextManager[NodeClient]":
+    def client(self, *, sends_password: bool = False) -> AbstractAsyncContextManager[NodeClient]:
         """Connect to the node given by `--url`, the environment or discovery; see `command_runner.connect`."""
         from ariacluster.cli.command_runner import connect
 

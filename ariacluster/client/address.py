@@ -73,7 +73,7 @@ async def is_node(url: str) -> bool:
                 return f"Server: {routes.SERVER_NAME}\r\n".encode() in await reader.read(4096)
             finally:
                 writer.close()
-    except (OSError, TimeoutError, ValueError):
+    except OSError, TimeoutError, ValueError:
         return False
 
 

@@ -638,7 +638,7 @@ class NodeClient:
             async with self.open_file(ref, index, headers={"Range": "bytes=0-0"}):
                 raise
 
-    async def read_file(self, ref: str, index: int, *, start: int = 0, etag: str = "") -> AsyncGenerator[bytes, None]:
+    async def read_file(self, ref: str, index: int, *, start: int = 0, etag: str = "") -> AsyncGenerator[bytes]:
         """Yield the content of a task's file in blocks, beginning at byte `start`.
 
         Raises `FileChanged` if the file's ETag is no longer `etag`. Raises `NotReached` if the connection breaks; the caller

@@ -173,7 +173,7 @@ class EventStream:
                 self._send_lock
             ):  # The lock keeps concurrent calls in order, so the node ends up with the latest list.
                 await socket.send_str(msgspec.json.encode(Watch(watch=self._watch, top=self._top)).decode())
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             return  # The connection is lost. `_connect` will send the list again.
 
     async def _receive(self) -> Frame | None:

@@ -173,5 +173,5 @@ def _read(file: Path) -> RunningNode | None:
     try:
         node = msgspec.json.decode(file.read_bytes(), type=RunningNode)
         return node if runtime_files.writer_runs(file, node.pid) else None
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return None

@@ -12,7 +12,7 @@ from base64 import b64encode
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from types import TracebackType
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 from urllib.parse import SplitResult, unquote, urlencode, urljoin, urlsplit
 
 import h11
@@ -75,8 +75,6 @@ class NotReached(AriaClusterError):
 
     code, status, title = "not_reached", 503, "No node was reached"
 
-
-T = TypeVar("T")
 
 RequestQuota = Callable[[str], AbstractAsyncContextManager[object]]
 """A function that limits concurrent requests. It gets a request's path and returns a context manager.
@@ -192,11 +190,11 @@ class Transport:
     ) -> None:
         pass
 
-    async def read(self, path: str, model: type[T]) -> T:
+    async def read[T](self, path: str, model: type[T]) -> T:
         """Send a GET request, and decode the JSON response as `model`."""
         return self.decode(await self.call("GET", path), model)
 
-    async def send(
+    async def send[T](
         self,
         method: str,
         path: str,
@@ -396,13 +394,13 @@ class Transport:
             return MethodNotAllowed("client.old_node", url=self.url)
         return error
 
-    def decode(self, response: Response, model: type[T]) -> T:
+    def decode[T](self, response: Response, model: type[T]) -> T:
         """Decode a JSON response as `model`. Raises `NotReached` if it doesn't fit, because then the server is no node."""
         if response.status >= 300:
             raise self._not_a_node()
         try:
             return msgspec.json.decode(response.body, type=model)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except msgspec.MsgspecError, UnicodeDecodeError:
             raise self._not_a_node() from None
 
     def next_page(self, response: Response) -> str | None:

@@ -26,7 +26,7 @@ def normalize_checksum(checksum: str) -> str:
     return re.sub(r"^sha(\d)", r"sha-\1", checksum.strip().lower())
 
 
-def start_hash(checksum: str, size: int) -> "tuple[hashlib._Hash, str]":
+def start_hash(checksum: str, size: int) -> tuple[hashlib._Hash, str]:
     """Return a hash for the content of a file of `size` bytes, and the hex digest that it must end up with."""
     kind, _, digest = checksum.partition("=")
     if kind == GIT_BLOB:

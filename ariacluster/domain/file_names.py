@@ -371,7 +371,7 @@ def _extended(value: str) -> str:
     data = unquote_to_bytes(rest.partition("'")[2] if quote else value)
     try:
         return data.decode(charset if quote else "utf-8")
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         return ""
 
 
@@ -389,7 +389,7 @@ def _plain(value: str) -> str:
     if _ENCODED_WORD.search(value):
         try:
             return str(make_header(decode_header(value)))
-        except (MessageError, LookupError, ValueError):
+        except MessageError, LookupError, ValueError:
             return value
     try:
         return unquote_to_bytes(value).decode()

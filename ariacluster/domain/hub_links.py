@@ -83,7 +83,7 @@ class HubFolder(NamedTuple):
         """Return the address in the hub's API, such as `HUB/api/models/ORG/NAME/tree/main` for the view `tree`."""
         return self._address(f"/api/{self.kind}", view)
 
-    def distinct_name(self, name: str, other: "HubFolder | None") -> str:
+    def distinct_name(self, name: str, other: HubFolder | None) -> str:
         """Return a longer name for the local folder, because another download already has `name`.
 
         `other` is the source of that download, if it is on a hub. The name gets the kind, revision or organization, whichever

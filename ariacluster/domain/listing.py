@@ -55,7 +55,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     options: dict[str, str] = {}
     """In a named list: the aria2 options of the request that has added this link, stored per file like `headers`."""
 
-    def has_content_of(self, other: "Entry") -> bool:
+    def has_content_of(self, other: Entry) -> bool:
         """For files of a model: return whether the hub has listed both with the same size and digest.
 
         A gated repository may hide its digests from one of the two listings. Then only the same path at the same commit counts.
@@ -93,7 +93,7 @@ class Skipped(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     first: tuple[SkippedEntry, ...] = ()
     """The first few skipped entries, beginning with the blocking ones."""
 
-    def within(self, max_bytes: int) -> "Skipped":
+    def within(self, max_bytes: int) -> Skipped:
         """Return the same totals with only as many entries as fit into `max_bytes` of JSON."""
         totals = accumulate(len(msgspec.json.encode(entry)) for entry in self.first)
         return msgspec.structs.replace(self, first=self.first[: sum(total <= max_bytes for total in totals)])

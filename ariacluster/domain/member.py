@@ -225,7 +225,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         """The id, name and aliases by which a task or a setting may name this node."""
         return self.id, self.name, *self.aliases
 
-    def with_aliases(self, aliases: Iterable[str]) -> "Member":
+    def with_aliases(self, aliases: Iterable[str]) -> Member:
         """Return the member with further aliases, of which it keeps the latest `MAX_ALIASES`."""
         unique = dict.fromkeys(alias for alias in (*self.aliases, *aliases) if alias not in (self.id, self.name))
         return msgspec.structs.replace(self, aliases=tuple(unique)[-MAX_ALIASES:])
@@ -234,7 +234,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         """Return whether the node has all these tags and is `node` (id or name; None: any node)."""
         return (node is None or node in self.references) and all(self.tags.get(key) == value for key, value in tags)
 
-    def registered(self, known: "Member") -> "Member":
+    def registered(self, known: Member) -> Member:
         """Return the record of a node that registers again: its new values, plus those that the cluster has set in `known`."""
         return msgspec.structs.replace(
             self,
@@ -270,7 +270,7 @@ class RemovedMember(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tru
     """
 
     @classmethod
-    def of(cls, member: Member, removed_at: int) -> "RemovedMember":
+    def of(cls, member: Member, removed_at: int) -> RemovedMember:
         """Return the record that remains of a member that is removed at `removed_at` (ms since the epoch)."""
         return cls(
             id=member.id,

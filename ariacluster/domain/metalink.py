@@ -92,7 +92,7 @@ def read_metalink(data: bytes) -> Metalink:
         parser.Parse(data, True)
     except expat.ExpatError as error:
         raise _invalid(message("metalink.xml", error=expat.ErrorString(error.code), line=error.lineno)) from None
-    except (LookupError, ValueError):  # The parser raises these errors if the document declares an unknown encoding.
+    except LookupError, ValueError:  # The parser raises these errors if the document declares an unknown encoding.
         raise _invalid("metalink.encoding") from None
     if not reader.recognized:
         raise _invalid(message("metalink.root", root=repr(reader.root[:200]), v4=V4, v3=V3))
@@ -166,7 +166,7 @@ def with_base_uri(data: bytes, options: Mapping[str, str], address: str = "") ->
         for link in relative:
             link.text = urljoin(base, (link.text or "").strip())
         resolved = ElementTree.tostring(root, encoding="unicode").encode()
-    except (expat.ExpatError, ElementTree.ParseError, LookupError, ValueError, RecursionError):
+    except expat.ExpatError, ElementTree.ParseError, LookupError, ValueError, RecursionError:
         return data  # `read_metalink` will refuse the document, and give the reason.
     if len(resolved) > MAX_DOCUMENT:
         raise _invalid("metalink.nested")

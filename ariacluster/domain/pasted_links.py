@@ -311,7 +311,7 @@ def _packed_link(link: str) -> str:
     packed = re.split("[/&]", link.partition("://")[2], maxsplit=1)[0]
     try:
         text = base64.b64decode(packed + "=" * (-len(packed) % 4)).decode()
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return link
     return text.removeprefix("AA").removesuffix("ZZ").removeprefix("[FLASHGET]").removesuffix("[FLASHGET]")
 

@@ -50,5 +50,5 @@ def ratio_of(task: Task, uploaded: int) -> float:
 def _number(options: Mapping[str, str], name: str, default: float) -> float:
     try:
         return float(DECIMAL.normalize(options[name]))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return default

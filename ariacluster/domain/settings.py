@@ -292,7 +292,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
             return min(self.max_downloads, MAX_SLOTS)
         return member.slots
 
-    def changed_fields(self, before: "ClusterSettings") -> list[str]:
+    def changed_fields(self, before: ClusterSettings) -> list[str]:
         """Return the names of the fields that differ."""
         return [name for name in self.__struct_fields__ if getattr(self, name) != getattr(before, name)]
 

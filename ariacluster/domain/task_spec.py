@@ -168,7 +168,7 @@ class SyncSchedule(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         """False if somebody other than an owner or `admin` has set `replaces`; see `Naming.may_move_users_files`."""
         return not self._may_not_move_users_files
 
-    def with_replaces(self, replaces: bool, *, may_move_users_files: bool) -> "SyncSchedule":
+    def with_replaces(self, replaces: bool, *, may_move_users_files: bool) -> SyncSchedule:
         """Return the schedule with a user's new choice of `replaces`, and with that user's permission."""
         return SyncSchedule(self.interval_s, replaces, replaces and not may_move_users_files)
 

@@ -7,14 +7,14 @@ import hashlib
 import re
 from collections.abc import Callable, Sequence
 from itertools import count
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from urllib.parse import quote
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import numbered
 from ariacluster.messages import message
 
-Value: TypeAlias = "int | bytes | list[Value] | dict[bytes, Value] | None"
+type Value = "int | bytes | list[Value] | dict[bytes, Value] | None"
 
 MAX_DEPTH = 48
 """The deepest nesting of lists and dictionaries.

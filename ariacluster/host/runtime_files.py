@@ -73,5 +73,5 @@ def writer_runs(file: Path, pid: int) -> bool:
         # A process that has got the same id since, for example after a reboot, is younger than the file.
         is_older = process.create_time() <= file.stat().st_mtime + _CLOCK_TOLERANCE_S
         return is_older and exists(pid) and process.username() == psutil.Process().username()
-    except (psutil.Error, OverflowError):
+    except psutil.Error, OverflowError:
         return False

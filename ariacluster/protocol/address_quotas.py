@@ -11,12 +11,9 @@ import ipaddress
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping
 from functools import lru_cache
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from ariacluster.domain.errors import Overloaded
-
-T = TypeVar("T")
 
 NETWORK_SHARES = 1.5
 """The limit for all addresses of an IPv6 network together, as a multiple of the limit for one address.
@@ -40,7 +37,7 @@ def client_of(address: str | None) -> str:
     return str(found)
 
 
-def oldest_of_greediest(addresses: Mapping[T, str]) -> T:
+def oldest_of_greediest[T](addresses: Mapping[T, str]) -> T:
     """Return the item to drop when there is no room: the oldest one of the client that has the most.
 
     `addresses` maps the items, oldest first, to their IP addresses. Within an IPv6 network, the address with the most loses.

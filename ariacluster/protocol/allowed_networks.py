@@ -62,7 +62,7 @@ def ip_of(text: str) -> Ip | None:
         if ":" not in text:
             return ipaddress.IPv4Address(socket.inet_aton(text))
         found = ipaddress.IPv6Address(text)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return found.ipv4_mapped or found
 

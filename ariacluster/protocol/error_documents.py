@@ -50,7 +50,7 @@ def error_of(status: int, body: bytes) -> AriaClusterError:
     """Return the error in a response; a generic one if the body is not a problem document."""
     try:
         problem = msgspec.json.decode(body, type=Problem)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return AriaClusterError("client.status", status=status)
     return error_from(problem)
 

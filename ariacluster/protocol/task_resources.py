@@ -78,7 +78,7 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
     """The names of the removed models. Even if their files stay, the mirror may not serve them without the internet."""
 
     @staticmethod
-    def total(results: list["BulkResult"]) -> "BulkResult":
+    def total(results: list[BulkResult]) -> BulkResult:
         """Add up the results of several requests."""
         return BulkResult(
             done_count=sum(result.done_count for result in results),
@@ -229,7 +229,7 @@ class SkippedResource(msgspec.Struct, frozen=True, kw_only=True):
     """The patterns to send as `exclude` in a sync, so that the download completes without the blocking entries."""
 
     @classmethod
-    def of(cls, skipped: Skipped) -> "SkippedResource":
+    def of(cls, skipped: Skipped) -> SkippedResource:
         """Convert the skipped entries of a stored listing for the API."""
         entries = [
             SkippedEntryResource(path=entry.path, is_blocking=entry.is_blocking, **text_fields("reason", entry.reason))

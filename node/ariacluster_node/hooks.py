@@ -5,7 +5,7 @@ Three more places take a single value: `ContentLookup.outside_files`, `DiskAccou
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
-from typing import Any, ParamSpec
+from typing import Any
 
 from aiohttp import web
 
@@ -14,8 +14,6 @@ from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport
 from ariacluster_node.sources.interface import Listing
-
-P = ParamSpec("P")
 
 Service = Callable[[], Coroutine[Any, Any, None]]
 """A background service: a function that runs until it is cancelled."""
@@ -52,7 +50,7 @@ class Hooks:
         return next(filter(None, messages), "")
 
 
-def calling_all(hooks: Iterable[Callable[P, Awaitable[None]]]) -> Callable[P, Awaitable[None]]:
+def calling_all[**P](hooks: Iterable[Callable[P, Awaitable[None]]]) -> Callable[P, Awaitable[None]]:
     """Return one function that calls these hooks in turn, including those that are added later."""
 
     async def call(*args: P.args, **kwargs: P.kwargs) -> None:

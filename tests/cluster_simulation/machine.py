@@ -80,7 +80,7 @@ class Machine(NodeModel):
     `gates`: names of blocked actions, to hold a task in a state. `steps_left`: steps until it crashes.
     """
 
-    def __init__(self, fleet: "Fleet", member: Member, *, uplink: int, disk: int, skew: int) -> None:
+    def __init__(self, fleet: Fleet, member: Member, *, uplink: int, disk: int, skew: int) -> None:
         super().__init__(member.id, ClusterState())
         self.fleet = fleet
         self.member = member

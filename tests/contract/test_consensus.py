@@ -125,7 +125,7 @@ class Site:
             await self.led()
             try:
                 await change()
-            except (Unavailable, Conflict, UnknownOutcome):
+            except Unavailable, Conflict, UnknownOutcome:
                 assert time.monotonic() < deadline, "the change was not made in time"
                 await asyncio.sleep(0.02)
             else:

@@ -52,14 +52,14 @@ class Peer:
         addresses = ("127.0.0.2", "127.0.0.1")  # Nobody listens at the main one.
         self.node.local_node.member = replace(self.member, address=addresses[0], addresses=addresses, port=port)
 
-    async def link_to(self, other: "Peer", *, dialed: bool = False) -> Link:
+    async def link_to(self, other: Peer, *, dialed: bool = False) -> Link:
         find = self.links.dialed if dialed else self.links.best
         await until(lambda: find(other.id) is not None)
         link = find(other.id)
         assert link
         return link
 
-    async def reaches(self, other: "Peer") -> None:
+    async def reaches(self, other: Peer) -> None:
         await self.client.send_document(other.member, DIGEST, DATA)
         assert await other.node.document_folder.get(DIGEST) == DATA
 

@@ -7,7 +7,7 @@ import random
 import time
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ariacluster.domain.errors import StartFailed, Unavailable
 from ariacluster.domain.member import Member
@@ -53,8 +53,6 @@ from tests.support.fakes.small_files import FakeSmallFiles
 from .disks import CHECK_S, Disks, Folder
 from .loop import EPOCH_S, Process
 from .origin import Origin
-
-T = TypeVar("T")
 
 NODE_TIMEOUT_S = 12.0
 
@@ -333,7 +331,7 @@ class _Peers(FakePeerClient):
     async def fetch_document(self, member: Member, digest: str) -> bytes:
         return await self._request(member.api_address, lambda node: node.documents.read(digest))
 
-    async def _request(self, api_address: str, answer: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
+    async def _request[T](self, api_address: str, answer: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
         node = await self._call("", api_address)
         try:
             return await answered(node, answer(node))
@@ -349,7 +347,7 @@ class _Peers(FakePeerClient):
         return other.node
 
 
-async def answered(node: Node, request: Coroutine[Any, Any, T]) -> T:
+async def answered[T](node: Node, request: Coroutine[Any, Any, T]) -> T:
     """Run the request in the node's process. `Unavailable` if that dies."""
     work = node.process.spawn(request)
     try:

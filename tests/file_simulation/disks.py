@@ -47,7 +47,7 @@ class Wish:
     copies: list[Copies | None]
     is_deleted: bool = False
     moved_to: set[str] = field(default_factory=set)
-    removed_from: set["Folder"] = field(default_factory=set)
+    removed_from: set[Folder] = field(default_factory=set)
     requests: Counter[str] = field(default_factory=Counter)
     doubtful: dict[bytes, bytes] = field(default_factory=dict)
     downloads: Counter[bytes] = field(default_factory=Counter)
@@ -58,7 +58,7 @@ class Wish:
     def fewest_copies(self) -> int:
         return min((one or 1 for one in self.copies if not isinstance(one, str)), default=1)
 
-    def most_arrivals(self, folder: "Folder") -> int:
+    def most_arrivals(self, folder: Folder) -> int:
         """A job is done once. `copies` repairs until a file is lost twice, and may start again after each request."""
         downloads = max(self.downloads.values())
         if any(self.copies):

@@ -7,9 +7,7 @@ import random
 import secrets
 from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 EPOCH_S = 1_700_000_000
 
@@ -37,7 +35,7 @@ class Process:
         self.context.run(PROCESS.set, self)
         self._on_kill = on_kill
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         return asyncio.get_running_loop().create_task(work, context=self.context.copy())
 
     def kill(self) -> None:
@@ -114,7 +112,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             task.add_done_callback(process.tasks.pop)
         return task
 
-    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+    def run_in_executor[T](self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         future: asyncio.Future[T] = self.create_future()
         process = PROCESS.get()
 

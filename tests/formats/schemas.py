@@ -140,5 +140,5 @@ def without_additions(new: Any, old: Any) -> Any:
     if isinstance(new, dict) and isinstance(old, dict):
         return {name: without_additions(new[name], value) for name, value in old.items() if name in new}
     if isinstance(new, list) and isinstance(old, list) and len(new) == len(old):
-        return list(map(without_additions, new, old))
+        return list(map(without_additions, new, old, strict=True))
     return new

@@ -30,7 +30,7 @@ GAP_MEMORY_S = 600
 class Checks:
     """`truth`: the state after all commits. `voters`: those of the latest leader."""
 
-    def __init__(self, home: "Round") -> None:
+    def __init__(self, home: Round) -> None:
         self._home = home
         self.groups = GroupChecks(home)
         self.paths = PathChecks(home)

@@ -28,7 +28,7 @@ class Wish(NamedTuple):
 class GroupChecks:
     """All groups of a round have one source and one path. Nobody deletes their files, and each sync replaces changed ones."""
 
-    def __init__(self, home: "Round") -> None:
+    def __init__(self, home: Round) -> None:
         self._home, self._origin = home, home.origin
         self.wishes: list[Wish] = []
         self.removers: dict[str, set[Machine]] = defaultdict(set)

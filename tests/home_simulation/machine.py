@@ -61,7 +61,7 @@ INHIBIT_S = 5
 class Machine:
     """A computer of this `kind`. It reaches the machines in the same `network`. `node` is None while no node runs."""
 
-    def __init__(self, home: "Round", name: str, kind: Any, folder: Path) -> None:
+    def __init__(self, home: Round, name: str, kind: Any, folder: Path) -> None:
         self.home, self.name, self.kind, self.folder = home, name, kind, folder
         self.id = name * 16 if name < "g" else "9" * 16
         self.network = 0
@@ -79,7 +79,7 @@ class Machine:
         self._stops_clock = True
 
     @property
-    def running(self) -> "HomeNode":
+    def running(self) -> HomeNode:
         assert self.node is not None
         return self.node
 
@@ -89,7 +89,7 @@ class Machine:
         node = self.node
         return bool(node and node.wiring.replica.status and self.asleep_since is None and not node.is_leaving)
 
-    def new_downloader(self, node: "HomeNode") -> "Downloader":
+    def new_downloader(self, node: HomeNode) -> Downloader:
         return Downloader(node)
 
     def small_files(self) -> SmallFileClients:
@@ -99,18 +99,18 @@ class Machine:
         """Return what measures this machine and its disk."""
         return FakeMachine()
 
-    def reaches(self, other: "Machine", port: int = API_PORT) -> bool:
+    def reaches(self, other: Machine, port: int = API_PORT) -> bool:
         """Return whether at least one of the two can connect to this port of the other."""
         are_awake = self.asleep_since is None and other.asleep_since is None
         return self.network == other.network and are_awake and not self._is_blocked(other, port)
 
-    def works_with(self, other: "Machine") -> bool:
+    def works_with(self, other: Machine) -> bool:
         return self.reaches(other) and not self.lacks_path_to(other)
 
-    def lacks_path_to(self, other: "Machine") -> bool:
+    def lacks_path_to(self, other: Machine) -> bool:
         return self._is_blocked(other, API_PORT) or self._is_blocked(other, RAFT_PORT)
 
-    def _is_blocked(self, other: "Machine", port: int) -> bool:
+    def _is_blocked(self, other: Machine, port: int) -> bool:
         is_closed = port in self.closed_ports and port in other.closed_ports
         return other is not self and (is_closed or other in self.no_route_to or self in other.no_route_to)
 

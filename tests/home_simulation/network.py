@@ -32,7 +32,7 @@ API_PORT, RAFT_PORT = 8000, 8001
 class Sockets:
     """Replaces the `Sockets` of a node's Raft thread."""
 
-    def __init__(self, node: "HomeNode", on_work: Callable[[], None]) -> None:
+    def __init__(self, node: HomeNode, on_work: Callable[[], None]) -> None:
         self.node, self._on_work = node, on_work
         self.links: PeerConnections
         self.streams: list[_Stream] = []
@@ -79,7 +79,7 @@ class _Stream:
     """One end of a connection. As with TCP, bytes wait while there is no path. None in `_queue` ends the stream."""
 
     unsent = 0
-    other: "_Stream"
+    other: _Stream
     handler: StreamHandler
 
     def __init__(self, sockets: Sockets) -> None:
@@ -119,9 +119,9 @@ class _Stream:
 class _LinkSocket:
     """One end of a link. Like the kernel's keepalive, it gives up after `SILENCE_S` without a path."""
 
-    other: "_LinkSocket"
+    other: _LinkSocket
 
-    def __init__(self, node: "HomeNode", peer: "HomeNode") -> None:
+    def __init__(self, node: HomeNode, peer: HomeNode) -> None:
         self._node, self._peer = node, peer
         self.is_tunnel = self._needs_tunnel()
         self.local, self.remote = (node.machine.name, 8000), (peer.machine.name, 8000)
@@ -156,13 +156,13 @@ class _LinkSocket:
 class Peers(FakePeerClient):
     """One node's view of the others' APIs."""
 
-    def __init__(self, node: "HomeNode") -> None:
+    def __init__(self, node: HomeNode) -> None:
         super().__init__()
         self._node = node
 
     async def reach(
         self, address: str, timeout_s: float, port: int = API_PORT, *, calls_back: bool = False
-    ) -> "HomeNode":
+    ) -> HomeNode:
         """Return the node at this address. A machine that sleeps or is cut off doesn't even refuse the connection."""
         node, other = self._node, self._node.home.machines[address[0]]
         await asyncio.sleep(node.home.latency())

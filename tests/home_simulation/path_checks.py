@@ -18,7 +18,7 @@ NOTICE_S = 20.0
 
 
 class PathChecks:
-    def __init__(self, home: "Round") -> None:
+    def __init__(self, home: Round) -> None:
         self._home = home
         self._missing_since: dict[frozenset[str], float] = {}
         self._lasted_until: dict[frozenset[str], float] = {}

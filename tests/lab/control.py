@@ -70,7 +70,7 @@ def call(
             reply, received = receive(control)
         except TimeoutError:
             raise LabError(f"{action}: no answer within {seconds:.0f} s") from None
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise LabError(f"{action}: the lab has ended") from None
     if "error" in reply:
         raise LabError(f"{action}: {reply['error']}")

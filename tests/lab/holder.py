@@ -173,7 +173,7 @@ class Holder:
             return self._answer(visitor, request.pop("action"), request, files)
         except LabError as error:
             self._reply(visitor, {"error": str(error)})
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             self._dismiss(visitor)
         except Exception as error:
             traceback.print_exc()

@@ -180,7 +180,7 @@ class Host:
         """Limit each direction to `rate` in tc syntax ("20mbit"). 0 removes the limit."""
         await self._api_address.call("shape", host=self.name, rate=str(rate))
 
-    async def shape_uplink(self, origin: "LanOrigin", rate: str) -> None:
+    async def shape_uplink(self, origin: LanOrigin, rate: str) -> None:
         """Limit downloads from the origin to `rate`, and leave the LAN as fast as it is."""
         await self._api_address.call("shape_from", host=self.name, source=origin.host.address, rate=rate)
 
@@ -218,7 +218,7 @@ class Host:
         return answer
 
     async def call(
-        self, method: str, path: str, body: Any = None, *, of: "Host | None" = None, tls: bool = False
+        self, method: str, path: str, body: Any = None, *, of: Host | None = None, tls: bool = False
     ) -> tuple[int, Any]:
         """Return the status and JSON of a request from this host to its own node, or to the node of the host `of`."""
         async with (
@@ -228,7 +228,7 @@ class Host:
             return response.status, await response.json(content_type=None)
 
     @contextlib.asynccontextmanager
-    async def session(self, of: "Host | None" = None, *, tls: bool = False) -> AsyncIterator[aiohttp.ClientSession]:
+    async def session(self, of: Host | None = None, *, tls: bool = False) -> AsyncIterator[aiohttp.ClientSession]:
         """Open a session for one connection from this host to its own or another node's API. `tls`: as a node that joins."""
         where = of.address if of else "127.0.0.1"
         ready = [await self.socket("tcp", ipv6=":" in where)]
@@ -264,14 +264,14 @@ class Host:
         """Return whether the node's API responds."""
         try:
             return (await self.call("GET", LIVEZ))[0] == 200
-        except (aiohttp.ClientError, TimeoutError, ValueError):
+        except aiohttp.ClientError, TimeoutError, ValueError:
             return False
 
     async def status(self) -> Any:
         """`GET /status`; None while its node belongs to no cluster or does not answer."""
         try:
             status, body = await self.call("GET", "/status")
-        except (aiohttp.ClientError, TimeoutError, ValueError):
+        except aiohttp.ClientError, TimeoutError, ValueError:
             return None
         return body if status == 200 else None
 

@@ -218,7 +218,7 @@ class Machine:
                 os.close(self._spaces.pop(kind))
         return init
 
-    def copy_data(self, other: "Machine") -> None:
+    def copy_data(self, other: Machine) -> None:
         """Replace the data folder with a copy of that of `other`. Raise LabError if the node is running."""
         self.wipe()
         if other.data.exists():

@@ -73,7 +73,7 @@ async def is_accepted(source: Host, identity: Identity, target: Host, port: int)
 
         try:
             return await asyncio.to_thread(connect)
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False
 
 

@@ -12,21 +12,19 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import psutil
 
 from tests.support import fork_server, ports, waiting
 from tests.support.waiting import guard
 
-T = TypeVar("T")
-
 PROGRAM = shutil.which("ariacluster", path=sysconfig.get_path("scripts")) or "ariacluster"
 
 _WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def until(condition: Callable[[], T | None], what: str) -> T:
+def until[T](condition: Callable[[], T | None], what: str) -> T:
     """Return the first true result of `condition`. An `OSError`, as from a node that doesn't answer yet, counts as false."""
 
     def result() -> T | None:

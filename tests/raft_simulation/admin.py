@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 class Admin:
     """Sends requests to an apparent leader, and sometimes to another node."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.is_busy = False
 

@@ -47,7 +47,7 @@ class _Promised(NamedTuple):
 class Checks:
     """Tracks everything that any node has committed or applied."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._committed: dict[int, tuple[int, bytes]] = {}
         """The term and command that any node committed, by index."""
@@ -84,7 +84,7 @@ class Checks:
 
     # Node lifecycle.
 
-    def opened(self, process: "Process") -> None:
+    def opened(self, process: Process) -> None:
         """Check that a started node has recovered its persisted state."""
         machine, core = process.machine, process.core
         promised = self._promised.get(machine.name)
@@ -99,11 +99,11 @@ class Checks:
         if machine.clean_kill and not self._holds(process, promised.synced, promised.synced_term):
             self.broken(f"{machine.name} had entry {promised.synced} on disk, and lacks it after a restart")
 
-    def ended(self, process: "Process") -> None:
+    def ended(self, process: Process) -> None:
         """Drop the lease of a stopped node."""
         self._leases.pop(process.machine.name, None)
 
-    def after(self, process: "Process") -> None:
+    def after(self, process: Process) -> None:
         """Check a node after it has handled an input."""
         core, name = process.core, process.machine.name
         seen = self._seen[name]
@@ -138,7 +138,7 @@ class Checks:
         if now.lease != seen.lease:
             self._check_lease(process, now.lease)
 
-    def _check_matches(self, process: "Process", term: int) -> None:
+    def _check_matches(self, process: Process, term: int) -> None:
         """[Log matching] A follower has the entries up to its match index, unless it has moved to a later term."""
         for node, progress in process.core._progress.items():
             known, match = self._matches.get((process.machine.name, node.id)), progress.match
@@ -151,12 +151,12 @@ class Checks:
             if not self._holds(follower, match, self._term_of(process, match)) and match > self._first_index(process):
                 self.broken(f"{process.machine.name} wrongly believes that {node.id} matches up to {match}")
 
-    def acked(self, process: "Process", index: int) -> None:
+    def acked(self, process: Process, index: int) -> None:
         """Check that entries are on disk before they are acknowledged ("before responding to RPCs", figure 2)."""
         if index > max(process.wal.synced, self._first_index(process)):
             self.broken(f"{process.machine.name} acknowledges {index} but has only {process.wal.synced} on disk")
 
-    def _check_term(self, process: "Process", now: _Seen, promised: _Promised | None) -> None:
+    def _check_term(self, process: Process, now: _Seen, promised: _Promised | None) -> None:
         name = process.machine.name
         if process.wal.getCurrentTerm() < now.term and now.term > 0:
             self.broken(f"{name} is in term {now.term}, and its disk says {process.wal.getCurrentTerm()}")
@@ -167,7 +167,7 @@ class Checks:
         if promised.vote is not None and now.vote != promised.vote:
             self.broken(f"{name} voted for {promised.vote} and for {now.vote} in term {now.term}")
 
-    def _check_leader(self, process: "Process", term: int) -> None:
+    def _check_leader(self, process: Process, term: int) -> None:
         """[Election safety, leader completeness]"""
         incarnation = (process.machine.name, process.machine.lives)
         self._world.count("elections")
@@ -184,7 +184,7 @@ class Checks:
         if index in self._committed and not self._holds(process, index, self._committed[index][0]):
             self.broken(f"{incarnation[0]} leads in term {term}, and lacks entry {index}, which is committed")
 
-    def _check_commit(self, process: "Process", before: int, commit: int) -> None:
+    def _check_commit(self, process: Process, before: int, commit: int) -> None:
         """[State machine safety, leader completeness]"""
         log = process.wal
         first = log[0][1]
@@ -198,7 +198,7 @@ class Checks:
             elif known != (term, command) and index > first:
                 self.broken(f"{process.machine.name} committed {(term, command)} at {index} instead of {known}")
 
-    def _check_disks(self, process: "Process", now: _Seen, configuration: Any) -> None:
+    def _check_disks(self, process: Process, now: _Seen, configuration: Any) -> None:
         """Check that committed entries are on the disks of a majority of the voters as of the start of the turn."""
         self.last_secured = now.commit
         term = self._term_of(process, now.commit)
@@ -227,7 +227,7 @@ class Checks:
             self._world.note("voters", index, voters)
             self.voters, self._configured_at = voters, index
 
-    def _check_configuration(self, process: "Process", now: _Seen) -> None:
+    def _check_configuration(self, process: Process, now: _Seen) -> None:
         known = process.core._configurations._known
         for older, newer in pairwise(known):
             if older.voters and len(set(older.voters) ^ set(newer.voters)) > 1:
@@ -235,7 +235,7 @@ class Checks:
         if now.state == _RAFT_STATE.LEADER and len(known) > 1 and known[-2].since > now.commit:
             self.broken(f"{process.machine.name} changes the voters while another change is not committed")
 
-    def _check_lease(self, process: "Process", lease: float) -> None:
+    def _check_lease(self, process: Process, lease: float) -> None:
         """Check that leases never overlap. A lease reported during a slow turn counts from the end of the turn."""
         name, world = process.machine.name, self._world
         start, end = self._leases.pop(name, (0.0, 0.0))
@@ -254,21 +254,21 @@ class Checks:
         if len(holders) > 1:
             self.broken(f"{' and '.join(holders)} both hold a lease")
 
-    def _first_index(self, process: "Process") -> int:
+    def _first_index(self, process: Process) -> int:
         return int(process.wal[0][1])
 
-    def _term_of(self, process: "Process", index: int) -> int:
+    def _term_of(self, process: Process, index: int) -> int:
         place = index - self._first_index(process)
         return process.wal[place][2] if 0 <= place < len(process.wal) else 0
 
-    def _holds(self, process: "Process", index: int, term: int) -> bool:
+    def _holds(self, process: Process, index: int, term: int) -> bool:
         """Return whether the node's log or snapshot covers the entry."""
         first = self._first_index(process)
         return index <= first or self._term_of(process, index) == term
 
     # Applied entries.
 
-    def applied(self, process: "Process", index: int, payload: bytes, had_effect: bool) -> None:
+    def applied(self, process: Process, index: int, payload: bytes, had_effect: bool) -> None:
         """Check that entries are applied in order, once, and identically on all nodes."""
         name, position = process.machine.name, process.ledger.head.position
         if position <= len(self.applied_log):
@@ -292,7 +292,7 @@ class Checks:
         self._positions[payload] = len(self.applied_log)
         self._first.setdefault(command_of(payload), index)
 
-    def restored(self, process: "Process", covers: int) -> None:
+    def restored(self, process: Process, covers: int) -> None:
         """Check a state restored from a snapshot."""
         head, name = process.ledger.head, process.machine.name
         if head.position > len(self.applied_log) or self._digests[head.position] != head.digest:
@@ -304,19 +304,19 @@ class Checks:
 
     # Responses to clients.
 
-    def acknowledged(self, process: "Process", payload: bytes) -> None:
+    def acknowledged(self, process: Process, payload: bytes) -> None:
         position = self._positions.get(payload)
         if position is None or position > process.ledger.head.position:
             self.broken(f"{process.machine.name} acknowledged {payload!r} without having applied it")
         else:
             self.fresh_from = max(self.fresh_from, position)
 
-    def not_taken(self, process: "Process", payload: bytes) -> None:
+    def not_taken(self, process: Process, payload: bytes) -> None:
         if payload in self._positions:
             self.broken(f"{process.machine.name} rejected {payload!r}, but it was applied")
         self._without_effect.add(payload)
 
-    def was_read(self, process: "Process", fresh_from: int) -> None:
+    def was_read(self, process: Process, fresh_from: int) -> None:
         """Check a read that started at `fresh_from`."""
         position = process.ledger.head.position
         if position < fresh_from:
@@ -327,7 +327,7 @@ class Checks:
 
     # Expected effects of faults.
 
-    def stepped_down(self, machine: "Machine", term: int) -> None:
+    def stepped_down(self, machine: Machine, term: int) -> None:
         """Check that a leader has stepped down after a long isolation."""
         process = machine.process
         if process is not None and process.status.leads and process.status.term == term:

@@ -25,7 +25,7 @@ class Command:
 class Clients:
     """All clients of one simulation."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._number = 0
         self.open: dict[Command, None] = {}

@@ -21,7 +21,7 @@ CUT_OFF_S = 1.2
 class Faults:
     """Each method named in `KINDS` is a fault."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._kinds: list[Callable[[], None]] = []
         self._per_s = 0.0

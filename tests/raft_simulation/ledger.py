@@ -58,7 +58,7 @@ class Ledger:
         return _encoded(self.head, tuple(self.effects))
 
     @classmethod
-    def thawed(cls, chunks: Iterable[bytes]) -> "Ledger":
+    def thawed(cls, chunks: Iterable[bytes]) -> Ledger:
         self, pieces = cls(), iter(chunks)
         self.head = _head.decode(next(pieces))
         for piece in pieces:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 class Machine:
     """`name` is the node id. A machine with a new disk counts as a different machine."""
 
-    def __init__(self, world: "World", name: str, number: int, bootstrap: tuple[str, ...]) -> None:
+    def __init__(self, world: World, name: str, number: int, bootstrap: tuple[str, ...]) -> None:
         self.world = world
         self.name = name
         self.bootstrap = bootstrap

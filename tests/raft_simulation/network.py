@@ -37,9 +37,9 @@ class End:
         "void",
     )
 
-    other: "End"
+    other: End
 
-    def __init__(self, network: "Network", number: int, process: "Process") -> None:
+    def __init__(self, network: Network, number: int, process: Process) -> None:
         self.network = network
         self.number = number
         self.process = process
@@ -82,7 +82,7 @@ class End:
 class Wire:
     """Implement `Wire` for one process."""
 
-    def __init__(self, network: "Network", process: "Process") -> None:
+    def __init__(self, network: Network, process: Process) -> None:
         self._network = network
         self._process = process
 
@@ -93,7 +93,7 @@ class Wire:
 class Network:
     """All paths between machines, and all connections on them."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.world = world
         self._cuts: collections.Counter[tuple[str, str]] = collections.Counter()
         self._slow: dict[tuple[str, str], float] = {}
@@ -146,12 +146,12 @@ class Network:
 
     # The connections.
 
-    def dial(self, process: "Process", address: str, handler: StreamHandler) -> None:
+    def dial(self, process: Process, address: str, handler: StreamHandler) -> None:
         world = self.world
         start = world.time()
         world.timeline.at(start + world.latency_s, self._try_connect, process, address, handler, start + DIAL_TIMEOUT_S)
 
-    def _try_connect(self, process: "Process", address: str, handler: StreamHandler, until: float) -> None:
+    def _try_connect(self, process: Process, address: str, handler: StreamHandler, until: float) -> None:
         """Deliver a connection request, or retransmit it later."""
         world = self.world
         target = world.at_address(address)
@@ -177,7 +177,7 @@ class Network:
         listening.run(self._accept, listening, other, process.machine.host)
         world.timeline.at(other.last, process.run, handler.opened, end)
 
-    def _accept(self, process: "Process", end: End, host: str) -> None:
+    def _accept(self, process: Process, end: End, host: str) -> None:
         end.handler = process.links.accepted(end, host)
 
     def put(self, end: End, data: bytes | None) -> None:
@@ -252,7 +252,7 @@ class Network:
 
     # Connection faults.
 
-    def hang_up(self, process: "Process", *, silently: bool) -> None:
+    def hang_up(self, process: Process, *, silently: bool) -> None:
         """Close the connections of a dead process. Peers are notified unless the machine is down too."""
         for end in [end for end in self._ends.values() if end.process is process]:
             if silently:
@@ -282,7 +282,7 @@ class Network:
         end.closed = True
         self.put(end, None)
 
-    def send_garbage(self, process: "Process") -> None:
+    def send_garbage(self, process: Process) -> None:
         """Connect as an outsider that sends garbage or nothing."""
         world = self.world
         self._number += 2

@@ -53,7 +53,7 @@ class _Watched:
     Replies to a former leader are exempt: they may have been true before a later leader truncated the log.
     """
 
-    def __init__(self, process: "Process") -> None:
+    def __init__(self, process: Process) -> None:
         self._process = process
         self._links = process.links
         self._acked = 0
@@ -88,7 +88,7 @@ class Process:
     wal: Wal
     snapshots: Snapshots
 
-    def __init__(self, machine: "Machine") -> None:
+    def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self.world = machine.world
         self.alive = True
@@ -288,15 +288,15 @@ class Process:
 
     # Client requests.
 
-    def submit(self, payload: bytes, token: "Token") -> None:
+    def submit(self, payload: bytes, token: Token) -> None:
         self.tokens[token] = None
         self.do(lambda: self.core.submit(payload, token))
 
-    def read(self, token: "Token") -> None:
+    def read(self, token: Token) -> None:
         self.tokens[token] = None
         self.do(lambda: self.core.read(token))
 
-    def change(self, voters: Collection[str], token: "Token") -> None:
+    def change(self, voters: Collection[str], token: Token) -> None:
         self.tokens[token] = None
         self.do(lambda: self.core.change(tuple(voters), token))
 
@@ -313,7 +313,7 @@ class Process:
             had_effect = self.ledger.apply(index, payload)
             self.world.checks.applied(self, index, payload, had_effect)
 
-    def settle(self, token: "Token", outcome: Outcome, text: AriaClusterError | None) -> None:
+    def settle(self, token: Token, outcome: Outcome, text: AriaClusterError | None) -> None:
         if token not in self.tokens:
             self.world.checks.broken(f"{self.machine.name} settled {token} twice: {outcome}")
         else:

@@ -31,7 +31,7 @@ HALF_DEAD_S = 5.5
 class Verdict:
     """Waits for each condition in turn, then checks that they stay true."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
 
     def reach(self, deadline: float) -> None:

@@ -1,9 +1,8 @@
 """The encoding of torrents, without the imports of a swarm, so that it works on every system."""
 
 from collections.abc import Mapping, Sequence
-from typing import TypeAlias
 
-Bencodable: TypeAlias = "int | bytes | str | Sequence[Bencodable] | Mapping[str, Bencodable]"
+type Bencodable = "int | bytes | str | Sequence[Bencodable] | Mapping[str, Bencodable]"
 
 
 def bencode(value: Bencodable) -> bytes:

@@ -92,7 +92,7 @@ class Crowd:
 async def _holds(condition: Callable[[Node], Awaitable[bool]], node: Node) -> bool:
     try:
         return await condition(node)
-    except (aiohttp.ClientError, TimeoutError):
+    except aiohttp.ClientError, TimeoutError:
         return False
 
 

@@ -81,7 +81,7 @@ async def webapp(work: Path, node: str, *, port: int = 0) -> AsyncIterator[tuple
         await app.stop()
 
 
-def _invent_past_speeds(node_status: "NodeStatuses") -> None:
+def _invent_past_speeds(node_status: NodeStatuses) -> None:
     """Fill the last five minutes with waves around the current speeds."""
     from ariacluster_node.cluster.peer_messages import Speeds
 

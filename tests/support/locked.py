@@ -28,7 +28,7 @@ def token_for(port: int | None) -> str:
     return tokens[port]() if port in tokens else ""
 
 
-def proof_of_ownership(authenticator: "Authenticator") -> str:
+def proof_of_ownership(authenticator: Authenticator) -> str:
     """Return the credential of a browser that has opened a link of `ariacluster ui`."""
     return authenticator.log_in_with_link(authenticator.create_link_code().text).session
 

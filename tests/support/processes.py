@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, Signals
-from typing import NamedTuple, TypeVar, cast, overload
+from typing import NamedTuple, cast, overload
 
 import psutil
 
@@ -24,15 +24,13 @@ from tests.support import fork_server
 from tests.support.fork_server import ForkedProcess, ForkServer
 from tests.support.waiting import guard, until
 
-T = TypeVar("T")
-
 _MARK = "LC_TESTS_OF_ARIACLUSTER"
 """A node passes few variables on to its children. Those of the locale are among them."""
 _RUN = uuid.uuid4().hex
 _TAIL_BYTES = 4000
 _serial = itertools.count(1)
 _guard: tuple[int, int] | None = None  # pid of its creator, and our end of its pipe
-_fork_servers: dict["Preload", ForkServer] = {}
+_fork_servers: dict[Preload, ForkServer] = {}
 _fork_servers_lock = threading.Lock()
 
 _GUARD = """
@@ -101,12 +99,12 @@ class Process:
         return await self.wait_until(written, f"“{text}” in its output", timeout=timeout)
 
     @overload
-    async def wait_until(
+    async def wait_until[T](
         self, condition: Callable[[], Awaitable[T]], what: str, *, timeout: float | None = ...
     ) -> T: ...
     @overload
-    async def wait_until(self, condition: Callable[[], T], what: str, *, timeout: float | None = ...) -> T: ...
-    async def wait_until(
+    async def wait_until[T](self, condition: Callable[[], T], what: str, *, timeout: float | None = ...) -> T: ...
+    async def wait_until[T](
         self, condition: Callable[[], T | Awaitable[T]], what: str, *, timeout: float | None = None
     ) -> T:
         """Like `until`, but fail at once if the program exits. The AssertionError shows its last output."""

@@ -21,7 +21,7 @@ class Python(NamedTuple):
     program: str
     packages: Path
 
-    def run(self, script: Path, *arguments: str) -> "subprocess.Popen[str]":
+    def run(self, script: Path, *arguments: str) -> subprocess.Popen[str]:
         path = os.pathsep.join((str(self.packages), str(ROOT), str(ROOT / "node")))
         env = {"PATH": os.environ["PATH"], "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1", "LC_ALL": "C"}
         return subprocess.Popen(

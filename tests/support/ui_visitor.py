@@ -15,7 +15,7 @@ import shutil
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import MagicMock, patch
 
 os.environ["NICEGUI_STORAGE_PATH"] = tempfile.mkdtemp(prefix="ariacluster-ui-test-")
@@ -33,8 +33,6 @@ from ariacluster_ui.layout import warn_of_exposed_secret
 from ariacluster_ui.store import Store
 from tests.support.fakes.busy_site import BusySite
 from tests.support.waiting import until
-
-T = TypeVar("T", bound=ui.element)
 
 atexit.register(shutil.rmtree, os.environ["NICEGUI_STORAGE_PATH"], ignore_errors=True)
 
@@ -99,16 +97,16 @@ class Visitor:
         before = count()
         await until(lambda: count() >= before + number, "updates")
 
-    def all(self, kind: type[T]) -> list[T]:
+    def all[T: ui.element](self, kind: type[T]) -> list[T]:
         with self.user._client:
             return list(ElementFilter(kind=kind))
 
-    def one(self, kind: type[T]) -> T:
+    def one[T: ui.element](self, kind: type[T]) -> T:
         """Return the only element of its kind."""
         [found] = self.all(kind)
         return found
 
-    async def shown(self, kind: type[T]) -> T:
+    async def shown[T: ui.element](self, kind: type[T]) -> T:
         """Wait for the only element of its kind."""
         return (await until(lambda: self.all(kind), f"a {kind.__name__} is shown"))[0]
 

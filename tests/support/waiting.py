@@ -10,9 +10,7 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TypeVar, cast, overload
-
-T = TypeVar("T")
+from typing import cast, overload
 
 LONGEST_GUARD_S = 60.0
 
@@ -47,10 +45,10 @@ def guard(idle_s: float | None = None) -> float:
 
 
 @overload
-async def until(condition: Callable[[], Awaitable[T]], what: str = ..., *, timeout: float | None = ...) -> T: ...
+async def until[T](condition: Callable[[], Awaitable[T]], what: str = ..., *, timeout: float | None = ...) -> T: ...
 @overload
-async def until(condition: Callable[[], T], what: str = ..., *, timeout: float | None = ...) -> T: ...
-async def until(
+async def until[T](condition: Callable[[], T], what: str = ..., *, timeout: float | None = ...) -> T: ...
+async def until[T](
     condition: Callable[[], T | Awaitable[T]], what: str = "the condition holds", *, timeout: float | None = None
 ) -> T:
     """Poll `condition` and return its first true value. Raise TimeoutError naming `what` after `guard(timeout)` seconds."""

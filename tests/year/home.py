@@ -50,7 +50,7 @@ class Origin(Protocol):
     def publish_file(self, name: str, content: bytes) -> str:
         """Serve a single file, and return its link."""
 
-    def traffic(self, computer: "Computer", model: Model) -> int:
+    def traffic(self, computer: Computer, model: Model) -> int:
         """Return a number that grows whenever the computer fetches a file of the model."""
 
 
@@ -76,7 +76,7 @@ class Computer(Protocol):
     async def restart(self) -> None:
         """Kill all programs, and start the node again."""
 
-    async def reinstall(self, join: "Computer") -> None:
+    async def reinstall(self, join: Computer) -> None:
         """Kill all programs, delete the data folder, and start a node that joins the other computer."""
 
     def fill_disk(self, free_bytes: int) -> None:

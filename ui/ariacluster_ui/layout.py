@@ -47,7 +47,7 @@ class Layout:
     A layout lasts while the user moves from page to page. `open_join_dialog` is passed in because its module imports this one.
     """
 
-    def __init__(self, store: Store, tab: Tab, open_join_dialog: Callable[["Layout"], None]) -> None:
+    def __init__(self, store: Store, tab: Tab, open_join_dialog: Callable[[Layout], None]) -> None:
         self.store = store
         self.tab = tab
         self.client = tab.client

@@ -215,7 +215,7 @@ class Store:
             ):
                 await self._clients_ready.wait()
                 access = await self._access_client.with_token(given).access()
-        except (NotReached, TimeoutError):
+        except NotReached, TimeoutError:
             # The text of `NotReached` has the node's URL, which a visitor without a login must not see.
             raise Unavailable("connection.node") from None
         self.node_name = access.node.name
@@ -273,7 +273,7 @@ class Store:
             try:
                 async with asyncio.timeout(HISTORY_TIMEOUT_S):
                     status = await self._own_client.status()
-            except (AriaClusterError, TimeoutError):
+            except AriaClusterError, TimeoutError:
                 self.waiting = None
             else:
                 if not status.cluster.id:

@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -34,8 +33,6 @@ from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, SingleFile
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.task_resources import TaskResource
-
-T = TypeVar("T")
 
 MANY_HUB_FILES = 50
 """The number of links to single files on Hugging Face from which `add` suggests their repository instead."""
@@ -152,7 +149,7 @@ class GroupAdder:
             return preview, []
         return preview, [file.to_task(request.defaults) for file in new_files]
 
-    async def _with_token(self, send: Callable[[GroupCreate], Awaitable[T]], request: GroupCreate, link: str) -> T:
+    async def _with_token[T](self, send: Callable[[GroupCreate], Awaitable[T]], request: GroupCreate, link: str) -> T:
         """Call `send` with the user's Hugging Face token in the request.
 
         If the node refuses to pass the saved token to the cluster's hub mirror, call it again without the token.

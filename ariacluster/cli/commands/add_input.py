@@ -120,7 +120,7 @@ def read_list(path: str) -> str:
         if path.endswith(".gz"):  # aria2 compresses its session file if the name ends in `.gz`.
             data = gzip.decompress(data)
         return decode(data)
-    except (gzip.BadGzipFile, EOFError, zlib.error):
+    except gzip.BadGzipFile, EOFError, zlib.error:
         raise typer.BadParameter(f"{path} is not a complete gzip file.", param_hint="--input-file") from None
     except OSError as error:
         raise typer.BadParameter(f"Can't read {path}: {error.strerror}.", param_hint="--input-file") from None

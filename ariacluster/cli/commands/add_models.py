@@ -99,5 +99,5 @@ def read_saved_token() -> str:
     path = os.environ.get("HF_TOKEN_PATH") or f"{home}/token"
     try:
         return Path(os.path.expandvars(os.path.expanduser(path))).read_text("utf-8").strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""

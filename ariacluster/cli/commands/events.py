@@ -186,7 +186,7 @@ def _parse_since(text: str | None) -> tuple[int, datetime | None]:
         return 0, now - timedelta(seconds=seconds)
     try:
         return 0, datetime.fromisoformat(text).astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise typer.BadParameter(
             f"{text!r} is not a time. Use 2h, 2026-12-24T18:00, or the number of an event.", param_hint="--since"
         ) from None

@@ -169,7 +169,7 @@ async def _split_reference(client: NodeClient, ref: str) -> tuple[TaskResource, 
             readings.append((found[0], PurePosixPath(*parts[depth + 1 :])))
     try:
         readings.insert(0, (await find_task(client, parts[0], needs_files=True), PurePosixPath(*parts[1:])))
-    except (TaskNotFound, Conflict):
+    except TaskNotFound, Conflict:
         if not readings:
             raise
     # A `dir` may also be the name of a task, so the first task that has the path is meant.
@@ -189,7 +189,7 @@ def _is_below(prefix: str, task: TaskResource) -> bool:
 
 async def _pages(
     client: NodeClient, task: TaskResource, wanted: PurePosixPath
-) -> AsyncGenerator[tuple[TaskFilesResource, bool], None]:
+) -> AsyncGenerator[tuple[TaskFilesResource, bool]]:
     """Yield the pages of a task's files, each with whether they form a folder even if there is only one.
 
     Unless `wanted` is empty, only the file or subfolder at that path in the task is listed, and the names begin with its
@@ -404,7 +404,7 @@ async def _save_version(
             sync(output.fileno())  # The user may delete the original next, so this copy must be on the disk.
             mark_as_downloaded(part)
             _rename_without_replacing(part, target)
-    except (_WrongChecksum, FileChanged):
+    except _WrongChecksum, FileChanged:
         with suppress(OSError):
             delete(part)
         raise
@@ -478,7 +478,7 @@ async def _read(
     info: FileInfo,
     show: Callable[[int, int], None],
     partial_file: BinaryIO | None = None,
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield a file's content, except for the start that `partial_file` has. That file is left positioned at its end.
 
     After an interruption, this keeps trying to resume for `MAX_OUTAGE_S`. If no node has verified the task's checksum yet,
@@ -533,7 +533,7 @@ def _name_taken(target: Path) -> Conflict:
     return Conflict(f"{target} exists already. Choose another name with -O, or move it away.")
 
 
-def _progress(output: Output) -> "Progress":
+def _progress(output: Output) -> Progress:
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
     return Progress(

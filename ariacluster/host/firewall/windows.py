@@ -81,7 +81,7 @@ def obstacles(program: str, ports: list[int]) -> list[Obstacle]:
             powershell, "-NoProfile", "-NonInteractive", "-Command", query, timeout_s=TIMEOUT_S
         )
         firewall = msgspec.json.decode(output, type=_Firewall)
-    except (StartFailed, msgspec.MsgspecError):
+    except StartFailed, msgspec.MsgspecError:
         raise StartFailed("PowerShell doesn't show the settings of Windows Firewall.") from None
     if not firewall.networks:
         raise StartFailed("Windows shows no connected network.")

@@ -54,7 +54,7 @@ def _routing_table(_adapters: tuple[Adapter, ...], _period: int) -> str:
         done = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=NETSTAT_TIMEOUT_S, check=True
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""
     return done.stdout.decode(errors="replace")
 

@@ -30,7 +30,7 @@ def exists(pid: int) -> bool:
     try:
         with contextlib.suppress(PermissionError):  # The process belongs to another user.
             os.kill(pid, 0)
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return True
 

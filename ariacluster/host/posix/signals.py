@@ -36,6 +36,6 @@ def terminate(pid: int) -> bool:
     """Ask a process to stop. Return whether it has got the request."""
     try:
         os.kill(pid, signal.SIGTERM)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True

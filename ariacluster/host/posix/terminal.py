@@ -47,7 +47,7 @@ def quote(*words: str) -> str:
 
 
 @contextlib.contextmanager
-def reading_keys(loop: "AbstractEventLoop", on_keys: Callable[[bytes], None]) -> Iterator[None]:
+def reading_keys(loop: AbstractEventLoop, on_keys: Callable[[bytes], None]) -> Iterator[None]:
     """Give `on_keys` the keys that the user presses during the block, without echo. Standard input must be a terminal."""
     stdin = sys.stdin.fileno()
 
@@ -68,7 +68,7 @@ def reading_keys(loop: "AbstractEventLoop", on_keys: Callable[[bytes], None]) ->
 
 
 @contextlib.contextmanager
-def watching_size(loop: "AbstractEventLoop", on_resize: Callable[[], None]) -> Iterator[None]:
+def watching_size(loop: AbstractEventLoop, on_resize: Callable[[], None]) -> Iterator[None]:
     """Call `on_resize` when the window is resized during the block. Only the main thread can do that."""
     loop.add_signal_handler(signal.SIGWINCH, on_resize)
     try:

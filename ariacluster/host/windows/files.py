@@ -11,13 +11,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ariacluster.host.windows import file_handles as handles
 
 assert sys.platform == "win32"
 
-T = TypeVar("T")
 
 IN_USE_WAIT_S = 2.0
 """Seconds for which a file that is in use is tried again. A virus scanner or the search index needs less for most files."""
@@ -156,7 +155,7 @@ def is_link(path: Path | os.DirEntry[str]) -> bool:
     """Return whether the path is a symlink or a junction."""
     try:
         return bool(path.stat(follow_symlinks=False).st_reparse_tag & _NAME_SURROGATE)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 
@@ -227,7 +226,7 @@ def move_new(source: Path, target: Path, *, reserved: bool) -> bool:
     return True
 
 
-def _when_free(step: Callable[[], T]) -> T:
+def _when_free[T](step: Callable[[], T]) -> T:
     """Call `step`, and repeat that for a moment while its file is in use."""
     deadline = time.monotonic() + IN_USE_WAIT_S
     while True:

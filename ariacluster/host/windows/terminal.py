@@ -126,7 +126,7 @@ def _quote_word(word: str) -> str:
 
 
 @contextlib.contextmanager
-def reading_keys(loop: "AbstractEventLoop", on_keys: Callable[[bytes], None]) -> Iterator[None]:
+def reading_keys(loop: AbstractEventLoop, on_keys: Callable[[bytes], None]) -> Iterator[None]:
     """Give `on_keys` the keys that the user presses during the block, without echo. Standard input must be a terminal."""
 
     timer: Handle
@@ -149,7 +149,7 @@ def reading_keys(loop: "AbstractEventLoop", on_keys: Callable[[bytes], None]) ->
 
 
 @contextlib.contextmanager
-def watching_size(loop: "AbstractEventLoop", on_resize: Callable[[], None]) -> Iterator[None]:
+def watching_size(loop: AbstractEventLoop, on_resize: Callable[[], None]) -> Iterator[None]:
     """Do nothing, because Windows has no signal for that. A view finds the new size when it is drawn again."""
     yield
 

@@ -104,7 +104,7 @@ async def catch_up_middleware(request: web.Request, handler: Handler) -> web.Str
     """
     try:
         return await handler(request)
-    except (NotFound, Conflict):
+    except NotFound, Conflict:
         if not request.get(STALE_READ) or request.app[SERVICES].replica.decides_alone(request.match_info.get("id", "")):
             raise
     replica = request.app[SERVICES].replica
@@ -134,7 +134,7 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
         )
         response.headers["Allow"] = allowed
         return response
-    except (web.HTTPException, asyncio.CancelledError):
+    except web.HTTPException, asyncio.CancelledError:
         raise
     except Exception as error:
         if isinstance(error, ConnectionError) and _is_disconnected(request):

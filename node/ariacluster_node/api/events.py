@@ -108,7 +108,7 @@ async def _serve_sse(request: web.Request, subscription: Subscription) -> web.St
                     await response.write(b"".join(frame.sse for frame in frames) or b":\n\n")
         async with asyncio.timeout(CLOSE_TIMEOUT_S):
             await response.write_eof()
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         abort_connection(request)
     return response
 
@@ -135,7 +135,7 @@ async def _send(request: web.Request, socket: web.WebSocketResponse, subscriptio
                         await socket.send_str(frame.json.decode())
         async with asyncio.timeout(2 * CLOSE_TIMEOUT_S):
             await socket.close(code=SUBSCRIPTION_ENDED, message=subscription.end_code.encode())
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         abort_connection(request)
 
 

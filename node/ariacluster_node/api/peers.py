@@ -270,7 +270,7 @@ async def relay_range(request: web.Request) -> web.StreamResponse:
 
     try:
         await request.app[RELAY].serve(member_of(request) or "", request.match_info["id"], body, begin)
-    except (AriaClusterError, ConnectionError):
+    except AriaClusterError, ConnectionError:
         if not response.prepared:
             raise
         abort_connection(request)

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -18,8 +18,6 @@ from ariacluster.domain.errors import (
 from ariacluster.messages import message
 from ariacluster_node.api.route_declarations import Parameter
 from ariacluster_node.api.server import client_limits
-
-T = TypeVar("T")
 
 MAX_BODY_BYTES = 1024 * 1024
 """Default size limit of a request body; a task with 64 mirrors is far smaller."""
@@ -66,7 +64,7 @@ def int_param(request: web.Request, parameter: Parameter) -> int:
     return int(text)
 
 
-async def parse_body(request: web.Request, body_type: type[T], *, max_bytes: int = MAX_BODY_BYTES) -> T:
+async def parse_body[T](request: web.Request, body_type: type[T], *, max_bytes: int = MAX_BODY_BYTES) -> T:
     """Return the JSON body as `body_type`; errors name the invalid field.
 
     Only `application/json` is accepted: browsers don't send that to another site without a CORS preflight request.
@@ -75,7 +73,7 @@ async def parse_body(request: web.Request, body_type: type[T], *, max_bytes: int
 
 
 @asynccontextmanager
-async def parse_batch(
+async def parse_batch[T](
     request: web.Request,
     body_type: type[T],
     *,
@@ -108,7 +106,7 @@ async def _read_json(request: web.Request, max_bytes: int) -> bytes:
     return body
 
 
-def _decode(body: bytes, body_type: type[T]) -> T:
+def _decode[T](body: bytes, body_type: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=body_type)
     except msgspec.ValidationError as error:

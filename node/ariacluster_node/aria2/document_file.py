@@ -67,7 +67,7 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "
             kind=kind,
             data=data,
             links=tuple(islice((url for file in listed for url in file.urls), MAX_LINKS)),
-            files=tuple(map(StagedFile, paths, names)),
+            files=tuple(map(StagedFile, paths, names, strict=True)),
             signed=frozenset(path for path, file in zip(paths, listed, strict=True) if file.is_signed),
         )
     torrent = read_torrent(data)
@@ -99,7 +99,9 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "
 def _files_of(torrent: Torrent, folder: str) -> tuple[StagedFile, ...]:
     own = list(dict.fromkeys(file.path for file in torrent.files))  # padding files may share a path
     paths = (folder + path for path in portable_paths(own, staging_name))
-    files = dict(zip(own, map(StagedFile, paths, logical_paths(folder + path for path in own)), strict=True))
+    files = dict(
+        zip(own, map(StagedFile, paths, logical_paths(folder + path for path in own), strict=True), strict=True)
+    )
     return tuple(files[file.path] for file in torrent.files)
 
 

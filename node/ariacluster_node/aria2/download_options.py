@@ -46,13 +46,13 @@ class Aria2Job(Job, frozen=True, kw_only=True):
     same link with a login."""
 
     @classmethod
-    def of(cls, job: Job) -> "Aria2Job":
+    def of(cls, job: Job) -> Aria2Job:
         """Return the first form of a job. If its link has already led to a torrent, it starts with that stored torrent."""
         own = cls(**msgspec.structs.asdict(job), links=job.document.links if job.document else job.urls)
         # A torrent never changes. A Metalink is fetched again, because its mirrors and hashes may be out of date.
         return own.with_stored_document() if job.linked_document and job.linked_document.kind == "torrent" else own
 
-    def with_stored_document(self) -> "Aria2Job":
+    def with_stored_document(self) -> Aria2Job:
         """Return this job with the stored torrent or Metalink that its link has once led to, in place of the link."""
         return msgspec.structs.replace(self, urls=(), document=self.linked_document, linked_document=None, out=None)
 

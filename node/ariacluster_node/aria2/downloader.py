@@ -306,7 +306,9 @@ class Aria2Downloader(Downloader):
         """
         job, rpc = batch[0].job, self._supervisor.rpc
         proxies = [await self._gateway.open(running.gateway) for running in batch]
-        prepared = await asyncio.to_thread(lambda: list(map(partial(_prepare, self._gate), batch, proxies)))
+        prepared = await asyncio.to_thread(
+            lambda: list(map(partial(_prepare, self._gate), batch, proxies, strict=True))
+        )
         if job.document is None:
             calls = []
             for running, outcome in zip(batch, prepared, strict=True):
@@ -537,7 +539,7 @@ class Aria2Downloader(Downloader):
     async def last_detail(self, gid: str) -> Detail | None:
         return self._running[gid].current_detail if gid in self._running else None
 
-    async def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    async def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes]:
         if (running := self._running.get(gid)) is None:
             return
         try:

@@ -78,7 +78,7 @@ def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | 
         # The gateway doesn't know the file's name if aria2 has chosen it, as it does for FTP.
         paths = [file.path for file in finished_files(job.folder)]
     names = [plain.name] if plain and plain.name and len(paths) == 1 else paths
-    return tuple(map(StagedFile, paths, logical_paths(names)))
+    return tuple(map(StagedFile, paths, logical_paths(names), strict=True))
 
 
 def content_id_for(job: Aria2Job) -> str:
@@ -122,5 +122,5 @@ def _metalink_files(document: DocumentFile, members: Collection[str]) -> list[St
     chosen = [file for file in document.files if file.path in members]
     signed = (file for file in chosen if file.path in document.signed and f"{file.path}.sig" not in members)
     chosen = [*chosen, *(StagedFile(f"{file.path}.sig", f"{file.name}.sig") for file in signed)]
-    named = map(StagedFile, (file.path for file in chosen), logical_paths(file.name for file in chosen))
+    named = map(StagedFile, (file.path for file in chosen), logical_paths(file.name for file in chosen), strict=True)
     return sorted(named, key=lambda file: file.name.split("/"))

@@ -265,7 +265,7 @@ class Downloader(Protocol):
         This doesn't wait for aria2, which answers nobody while it syncs a file. A job never loses a finished piece.
         """
 
-    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes]:
         """Make a running download prefer the byte `start` of the file `path`, for a client that waits to read there.
 
         Call this again for as long as the client waits. If aria2 won't get that byte soon, yield the first bytes of the range

@@ -116,7 +116,7 @@ def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None, ad
         if fault := _compare_with_listing(job, job.folder / files[0].path):
             return fault
         return files + _save_metadata(job, job.document) if job.document else files
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return Fault(IO_ERROR, message("failure.folder_gone", folder=job.folder.name))
     except OSError as error:
         return Fault(IO_ERROR, message("failure.unreadable", error=error.strerror))

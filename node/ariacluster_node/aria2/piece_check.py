@@ -53,7 +53,7 @@ async def check_pieces(
                 has_more = bool(await read_in_thread(sum, islice(reads, READS_PER_STEP)))
 
 
-def _compare(torrent: Torrent, root: Path, paths: Sequence[str], pieces: Collection[int]) -> Generator[int, None, None]:
+def _compare(torrent: Torrent, root: Path, paths: Sequence[str], pieces: Collection[int]) -> Generator[int]:
     """Do the work of `check_pieces`, and yield the length of each read, so that the caller can stop. Blocking."""
     offsets = list(accumulate((file.length for file in torrent.files), initial=0))
     with ExitStack() as open_file:

@@ -8,7 +8,6 @@ import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import psutil
@@ -25,8 +24,6 @@ from ariacluster_node.system.concurrency import cancel_and_wait
 from ariacluster_node.system.disk_reserve import with_reserve
 
 log = structlog.get_logger()
-
-T = TypeVar("T")
 
 
 GRACE_S = 5.0
@@ -56,7 +53,7 @@ class _ProcessId(msgspec.Struct, frozen=True):
     started: float
 
     @classmethod
-    def of(cls, process: psutil.Process) -> "_ProcessId":
+    def of(cls, process: psutil.Process) -> _ProcessId:
         return cls(process.pid, process.name(), process.create_time())
 
     def find(self) -> psutil.Process | None:
@@ -92,7 +89,7 @@ def stop_orphan(data: Path) -> None:
     """Stop the recorded aria2c if its node no longer runs. Blocks for up to 10 s."""
     try:
         record = msgspec.json.decode(_pid_file(data).read_bytes(), type=_PidFile)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return
     aria2 = record.aria2.find()
     if aria2 is None or record.node.find() is not None:
@@ -124,7 +121,7 @@ class Aria2Process:
         self.version = version
 
     @classmethod
-    async def start(cls, program: Program, data: Path, flags: Aria2Flags, on_event: OnEvent) -> "Aria2Process":
+    async def start(cls, program: Program, data: Path, flags: Aria2Flags, on_event: OnEvent) -> Aria2Process:
         """Start aria2c on free ports, and connect to it. Raises `StartFailed`.
 
         `data` is the absolute path of the data folder. `on_event` gets aria2's notifications.
@@ -207,7 +204,7 @@ async def _start_once(program: Program, data: Path, flags: Aria2Flags, on_event:
             secret_file.unlink()
 
 
-async def _write_for_start(data: Path, write: Callable[[], T]) -> T:
+async def _write_for_start[T](data: Path, write: Callable[[], T]) -> T:
     return await asyncio.to_thread(with_reserve, data, write, keep=0)
 
 

@@ -4,7 +4,7 @@ import asyncio
 import binascii
 import itertools
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 import aiohttp
 import msgspec
@@ -33,7 +33,7 @@ _CLOSE_TIMEOUT_S = 0.5
 DOWN = "engine.restarting"
 """The code of the error message for a call while aria2c is not running."""
 
-_Socket: TypeAlias = "aiohttp.ClientWebSocketResponse[Literal[False]]"
+type _Socket = "aiohttp.ClientWebSocketResponse[Literal[False]]"
 
 OnEvent = Callable[[str, str], None]
 """Handles a notification of aria2. It gets the method, such as `aria2.onDownloadStart`, and the download's GID."""
@@ -84,7 +84,7 @@ class Rpc:
         self._reader = asyncio.create_task(self._read())
 
     @classmethod
-    async def open(cls, port: int, secret: str, on_event: OnEvent = lambda method, gid: None) -> "Rpc":
+    async def open(cls, port: int, secret: str, on_event: OnEvent = lambda method, gid: None) -> Rpc:
         """Connect to aria2c at `port` on loopback, and authenticate. `on_event` gets aria2's notifications.
 
         Raises `Unavailable` if nothing listens yet, and `Refused` if the secret is rejected, which means that it is not our
@@ -94,7 +94,7 @@ class Rpc:
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S):
                 socket = await _connect(session, port)
-        except (aiohttp.ClientError, OSError, TimeoutError):
+        except aiohttp.ClientError, OSError, TimeoutError:
             await session.close()
             raise Unavailable(DOWN) from None
         except BaseException:
@@ -152,7 +152,7 @@ class Rpc:
                 answer = _decode(await response.read())
         except TimeoutError:
             raise Unavailable("engine.upload_timeout", seconds=f"{UPLOAD_TIMEOUT_S:g}") from None
-        except (aiohttp.ClientError, ConnectionError, msgspec.MsgspecError):
+        except aiohttp.ClientError, ConnectionError, msgspec.MsgspecError:
             raise Unavailable(DOWN) from None
         return Refused(answer.error.code, answer.error.message) if answer.error else answer.result
 
@@ -175,7 +175,7 @@ class Rpc:
                 return await answer
         except TimeoutError:
             raise Unavailable("engine.timeout", seconds=f"{timeout:g}") from None
-        except (aiohttp.ClientError, ConnectionError):
+        except aiohttp.ClientError, ConnectionError:
             raise Unavailable(DOWN) from None
         finally:
             self._pending.pop(request_id, None)
@@ -229,7 +229,7 @@ async def _connect(session: aiohttp.ClientSession, port: int) -> _Socket:
                 max_msg_size=0,  # our aria2c is trusted, and a list of 10,000 downloads has megabytes
                 timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSE_TIMEOUT_S),
             )
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             if host == _LOOPBACKS[-1]:
                 raise
     raise AssertionError  # there is at least one loopback

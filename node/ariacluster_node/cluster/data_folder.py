@@ -9,7 +9,7 @@ import secrets
 import shutil
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -97,9 +97,6 @@ class _SavedHomes(msgspec.Struct, frozen=True, kw_only=True):
 class _SavedAddresses(msgspec.Struct, frozen=True, kw_only=True):
     v: int = _FORMAT
     addresses: dict[str, str]
-
-
-Saved = TypeVar("Saved", bound=msgspec.Struct)
 
 
 class DataFolder:
@@ -332,14 +329,14 @@ class DataFolder:
             if keep is None or path != self._pending_import_path(keep):
                 path.unlink(missing_ok=True)
 
-    def _load_if_intact(self, name: str, type: type[Saved]) -> Saved | None:
+    def _load_if_intact[Saved: msgspec.Struct](self, name: str, type: type[Saved]) -> Saved | None:
         """Load a file that the node can do without. Returns None if it is missing or damaged."""
         try:
             return self._load(name, type)
         except StartFailed:
             return None
 
-    def _load(self, name: str, type: type[Saved]) -> Saved | None:
+    def _load[Saved: msgspec.Struct](self, name: str, type: type[Saved]) -> Saved | None:
         path = self.path / name
         try:
             data = path.read_bytes()

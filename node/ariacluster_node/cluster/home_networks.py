@@ -227,7 +227,7 @@ class HomeNetworks:
                     await self._wake.wait(until_next(SEARCH_INTERVAL_S))
             await self._wake.wait(until_next(SEARCH_INTERVAL_S))
 
-    async def _search(self, beacon: "_Beacon") -> None:
+    async def _search(self, beacon: _Beacon) -> None:
         """Look once for members in the current networks. A network becomes home if a member there is at home."""
         me, networks = self.local_node.member, self._networks
         if not self.discovered.member_addresses() or not networks:

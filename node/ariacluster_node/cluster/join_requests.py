@@ -99,7 +99,7 @@ class JoinRequests:
         """Wait until a majority has confirmed that this node's state is current. Raises `NoLeader` or `NotReady`."""
         try:
             await self._replica.consensus.barrier(timeout=ADMISSION_TIMEOUT_S)
-        except (NoLeader, UnknownOutcome):
+        except NoLeader, UnknownOutcome:
             raise NoLeader("join.no_majority", node=self._local_node.member.name) from None
         # Admit nobody into a cluster that is still being set up. Its lock arrives when the first member registers, and after
         # a merge or recovery, the other members arrive with the import of the old state.

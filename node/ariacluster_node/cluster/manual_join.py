@@ -390,7 +390,7 @@ async def _resolve(address: str) -> list[str]:
     try:
         async with asyncio.timeout(SEARCH_S):
             found = await asyncio.get_running_loop().getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     # `getnameinfo` is used because it keeps the scope of a link-local address, as in `fe80::1%eth0`.
     numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV

@@ -368,7 +368,7 @@ class MemberLinks:
                     socket = await self.peer_client.open_link(node, address)
                     unless_kept.push_async_callback(socket.close)
                     hello = await self._receive_hello(node, socket)
-            except (AriaClusterError, OSError):
+            except AriaClusterError, OSError:
                 return None
             link, present = Link(node, socket, hello, is_dialed=True, began_at=began_at), self.links.dialed(node)
             # A stranger can announce its own address, and forward to the member. The hello has named the true ones.

@@ -22,7 +22,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import islice
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 import structlog
@@ -59,8 +59,6 @@ from ariacluster_node.state.merge_rules import export_commands, restrict_import,
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
-
-T = TypeVar("T")
 
 log = structlog.get_logger()
 
@@ -222,7 +220,7 @@ class ClusterMerge:
         for api_address, code in list(self._invitations.items()):
             try:
                 into = (await self.bootstrap.request_join(api_address, code=code)).membership
-            except (Unavailable, UnknownOutcome):
+            except Unavailable, UnknownOutcome:
                 continue
             except AriaClusterError as error:
                 log.warning("invitation not used", reason=error.detail)
@@ -693,7 +691,7 @@ class ClusterMerge:
                 await asyncio.sleep(RETRY_DELAY_S)
 
 
-def _some_of(members: list[T]) -> list[T]:
+def _some_of[T](members: list[T]) -> list[T]:
     """Return a random choice of at most `MAX_ASKED` of these."""
     return secrets.SystemRandom().sample(members, min(MAX_ASKED, len(members)))
 

@@ -85,7 +85,7 @@ class NodeRemoval:
         """
         try:
             await self.replica.catch_up()
-        except (NoLeader, NoQuorum):
+        except NoLeader, NoQuorum:
             missing = self.cluster_status.cluster().missing
             if not any(name_or_id in (node.id, node.name) for node in missing):
                 self._find(name_or_id)  # A misspelled name is the more useful error.

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from enum import StrEnum
 from itertools import chain, islice
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol
 from urllib.parse import parse_qsl, quote, unquote
 
 import aiohttp
@@ -62,8 +62,6 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.transfer import time_factor
 from ariacluster_node.system.concurrency import keeping_cancellation
 from ariacluster_node.system.tcp import WakeThreshold, host_of
-
-T = TypeVar("T")
 
 # All timeouts are in seconds.
 CONNECT_TIMEOUT_S = 3.0
@@ -160,7 +158,7 @@ class PeerResponse:
         self._response = response
         self._sender = sender
 
-    async def blocks(self) -> AsyncGenerator[bytes, None]:
+    async def blocks(self) -> AsyncGenerator[bytes]:
         """Yield the body as it arrives. Raises `Unavailable` if the connection is lost."""
         try:
             async for block in self._response.content.iter_any():
@@ -572,7 +570,7 @@ class HttpPeerClient(PeerClient):
     async def fetch_content(self, member: Member, request: ContentRequest) -> ContentAnswer:
         return await self._query(member, routes.PEER_CONTENT, request, ContentAnswer, BLOCK_TIMEOUT, MAX_INVENTORY)
 
-    async def _query(
+    async def _query[T](
         self,
         member: Member,
         path: str,
@@ -716,7 +714,7 @@ class HttpPeerClient(PeerClient):
             raise _no_answer(to if isinstance(to, str) else to.name, error) from None
 
 
-def _decode(body: bytes, type_: type[T], sender: str) -> T:
+def _decode[T](body: bytes, type_: type[T], sender: str) -> T:
     try:
         return msgspec.json.decode(body, type=type_)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

@@ -3,7 +3,7 @@
 Status reports, the leader's overview and the inventory of a transfer are MessagePack.
 """
 
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -12,8 +12,6 @@ from ariacluster.domain.member import is_name, is_word
 from ariacluster.messages import parse
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.storage.interface import Inventory
-
-Message = TypeVar("Message", bound=msgspec.Struct)
 
 MAX_REPORT = 4 * 1024 * 1024
 """Largest size of an encoded status report, in bytes. It is enough for 30,000 downloads."""
@@ -112,7 +110,7 @@ def is_quotable(text: str) -> bool:
     return all(is_name(str(value)) or is_word(str(value)) for value in values.values())
 
 
-def _decode(decoder: "msgspec.msgpack.Decoder[Message]", data: bytes) -> Message:
+def _decode[Message: msgspec.Struct](decoder: msgspec.msgpack.Decoder[Message], data: bytes) -> Message:
     """Decode a MessagePack message. Raises `InvalidInput` if the data is malformed."""
     try:
         return decoder.decode(data)

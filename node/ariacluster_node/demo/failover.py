@@ -219,7 +219,7 @@ class Failover:
         """Yield a series of the downloads' current values, until all have ended or stalled. A terminal shows their progress."""
         live = Live(console=self._output.console, auto_refresh=False, transient=True)
 
-        async def updates() -> AsyncGenerator[list[TaskResource], None]:
+        async def updates() -> AsyncGenerator[list[TaskResource]]:
             for frame in itertools.count():
                 tasks = await self._read_tasks()
                 live.update(Text("\n").join(self._progress_lines(tasks, frame)), refresh=True)

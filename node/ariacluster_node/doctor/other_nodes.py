@@ -10,7 +10,6 @@ from datetime import UTC
 from email.utils import parsedate_to_datetime
 from itertools import zip_longest
 from statistics import median
-from typing import TypeVar
 
 import aiohttp
 import msgspec
@@ -30,8 +29,6 @@ from ariacluster_node.doctor.finding import Finding, has_problem, join_names, ok
 from ariacluster_node.doctor.own_firewall import NO_ROUTE, advice_for
 from ariacluster_node.peers.node_info import Membership, NodeInfo
 from ariacluster_node.peers.path_advice import UNKNOWN_FIREWALL, firewall_advice
-
-T = TypeVar("T")
 
 TIMEOUT_S = 2.0
 """Time limit for reaching another node. A LAN answers in milliseconds, and a lost SYN is sent again after one second."""
@@ -99,7 +96,7 @@ class _LockedOut(Unavailable):
 class NodeApi:
     """HTTP client for several nodes. Errors are `Unavailable`, with a detail that continues the sentence "NAME …"."""
 
-    async def __aenter__(self) -> "NodeApi":
+    async def __aenter__(self) -> NodeApi:
         self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(TIMEOUT_S))
         return self
 
@@ -150,10 +147,10 @@ class NodeApi:
             raise Unavailable(describe_error(error)) from None
 
 
-def _decode(body: bytes, type: type[T]) -> T:
+def _decode[T](body: bytes, type: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=type)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         raise Unavailable(NOT_A_NODE) from None
 
 

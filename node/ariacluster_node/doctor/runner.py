@@ -5,7 +5,7 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -19,8 +19,6 @@ from ariacluster_node.doctor.multicast import MulticastResult
 from ariacluster_node.doctor.other_nodes import MemberFields, NodeApi, NodeResponse, ProbeResult
 from ariacluster_node.doctor.this_machine import DataFolderInfo, Folder
 from ariacluster_node.system import listening_sockets
-
-T = TypeVar("T")
 
 SETTINGS = "settings"
 
@@ -206,10 +204,10 @@ class Doctor:
             findings += self._evaluate(this_machine.ARIA2, lambda: this_machine.evaluate_aria2(aria2))
         return findings
 
-    def _start(self, check: str, inspection: Awaitable[T], default: T) -> "asyncio.Task[T]":
+    def _start[T](self, check: str, inspection: Awaitable[T], default: T) -> asyncio.Task[T]:
         return asyncio.create_task(self._inspect(check, inspection, default))
 
-    async def _inspect(self, check: str, inspection: Awaitable[T], default: T, timeout_s: float | None = None) -> T:
+    async def _inspect[T](self, check: str, inspection: Awaitable[T], default: T, timeout_s: float | None = None) -> T:
         """Await an inspection and return its facts. If it fails or takes too long, note a finding and return `default`."""
         timeout_s = timeout_s or CHECK_TIMEOUT_S
         try:

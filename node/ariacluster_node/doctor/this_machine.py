@@ -471,5 +471,5 @@ def _find_listener(number: int) -> tuple[int | None, str]:
         ]
         pid = next((pid for pid in pids if pid), None)
         return pid, psutil.Process(pid).name() if pid else ""
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return None, ""

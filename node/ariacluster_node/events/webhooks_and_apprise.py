@@ -90,7 +90,7 @@ async def _read_result(process: asyncio.subprocess.Process) -> None:
     try:
         async with asyncio.timeout(TIMEOUT_S):
             error = json.loads(await process.stdout.readline())
-    except (TimeoutError, ValueError):
+    except TimeoutError, ValueError:
         # The process is ended, because a late result would be mistaken for that of the next message.
         await _end(process)
         error = "notify.timeout"
@@ -222,7 +222,7 @@ def _serve(*, allow_local: bool) -> None:
         try:
             if deliver(url, text):
                 return ""
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             pass
         except ValueError:
             return "notify.incomplete"

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, closing
-from typing import TypeVar
 
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound
@@ -16,8 +15,6 @@ from ariacluster_node.storage.safe_paths import fingerprint_of
 from ariacluster_node.storage.transfer import PIECE_BYTES, Mismatch, block_digests, whole_file
 from ariacluster_node.system.check_meter import checking, count_checked
 from ariacluster_node.system.concurrency import cancel_and_wait
-
-T = TypeVar("T")
 
 
 class HeldFile(Source):
@@ -48,7 +45,7 @@ class HeldFile(Source):
     def distrust(self) -> None:
         """Do nothing, because the receiver compares the whole file with its checksum."""
 
-    async def with_file(self, work: Callable[[LocalFile], T]) -> T:
+    async def with_file[T](self, work: Callable[[LocalFile], T]) -> T:
         """Call `work` with the open file in a thread, and return its result."""
 
         def run() -> T:
@@ -102,7 +99,7 @@ async def has_checksum(place: Source | Incoming, size: int, checksum: str) -> bo
     return hashed.hexdigest() == expected
 
 
-async def read_pieces(place: Source | Incoming, span: range) -> AsyncGenerator[bytes, None]:
+async def read_pieces(place: Source | Incoming, span: range) -> AsyncGenerator[bytes]:
     """Yield these bytes of the file. Each piece is requested while the caller handles the one before."""
 
     def request(offset: int) -> asyncio.Task[bytes]:

@@ -159,7 +159,7 @@ class ContentLookup:
                     found.arriving.setdefault(arriving.checksum, []).append(arriving)
         return found
 
-    async def holders_of(self, checksum: str, size: int) -> AsyncGenerator[Holder, None]:
+    async def holders_of(self, checksum: str, size: int) -> AsyncGenerator[Holder]:
         """Yield the files that have this checksum and size, those of the fastest node first, for a client that waits."""
         async with aclosing(self._answers(ContentRequest((checksum,), size))) as answers:
             async for member, answer in answers:
@@ -167,7 +167,7 @@ class ContentLookup:
                     if (holding.checksum, holding.size) == (checksum, size):
                         yield Holder(member, holding)
 
-    async def _answers(self, request: ContentRequest) -> AsyncGenerator[tuple[Member, ContentAnswer], None]:
+    async def _answers(self, request: ContentRequest) -> AsyncGenerator[tuple[Member, ContentAnswer]]:
         """Ask all nodes at once. Yield the answer of this node first, and the others as they come."""
         self._overdue = {node: call for node, call in self._overdue.items() if not call.done()}
         members = [member for member in self.replica.state.members.values() if self._may_ask(member.id)]
@@ -217,7 +217,7 @@ class ContentLookup:
             return False
         return True
 
-    async def read(self, holder: Holder, span: range) -> AsyncGenerator[bytes, None]:
+    async def read(self, holder: Holder, span: range) -> AsyncGenerator[bytes]:
         """Yield these bytes of a holder's file. Raises `AriaClusterError`, after which the caller may try another holder.
 
         If no trusted download has proved the content, the holder first hashes all of it, once.
@@ -308,7 +308,7 @@ class ContentLookup:
         """Return a `Source` for a file that this node has offered to another one. For a proof, hash the file first."""
         try:
             holding = msgspec.json.decode(ref.version, type=Holding)
-        except (msgspec.MsgspecError, UnicodeError):
+        except msgspec.MsgspecError, UnicodeError:
             raise NotFound("peer.no_file") from None
         if not identifies_content(holding.checksum):
             raise NotFound("peer.no_file")

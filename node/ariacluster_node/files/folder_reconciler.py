@@ -199,7 +199,7 @@ class FolderReconciler:
                     # The user may have deleted links to intact files, and the next routine check may be an hour away.
                     if before_report := self.fetcher.context.before_report:
                         await before_report(task, False)
-            except (AriaClusterError, TimeoutError):
+            except AriaClusterError, TimeoutError:
                 self.enqueue([task.id])
             except asyncio.CancelledError:
                 self.enqueue([task.id])  # Finish the check in the background, so that the next one is quick.

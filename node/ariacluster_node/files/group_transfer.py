@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import starmap
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -45,8 +45,6 @@ from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
 from ariacluster_node.system.concurrency import run_all
 from ariacluster_node.system.speed_meter import TransferMeter
-
-T = TypeVar("T")
 
 MAX_SILENT_FILES = 3
 """If the senders fail to answer for this many files in a row, the transfer gives up the remaining files."""
@@ -395,7 +393,7 @@ def batches(offers: Mapping[int, Offer], max_bytes: int) -> Iterator[dict[int, O
         yield batch
 
 
-async def _first_answer(members: Sequence[Member], request: Callable[[Member], Awaitable[T]]) -> T:
+async def _first_answer[T](members: Sequence[Member], request: Callable[[Member], Awaitable[T]]) -> T:
     """Call `request` with each node until one succeeds, and return its answer. Raises `Unavailable` if all fail."""
     error: AriaClusterError = NotReady("file_error.outdated")
     for member in members:

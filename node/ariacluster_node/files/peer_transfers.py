@@ -6,7 +6,7 @@ Nodes that get the same files at the same time form a chain, so that each link c
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -19,8 +19,6 @@ from ariacluster_node.storage.interface import DIGEST_BYTES, Inventory, Source
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import FAST_PIECE_BYTES, check_lengths, time_factor, whole_file
 from ariacluster_node.system.concurrency import Throttle
-
-T = TypeVar("T")
 
 RETRY_DELAY_S = 0.2
 """Seconds until the senders are asked again after all of them have failed."""
@@ -109,7 +107,7 @@ class PeerSource(Source):
             try:
                 async with asyncio.timeout(timeout * time_factor(length)):
                     return await self._peers.read_data(nearest, ref, number, offset, length)
-            except (AriaClusterError, TimeoutError):
+            except AriaClusterError, TimeoutError:
                 self._skip(nearest, timeout)
 
         def ask(member: Member, ref: FilesRef) -> Awaitable[bytes]:
@@ -144,7 +142,7 @@ class PeerSource(Source):
             seconds = min(2 * before.seconds if before else timeout, MAX_PASS_OVER_S)
             self._skipped[node.id] = _Skipped(loop_time() + seconds, seconds)
 
-    async def _first_answer(self, request: Callable[[Member, FilesRef], Awaitable[T]]) -> T:
+    async def _first_answer[T](self, request: Callable[[Member, FilesRef], Awaitable[T]]) -> T:
         """Return the first answer to `request`. Senders that have failed recently are asked last."""
         began = loop_time()
         while True:

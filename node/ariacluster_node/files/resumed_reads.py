@@ -15,7 +15,7 @@ RETRY_DELAY_S = 0.5
 
 _CONTENT_RANGE = re.compile(r"bytes (\d+)-(\d+)/\d+")
 
-Blocks = AsyncGenerator[bytes, None]
+Blocks = AsyncGenerator[bytes]
 
 
 async def resumed_blocks(blocks: Blocks, span: range, read_rest: Callable[[range], Blocks]) -> Blocks:

@@ -55,7 +55,7 @@ class RunningFile:
         self._file = file
         self._gid = task.id
 
-    async def read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    async def read(self, start: int, stop: int) -> AsyncGenerator[bytes]:
         """Yield the bytes from `start` to `stop`. If some are missing, make the download fetch those first."""
         while start < stop:
             before, gap = start, await self._next_gap(start)
@@ -79,7 +79,7 @@ class RunningFile:
         if attempt != self._task.attempt or (detail and detail.content_id != self._content_id):
             raise self._stopped()
 
-    async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes]:
         """Point the download to the byte `start`, and yield bytes straight from the server if aria2 won't get them soon."""
         with suppress(Unavailable):  # If the server refuses, the reader only has to wait for aria2.
             async with aclosing(self._downloader.read(self._gid, self._entry.path, start, stop)) as blocks:
@@ -135,7 +135,7 @@ class RunningGroupFile(RunningFile):
         self._stored_files = stored_files
         self._first_gap = 0
 
-    async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes]:
         # A reader at the first missing byte just waits. aria2 requests that byte next, so it would be fetched twice.
         # A reader of a model waits anywhere, because programs read many ranges at once, and so would fetch all of it twice.
         is_from_hub = self._task.is_model or self._task.is_for_hub_mirror
@@ -214,7 +214,7 @@ class RunningSource(Source):
         """Do nothing: blocks of a running download are not compared with digests yet."""
 
 
-async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncGenerator[bytes]:
     """Yield the bytes of the file from `start` to `stop`, in blocks. Raises `Unavailable` if they can't be read."""
 
     def read(offset: int, count: int) -> list[bytes]:

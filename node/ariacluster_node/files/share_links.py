@@ -68,7 +68,7 @@ class ShareLinks:
             data = urlsafe_b64decode(token.encode("ascii") + b"=" * (-len(token) % 4))
             content, signature = data[: _CONTENT.size], data[_CONTENT.size :]
             task_id, file, expires_at = _CONTENT.unpack(content)
-        except (ValueError, struct.error):
+        except ValueError, struct.error:
             raise _invalid() from None
         task = self._replica.state.tasks.get(task_id.hex())
         if task is None:

@@ -85,7 +85,7 @@ class FileContent(NamedTuple):
     running: RunningFile | None = None
     """Waits for the missing bytes of a file that is still being downloaded. None for a finished file."""
 
-    def read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    def read(self, start: int, stop: int) -> AsyncGenerator[bytes]:
         """Yield the bytes from `start` to `stop`. `Unavailable` if they can't be read, or will not be downloaded here."""
         return self.running.read(start, stop) if self.running else read_blocks(self.file, self.name, start, stop)
 
@@ -282,7 +282,7 @@ class TaskFiles:
                 async with asyncio.timeout(None if is_last else HEADERS_TIMEOUT_S) as limit:
                     with self._on_new_attempt(task, lambda: None if limit.expired() else limit.reschedule(0)):
                         response = await stack.enter_async_context(request)
-            except (Unavailable, TimeoutError):
+            except Unavailable, TimeoutError:
                 raise self._unreachable(node) from None
             is_running_file = task.result is None and routes.MODIFIED not in response.headers
             if is_running_file:

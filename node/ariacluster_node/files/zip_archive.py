@@ -143,7 +143,7 @@ def _parts(entries: list[_Entry], end: bytes, open_file: Callable[[int], StoredF
         with closing(open_file(entry.number)) as file:
             crcs.append((yield from _content(file, entry.size)))
         yield entry.descriptor(crcs[-1])
-    yield from map(_Entry.directory_record, entries, crcs)
+    yield from map(_Entry.directory_record, entries, crcs, strict=True)
     yield end
 
 

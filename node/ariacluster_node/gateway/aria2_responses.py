@@ -412,7 +412,7 @@ class GatewayDownload:
         encoding = {"Content-Encoding": "gzip"} if response.headers.get("Content-Encoding") == "gzip" else {}
         return _reply(response.extent, _passed_headers(response) | encoding, response.blocks(), response.close)
 
-    async def read(self, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    async def read(self, name: str, start: int, stop: int) -> AsyncGenerator[bytes]:
         """Serve a client that waits for the bytes of the file `name` from `start` to before `stop`, as in `Downloader.read`.
 
         Raises `GatewayError`.

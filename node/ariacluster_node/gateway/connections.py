@@ -113,7 +113,7 @@ class Route(NamedTuple):
     destination: str = ""
     """The name or IP address of the server that the proxy is asked for; empty without a proxy."""
 
-    def to_peer_of(self, writer: asyncio.StreamWriter) -> "Route":
+    def to_peer_of(self, writer: asyncio.StreamWriter) -> Route:
         """Return this route with only the IP address to which `writer` is connected, for FTP's data connections.
 
         A host may have several addresses, and only the one with the control connection expects the data connection.

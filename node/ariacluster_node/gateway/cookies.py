@@ -52,7 +52,7 @@ class Cookies:
     def __bool__(self) -> bool:
         return bool(self._cookies)
 
-    def of_login(self, login: Login) -> "Cookies":
+    def of_login(self, login: Login) -> Cookies:
         """Return the separate jar for the requests that have this remembered login.
 
         A session cookie is as good as the login, and a common jar would send it to every port and scheme of the host. It would

@@ -204,7 +204,7 @@ class Response:
             # connection would look like the end of the file.
             self.extent, self._is_size_assumed = Extent(start, known_size - start, known_size), True
 
-    async def blocks(self) -> AsyncGenerator[bytes, None]:
+    async def blocks(self) -> AsyncGenerator[bytes]:
         """Yield the body, exactly as long as `extent` says. Raises `GatewayError` if it breaks off."""
         left, block = self.extent.length, self._first
         while left != 0 and (block := block or await self._read()):
@@ -585,7 +585,7 @@ class OriginSession:
             is_magnet = split(location).scheme == "magnet"
             target = clean_link(location) if is_magnet else exact_urls.resolve(url, location.strip())
             check_link(target, max_chars=MAX_ADDRESS_CHARS)
-        except (ValueError, InvalidInput):
+        except ValueError, InvalidInput:
             scheme = split(location).scheme[:20] or split(url).scheme
             raise GatewayError(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=scheme)) from None
         if not self.speaks_http(target):

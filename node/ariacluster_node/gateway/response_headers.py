@@ -114,5 +114,5 @@ def _parse_date(text: str) -> int:
         date = datetime.fromisoformat(text) if text[4:5] == "-" else parsedate_to_datetime(text)
         # A date without a time zone, as in the asctime format, is in UTC (section 5.6.7).
         return round(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)
-    except (ValueError, TypeError, OverflowError, IndexError):
+    except ValueError, TypeError, OverflowError, IndexError:
         return 0

@@ -113,7 +113,7 @@ class Gateway:
                     head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
                 if not await self._answer(head, reader, writer):
                     return
-        except (OSError, EOFError, asyncio.LimitOverrunError):
+        except OSError, EOFError, asyncio.LimitOverrunError:
             return
         except Exception:
             log.exception("gateway request failed")

@@ -295,7 +295,7 @@ class _Client:
         self._waiting_for_direct: deque[asyncio.Future[_Uplink]] = deque()
 
     @asynccontextmanager
-    async def connection(self) -> AsyncIterator["_Connection"]:
+    async def connection(self) -> AsyncIterator[_Connection]:
         connection = _Connection(self, await self._take(self._waiting))
         try:
             yield connection
@@ -314,7 +314,7 @@ class _Client:
                 self._release(_Connection(self, granted.result()))
             raise
 
-    def _release(self, connection: "_Connection") -> None:
+    def _release(self, connection: _Connection) -> None:
         if connection.uplink:
             self._count(connection.uplink, -1)
             connection.uplink = None
@@ -351,7 +351,7 @@ class _Client:
             self._relays_at = now
         return [relay for relay in self._relays if relay.not_before <= now]
 
-    async def fetch(self, connection: "_Connection", entry: Entry) -> SmallFile | None:
+    async def fetch(self, connection: _Connection, entry: Entry) -> SmallFile | None:
         """Fetch a file through the connection's relay, or directly if it has none or that fails. See `Connection.fetch`."""
         if not may_be_small(entry, self._session.options):
             return None
@@ -374,7 +374,7 @@ class _Client:
             relay.not_before = math.inf
         return file
 
-    async def _fetch_directly(self, connection: "_Connection", entry: Entry) -> SmallFile | None:
+    async def _fetch_directly(self, connection: _Connection, entry: Entry) -> SmallFile | None:
         """Fetch a file over this node's own uplink.
 
         If the server seems to refuse so many connections, lower the limit and repeat the request, instead of failing the file.

@@ -13,7 +13,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import structlog
 from msgspec.structs import replace
@@ -27,7 +27,6 @@ from ariacluster_node.system.speed_meter import SpeedMeter
 
 log = structlog.get_logger()
 
-T = TypeVar("T")
 
 DIRECT = ""
 """Stands for this node's own uplink, in place of a relay's node id."""
@@ -162,7 +161,7 @@ class DownloadUplinks:
 
     def __init__(
         self,
-        balancer: "UplinkBalancer",
+        balancer: UplinkBalancer,
         task_id: str,
         on_change: Callable[[], None],
         *,
@@ -311,7 +310,7 @@ class Part:
         self._next_block = None
         return reading.result()
 
-    async def _unless_moved(self, work: Awaitable[T]) -> T:
+    async def _unless_moved[T](self, work: Awaitable[T]) -> T:
         """Await `work` and return its result. Raises `TimeoutError` if the part moves to another uplink meanwhile."""
         try:
             async with asyncio.timeout(None) as self._waiting:

@@ -34,7 +34,7 @@ def is_public_description(body: bytes) -> bool | None:
     """Return whether the hub's description lets anybody download the repository; None if it is malformed."""
     try:
         info = msgspec.json.decode(body, type=dict[str, Any])
-    except (msgspec.MsgspecError, UnicodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeError, RecursionError:
         return None
     return "sha" in info and not (info.get("private") or info.get("gated") or info.get("disabled"))
 

@@ -107,7 +107,7 @@ class RememberedLogins:
             return None
         try:
             entered = msgspec.json.decode(self._credentials.decrypt_secret(stored.secret), type=ServerLogin)
-        except (AriaClusterError, msgspec.MsgspecError):
+        except AriaClusterError, msgspec.MsgspecError:
             return None
         return Login(**msgspec.structs.asdict(entered), server=server, saved_at=stored.saved_at)
 

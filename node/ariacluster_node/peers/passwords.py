@@ -28,7 +28,7 @@ def verify_password(password: str, password_hash: str) -> bool:
     """Return whether the password has this hash. An invalid hash matches none."""
     try:
         Argon2id.verify_phc_encoded(_encode(password), password_hash)
-    except (InvalidKey, ValueError):
+    except InvalidKey, ValueError:
         return False
     return True
 

@@ -97,7 +97,7 @@ class LoopBridge:
                 self._loop.call_soon(self._pump)
                 return
 
-    def _resume(self, done: "asyncio.Future[Any]") -> None:
+    def _resume(self, done: asyncio.Future[Any]) -> None:
         if done.cancelled():  # The node is stopping, so the later calls must not run.
             return
         if (error := done.exception()) is not None:
@@ -147,7 +147,7 @@ class Listener(Protocol):
     def on_settled(self, token: Any, outcome: Outcome, error: Any) -> None:
         """Take the result of the request that was made with `token`. `error` explains a refusal."""
 
-    def on_restore(self, chunks: Any, index: int) -> "asyncio.Future[None]":
+    def on_restore(self, chunks: Any, index: int) -> asyncio.Future[None]:
         """Start replacing the state with the snapshot in `chunks`, which ends at entry `index`. Return a future for that."""
 
     def on_freeze(self, meta: SnapshotMeta) -> None:

@@ -174,14 +174,14 @@ class Candidate(NamedTuple):
         """Return `free` for the disk that has the folder `dir`."""
         return self.further_free.get(disk_for(dir or "", self.further_free), self.free)
 
-    def without_reservations(self) -> "Candidate":
+    def without_reservations(self) -> Candidate:
         """Return the candidate with the free space that its disks have now, beyond `min_free`."""
         if (report := self.view.report) is None:
             return self
         further = {place: report.room_on(place) - disk.min_free for place, disk in report.disks.items()}
         return self._replace(free=report.room_on("") - self.min_free, further_free=further)
 
-    def with_files(self, dir: str, size: int) -> "Candidate":
+    def with_files(self, dir: str, size: int) -> Candidate:
         """Return the candidate after `size` more bytes have been written to the folder `dir`."""
         if place := disk_for(dir, self.further_free):
             return self._replace(further_free={**self.further_free, place: self.further_free[place] - size})
@@ -214,7 +214,7 @@ class Candidate(NamedTuple):
         is_home = requirements.home == self.id or self.view.member.folder in requirements.keepers
         return is_home or requirements.room <= max(0, free)
 
-    def with_task(self, task: Task, last_assignment: int) -> "Candidate":
+    def with_task(self, task: Task, last_assignment: int) -> Candidate:
         """Return the candidate with this task added to its load. `last_assignment` is the number of that assignment."""
         may_prefetch_more = self.load + 1 < self.slots + MAX_PREFETCH_TASKS
         return self.with_files(task.spec.destination, task.size)._replace(
@@ -225,7 +225,7 @@ class Candidate(NamedTuple):
             open_bytes=max(0, self.open_bytes - task.size) if task.size and may_prefetch_more else 0,
         )
 
-    def without_task(self, task: Task) -> "Candidate":
+    def without_task(self, task: Task) -> Candidate:
         """Return the candidate without a task that it has not started."""
         return self.with_files(task.spec.destination, -task.size)._replace(
             load=self.load - 1, remaining_bytes=self.remaining_bytes - estimated_size(task)

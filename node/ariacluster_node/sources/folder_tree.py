@@ -65,7 +65,7 @@ class _Level(NamedTuple):
 class Folder:
     """A folder that is being read. Its children are stored on the disk as they are added."""
 
-    def __init__(self, tree: "_Tree", number: int, url: str, path: str) -> None:
+    def __init__(self, tree: _Tree, number: int, url: str, path: str) -> None:
         self.url = url
         self.path = path
         """The path below the group's folder, as the server spells it; empty for the group's folder itself."""

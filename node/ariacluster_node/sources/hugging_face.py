@@ -3,7 +3,7 @@
 import re
 from collections.abc import AsyncIterator, Mapping
 from pathlib import PurePosixPath
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -21,8 +21,6 @@ from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import clean_path, problem_of, shown
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.system.concurrency import in_turns
-
-T = TypeVar("T")
 
 JSON_WEIGHT = 3
 """The bytes of memory that decoding a page of JSON takes for each of its bytes. A page is decoded in one step, and a hub
@@ -206,8 +204,8 @@ def _entry(folder: HubFolder, item: _Item) -> Entry:
     return Entry(path=item.path.removeprefix(prefix), url=url, size=size, checksum=checksum, version=blob)
 
 
-def _decode(body: bytes, shape: type[T]) -> T:
+def _decode[T](body: bytes, shape: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=shape)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         raise ListingFailed("listing.malformed") from None

@@ -55,7 +55,7 @@ async def add_json_entries(folder: Folder, page: Page, origin: str) -> None:
     async for found in in_turns(_json_objects(page.body)):
         try:
             entry = msgspec.json.decode(found[1], type=_JsonEntry)
-        except (ValueError, msgspec.DecodeError, RecursionError):
+        except ValueError, msgspec.DecodeError, RecursionError:
             raise ListingFailed("listing.malformed") from None
         end, count, is_caddy = found.end(), count + 1, bool(entry.url)
         segment = entry.url.removeprefix("./").removesuffix("/") or quote(entry.name[: MAX_PATH_BYTES + 1], safe="")

@@ -110,7 +110,7 @@ class _Reading:
     """The URL of the folder's first page, after redirects."""
     place: Place
     is_generated: bool
-    further: "_FurtherPages"
+    further: _FurtherPages
     has_entries: bool = False
     """Whether a link on the folder's pages has led to a file or folder."""
     has_asides: bool = False
@@ -305,7 +305,7 @@ class _Site:
                 await read(reading, child)
             except LimitReached:
                 raise
-            except (GatewayError, ListingFailed):
+            except GatewayError, ListingFailed:
                 # A page with a name stays in the listing as a file, so its download will show the error.
                 if child.is_nameless:
                     self._skip_unknown(child)

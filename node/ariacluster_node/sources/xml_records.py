@@ -47,7 +47,7 @@ async def read_records(body: bytes, root: str) -> AsyncIterator[tuple[str, dict[
         _require(start - parser.CurrentByteIndex <= MAX_TAG_BYTES and len(names) <= MAX_NAMES)
         try:
             parser.Parse(body[start : start + CHUNK_BYTES], start + CHUNK_BYTES >= len(body))
-        except (expat.ExpatError, LookupError, ValueError):
+        except expat.ExpatError, LookupError, ValueError:
             raise ListingFailed("listing.malformed") from None
         for record in reader.records:
             yield record

@@ -12,6 +12,6 @@ async def refuses_passwords(connected: socket.socket, host: str, user: str) -> b
     """Return whether the server at the other end of a socket says that it takes no password from `user`. None is sent."""
     try:
         methods = await asyncssh.get_server_auth_methods(host, username=user, sock=connected, config=None)
-    except (asyncssh.Error, OSError, ValueError):
+    except asyncssh.Error, OSError, ValueError:
         return False
     return bool(methods) and "password" not in methods

@@ -174,7 +174,7 @@ def decrypt_text(key: bytes, sealed: str) -> str:
     try:
         data = base64.b64decode(sealed + "=" * (-len(sealed) % 4), altchars=b"-_", validate=True)
         text = _cipher(key).decrypt(data, [PURPOSE])
-    except (InvalidTag, binascii.Error, ValueError):
+    except InvalidTag, binascii.Error, ValueError:
         raise Unavailable("input.wrong_key") from None
     return "" if text == b"\0" else text.decode()
 

@@ -58,7 +58,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
         packed = _pack(task)
         return packed in self.seqs and _SEQ.unpack(packed) in _SEQ.iter_unpack(self.seqs)
 
-    def about(self, task: Task) -> "Entry":
+    def about(self, task: Task) -> Entry:
         """Return an entry that several tasks share as if it were only about `task`.
 
         A reason that may apply only to another task is left out.
@@ -102,13 +102,13 @@ class History:
         """The number of the last entry that was ever written."""
         self.entries: deque[Entry] = deque(entries, maxlen=MAX_ENTRIES)
 
-    def shifted(self, count: int) -> "History":
+    def shifted(self, count: int) -> History:
         """Return a copy in which all entry numbers are `count` higher, which leaves room to import earlier entries."""
         return History(
             self.seq + count, (msgspec.structs.replace(entry, seq=entry.seq + count) for entry in self.entries)
         )
 
-    def with_earlier(self, newest_first: Iterable[Entry]) -> "History":
+    def with_earlier(self, newest_first: Iterable[Entry]) -> History:
         """Return a copy with older entries added at the front, as long as their numbers leave no gap and there is room."""
         longer = History(self.seq, self.entries)
         for entry in newest_first:

@@ -136,9 +136,9 @@ def _decode_tasks_individually(chunk: bytes) -> TasksPart | None:
         for raw in _raw_tasks.decode(chunk).rows:
             try:
                 tasks.append(_task.decode(raw))
-            except (msgspec.MsgspecError, ValueError):
+            except msgspec.MsgspecError, ValueError:
                 tasks.append(snapshot.unreadable_task(_identity.decode(raw)))
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return None
     return TasksPart(tasks)
 
@@ -146,7 +146,7 @@ def _decode_tasks_individually(chunk: bytes) -> TasksPart | None:
 def _check_version(chunk: bytes) -> None:
     try:
         schema: object = _versions.decode(chunk).schema
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         schema = None
     if schema != snapshot.SCHEMA:
         raise snapshot.unknown_schema(schema)

@@ -302,7 +302,7 @@ class PendingQueue:
         """Return when the next delayed task becomes ready (ms), or None."""
         return self._delayed[0][0] if self._delayed else None
 
-    def walk(self, now: int) -> "QueueWalk":
+    def walk(self, now: int) -> QueueWalk:
         """Return an iterator over the tasks that are ready at `now`, in queue order.
 
         This first moves delayed tasks that are due into their buckets. That updates an index, and is no change of the

@@ -444,7 +444,7 @@ class Replica:
             return False
         try:
             await self.consensus.barrier(timeout=timeout)
-        except (NoLeader, NotReady, UnknownOutcome):
+        except NoLeader, NotReady, UnknownOutcome:
             return False
         return True
 
@@ -473,7 +473,7 @@ class Replica:
                 if not self.standalone:
                     await self.sync_for_write(timeout=QUORUM_TIMEOUT)
                 return
-            except (NoLeader, NotReady):
+            except NoLeader, NotReady:
                 if self._time_left(deadline, fall_back=True) <= 0:
                     raise
             await asyncio.sleep(RETRY_DELAY_S)
@@ -503,7 +503,7 @@ class Replica:
         while (left := deadline - self._clock.monotonic()) > 0:
             try:
                 return await self.consensus.barrier(timeout=min(left, QUORUM_TIMEOUT))
-            except (NoLeader, UnknownOutcome):
+            except NoLeader, UnknownOutcome:
                 if self.quorum_lost():
                     raise NoQuorum(self.needs_cluster()) from None
             await asyncio.sleep(RETRY_DELAY_S)

@@ -7,7 +7,6 @@ parts of at most `ITEMS_PER_PART`. Writing and reading never block the interpret
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import TypeVar
 
 import msgspec
 
@@ -33,8 +32,6 @@ After a release, a new field gets a default instead of a new version, so that it
 
 ITEMS_PER_PART = 256
 """The most items in one part of a snapshot: about 64 KB, which take 0.5 ms to encode and 1 ms to decode."""
-
-T = TypeVar("T")
 
 
 class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
@@ -324,7 +321,7 @@ def unknown_schema(schema: object) -> UnknownSchema:
     )
 
 
-def _batches(items: Iterable[T]) -> Iterator[list[T]]:
+def _batches[T](items: Iterable[T]) -> Iterator[list[T]]:
     left = iter(items)
     while batch := list(islice(left, ITEMS_PER_PART)):
         yield batch

@@ -104,7 +104,7 @@ class TaskErrors:
         propose = self._replica.propose_locally if only_locally else self._replica.propose
         try:
             return list(zip(commands, await propose(commands), strict=True))
-        except (Unavailable, UnknownOutcome, UnsupportedCommand):
+        except Unavailable, UnknownOutcome, UnsupportedCommand:
             raise
         except Exception as error:
             if len(commands) == 1:

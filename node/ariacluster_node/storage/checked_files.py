@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from itertools import islice
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -40,8 +40,6 @@ from ariacluster_node.storage.safe_paths import (
 )
 from ariacluster_node.storage.transfer import block_digests
 from ariacluster_node.system.check_meter import checking, count_checked
-
-T = TypeVar("T")
 
 READ_BYTES = 256 * 1024
 """Bytes that are read at a time for a client."""
@@ -88,7 +86,7 @@ class CheckedFiles:
         """Set the function that tells the manifests whether a task is still in the list (`Manifests.fate_of`)."""
         self._manifests.fate_of = fate_of
 
-    async def from_manifests(self, query: Callable[[Manifests], T]) -> T:
+    async def from_manifests[T](self, query: Callable[[Manifests], T]) -> T:
         """Call `query` with this folder's `Manifests` in a thread, and return its result."""
         return await read_in_thread(query, self._manifests)
 
@@ -245,7 +243,7 @@ class CheckedFiles:
         def open_file() -> int:
             try:
                 return open_regular(self._folder.work_folder(task_id) / DATA, path)
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 raise NotReady("file_error.moved") from None
 
         return LocalFile(await read_in_thread(open_file))
@@ -413,6 +411,6 @@ def _has_digests(file: StoredFile, first: int, digests: bytes) -> bool:
         return False  # EIO means a bad sector, or that the file system has found a wrong checksum itself.
 
 
-async def read_in_thread(work: Callable[..., T], *arguments: object) -> T:
+async def read_in_thread[T](work: Callable[..., T], *arguments: object) -> T:
     """Run a function that reads from the disk in a thread, and convert its `OSError` to `Unavailable`."""
     return await in_thread("storage.cannot_read", work, *arguments)

@@ -15,7 +15,6 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.host.files import stored_bytes
@@ -25,8 +24,6 @@ from ariacluster_node.peers.status_report import Disk, disk_for
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.system.disk_space import DiskSpace, disk_space
-
-T = TypeVar("T")
 
 MAX_EVICTIONS = 2
 """How often room is made for one write. On a disk with snapshots, deleting frees nothing, and must not go on."""
@@ -107,7 +104,7 @@ class DiskAccount:
 
     def grow(
         self,
-        reservation: "Reservation",
+        reservation: Reservation,
         at_least: int = 0,
         more: int = 0,
         *,
@@ -156,7 +153,7 @@ class DiskAccount:
                 self.forget(reservation)
             return growth
 
-    async def run_growth(self, grow: Callable[[], T]) -> T:
+    async def run_growth[T](self, grow: Callable[[], T]) -> T:
         """Run a blocking function that grows a reservation. Raises `NoRoom`."""
         with suppress(NoRoom):
             return await in_thread("storage.cannot_write", grow)
@@ -164,7 +161,7 @@ class DiskAccount:
         async with self._evicting:
             return await in_thread("storage.cannot_write", grow)
 
-    async def make_room(self, folder: Path, length: int, reservation: "Reservation | None" = None) -> None:
+    async def make_room(self, folder: Path, length: int, reservation: Reservation | None = None) -> None:
         """Evict files if that lets `length` bytes be written into the folder now, or all that `reservation` lacks."""
 
         def measure_shortage() -> int:
@@ -230,7 +227,7 @@ class DiskAccount:
         path = folder.relative_to(self._root).as_posix()
         return disk_for(path, self.further_places()) or path
 
-    def forget(self, reservation: "Reservation") -> None:
+    def forget(self, reservation: Reservation) -> None:
         """Stop counting a reservation, which frees its space for others."""
         self._devices.pop(reservation, None)
 
@@ -271,10 +268,10 @@ class DiskAccount:
         self._has_neighbors = reserved > 0
         return reserved
 
-    def _others(self, reservation: "Reservation | None", device: int) -> list["Reservation"]:
+    def _others(self, reservation: Reservation | None, device: int) -> list[Reservation]:
         return [other for other, disk in self._devices.copy().items() if disk == device and other is not reservation]
 
-    def _balance(self, reservation: "Reservation", device: int, growth: int) -> tuple[int, int]:
+    def _balance(self, reservation: Reservation, device: int, growth: int) -> tuple[int, int]:
         """Return the bytes that the grown reservation needs, and those that are available to it."""
         needed = reservation.size + growth - reservation.arrived
         # The disk is measured last, so that bytes which arrive meanwhile count twice instead of not at all.

@@ -17,7 +17,6 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import psutil
@@ -36,7 +35,6 @@ from ariacluster_node.system.disk_space import disk_space
 
 log = structlog.get_logger()
 
-T = TypeVar("T")
 
 TASK_ID = re.compile(r"[0-9a-f]{16}")
 
@@ -154,7 +152,7 @@ class DownloadFolder:
         """Return the relative path of the further disk on which the task is downloaded; empty if there is none."""
         try:
             place = os.fsdecode((self.of_task(task_id) / _DISK_NOTE).read_bytes())
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return ""
         return place if place in self._disks() else ""
 
@@ -367,7 +365,7 @@ class DownloadFolder:
                 self._try_writing()
         except Unavailable as error:
             return error.message
-        except (FileExistsError, NotADirectoryError):
+        except FileExistsError, NotADirectoryError:
             return message("health.not_a_folder", folder=str(self.root))
         except OSError as error:
             if is_disk_full(error):
@@ -394,7 +392,7 @@ def mounts_around(folder: Path) -> set[Path]:
 def _has_marker(place: Path, marker: str) -> bool:
     try:
         os.lstat(f"{place}/{FOLDER_MARKER}/{marker}")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return True
 
@@ -435,7 +433,7 @@ def _is_other_disk(above: Path, folder: Path) -> bool:
     return above.stat().st_dev != folder.stat().st_dev
 
 
-async def in_thread(error_code: str, work: Callable[..., T], *arguments: object) -> T:
+async def in_thread[T](error_code: str, work: Callable[..., T], *arguments: object) -> T:
     """Run a function in a thread, and convert its `OSError` to `Unavailable` with the message `error_code`.
 
     If cancelled, still wait for the function to end, because the caller's next step may close, delete or reuse its files.

@@ -55,7 +55,7 @@ class FileReads:
         """Whether a reader has a watched file open."""
         return bool(self._open)
 
-    def watch(self, manifest_id: str, number: int, size: int) -> "Reader | None":
+    def watch(self, manifest_id: str, number: int, size: int) -> Reader | None:
         """Return the `LocalFile.reader` for a file of `size` bytes that was just opened; None if it is not `watched`."""
         if manifest_id not in self.watched:
             return None

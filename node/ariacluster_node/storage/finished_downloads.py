@@ -342,7 +342,7 @@ class FinishedDownloads:
     def _mark_of(self, task_id: str) -> _Mark | None:
         try:
             mark = msgspec.json.decode((self._folder.work_folder(task_id) / _COMPLETE).read_bytes(), type=_Mark)
-        except (OSError, Unavailable, ValueError, msgspec.MsgspecError):
+        except OSError, Unavailable, ValueError, msgspec.MsgspecError:
             return None
         return mark if mark.boot in ("", _boot_id()) else None
 

@@ -162,7 +162,7 @@ def _decode_note(file: Path) -> Note | None:
     try:
         with open(_note_of(file), "rb", opener=files.open_no_link) as opened:
             return msgspec.json.decode(opened.read(partial_downloads.MAX_CONTROL_BYTES), type=Note)
-    except (FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
+    except FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError:
         return None
 
 

@@ -238,11 +238,11 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
         """Return whether the file was published here in the version that the entry asks for. It may be damaged by now."""
         return bool(self.path) and self.entry_path == entry.path and self.changed_at == entry.changed_at
 
-    def has_entry_of(self, other: "ManifestFile") -> bool:
+    def has_entry_of(self, other: ManifestFile) -> bool:
         """Return whether both rows of a group are for the same version of the same entry."""
         return (self.name, self.changed_at) == (other.name, other.changed_at)
 
-    def precedes(self, other: "ManifestFile") -> bool:
+    def precedes(self, other: ManifestFile) -> bool:
         """Return whether this row is from an earlier download of the same entry of a group than `other`.
 
         If their bytes differ, the server has changed the file in between. The later download then counts, but

@@ -12,7 +12,6 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -49,8 +48,6 @@ from ariacluster_node.storage.safe_paths import (
     remove,
     rename_or_copy,
 )
-
-T = TypeVar("T")
 
 SetPermissions = Callable[[Path], None]
 
@@ -145,7 +142,7 @@ class Publisher:
         path = "/".join((*parts_of(manifest.dir), file.name))
         try:
             status = lstat(self._root / checked(path))
-        except (OSError, Unavailable):
+        except OSError, Unavailable:
             return None
         owners = self._manifests.owners_of(path)
         is_taken = path in reserved or any(owner.fate is not Fate.GONE for owner in owners)
@@ -256,7 +253,7 @@ class Publisher:
                 claim = self._manifests.next_stamp()  # Another file may have claimed the path since the plan.
                 for number in move.staged:
                     files[number - 1] = self._placed(files[number - 1], claim, ctimes.get(number))
-        except (OSError, Unavailable):
+        except OSError, Unavailable:
             with suppress(OSError, Unavailable):
                 self._roll_back(replace(manifest, files=tuple(files), moves=tuple(moves)))
             raise
@@ -325,7 +322,7 @@ class Publisher:
             return None
         try:
             status = lstat(self._root / file.path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         return status if fingerprint_of(status) == file.fingerprint else None
 
@@ -448,7 +445,7 @@ def is_used_by_others(manifest: Manifest, owners: Sequence[Owner]) -> bool:
     return any(owner.fate is Fate.LISTED and owner.head.task != manifest.task for owner in owners)
 
 
-def attempt(error_code: str, do: Callable[..., T], *arguments: object) -> T | Unavailable:
+def attempt[T](error_code: str, do: Callable[..., T], *arguments: object) -> T | Unavailable:
     """Call `do` for one item of a batch, and return its result, or its error instead of raising it.
 
     An `OSError` becomes an `Unavailable` with the message `error_code`.
@@ -535,5 +532,5 @@ def _ctimes_in_tree(tree: Path, move: Move, files: Sequence[ManifestFile]) -> di
 def _is_same_file(source: Path, target: Path) -> bool:
     try:
         return os.path.samestat(source.lstat(), target.lstat())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False

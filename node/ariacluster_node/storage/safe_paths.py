@@ -175,7 +175,7 @@ def remove_empty(root: Path, path: PurePosixPath) -> bool:
     """Remove a folder, if it is empty. Return whether it is gone."""
     try:
         above, name = open_parent(root, str(path))
-    except (FileNotFoundError, NotADirectoryError, NotFound, InvalidInput):
+    except FileNotFoundError, NotADirectoryError, NotFound, InvalidInput:
         return False
     try:
         above.remove_folder(name)

@@ -58,6 +58,6 @@ def _reserved_in(file: Path) -> int:
         if _runs_as_this_user(pid):
             return max(0, int(file.read_bytes()))
         file.unlink(missing_ok=True)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     return 0

@@ -6,7 +6,6 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -39,8 +38,6 @@ log = structlog.get_logger()
 
 _ARRIVING = "arriving"
 """The folder in a task's staging folder that receives files from another node, until they are complete."""
-
-T = TypeVar("T")
 
 
 class TaskLocks:
@@ -285,10 +282,10 @@ class LocalDownloadStorage(DownloadStorage):
         """Return whether the folder is missing or was replaced. False if that can't be determined."""
         try:
             return bool(await asyncio.to_thread(self._folder.marker.problem))
-        except (OSError, Unavailable):
+        except OSError, Unavailable:
             return False
 
-    async def _batch(
+    async def _batch[T](
         self, task_ids: Sequence[str], error_code: str, work: Callable[[], list[T | Unavailable]]
     ) -> list[T | Unavailable]:
         """Run `work` in a thread under the locks of these tasks, and return its result for each task.

@@ -39,7 +39,7 @@ class SupersededFiles:
             owners = self._manifests.owners_of(path)
             try:
                 fingerprint = fingerprint_of(lstat(self._root / checked(path)))
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 return None
         related = (owner for owner in owners if owner.belongs_to(head) or owner.is_left_to(head))
         # After an interrupted replacement, the path still has the older version that the row `replaces`.

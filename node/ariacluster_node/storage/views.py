@@ -152,7 +152,7 @@ class Views:
         """Return whether `link` is another name of the file at the row's path."""
         try:
             return os.path.samestat(lstat(link), lstat(self._folder.root / file.path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
 
     def _link(self, link: Path, file: ManifestFile) -> bool:

@@ -12,7 +12,7 @@ def names_in(pem: bytes) -> list[str]:
     try:
         extensions = x509.load_pem_x509_certificate(pem).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return []
     return [
         *map(str.lower, names.get_values_for_type(x509.DNSName)),

@@ -7,11 +7,9 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 from ariacluster.timing import loop_time
-
-T = TypeVar("T")
 
 TURN_S = 0.002
 """Seconds for which a loop over `in_turns` may run before it yields to the event loop."""
@@ -94,7 +92,7 @@ class WakeEvent:
         self._event.clear()
 
 
-async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
+async def in_turns[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield the items, and let other tasks of the event loop run whenever the caller has worked on them for `TURN_S`."""
     turn_ends = 0.0
     for item in items:
@@ -132,7 +130,7 @@ async def holding_thread_slot() -> AsyncIterator[None]:
             thread_slot.reset(token)
 
 
-async def finish_in_thread(work: Callable[..., T], *arguments: object, in_slot: bool = True) -> T:
+async def finish_in_thread[T](work: Callable[..., T], *arguments: object, in_slot: bool = True) -> T:
     """Run `work` in a thread like `asyncio.to_thread`, but wait for its end even if the caller is cancelled.
 
     With `in_slot`, the work counts towards the client's limit of threads (`thread_slot`). A thread can't be stopped, so
@@ -142,7 +140,7 @@ async def finish_in_thread(work: Callable[..., T], *arguments: object, in_slot: 
         return await finish(asyncio.to_thread(work, *arguments))
 
 
-async def finish(work: Awaitable[T]) -> T:
+async def finish[T](work: Awaitable[T]) -> T:
     """Await `work` and return its result. If the caller is cancelled, let the work end before passing that on.
 
     A second cancellation stops the work.

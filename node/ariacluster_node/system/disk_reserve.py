@@ -11,7 +11,6 @@ import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import structlog
 
@@ -20,7 +19,6 @@ from ariacluster.messages import message
 
 log = structlog.get_logger()
 
-T = TypeVar("T")
 
 FOLDER = "reserve"
 PIECES, PIECE_BYTES = 32, 128 * 1024
@@ -69,7 +67,7 @@ def release(data_folder: Path, keep: int = PIECES_FOR_START) -> bool:
     return False
 
 
-def with_reserve(data_folder: Path, write: Callable[[], T], keep: int = PIECES_FOR_START) -> T:
+def with_reserve[T](data_folder: Path, write: Callable[[], T], keep: int = PIECES_FOR_START) -> T:
     """Call `write`. While it fails because the disk is full, delete a piece of the reserve and call it again.
 
     Raises the last error if only `keep` pieces are left.
@@ -82,7 +80,7 @@ def with_reserve(data_folder: Path, write: Callable[[], T], keep: int = PIECES_F
                 raise
 
 
-async def wait_for_room(step: Callable[[], Awaitable[T]]) -> T:
+async def wait_for_room[T](step: Callable[[], Awaitable[T]]) -> T:
     """Repeat a step that would end the node with `StartFailed`, as long as the cause is a full disk."""
     has_warned = False
     while True:

@@ -24,7 +24,7 @@ def disk_space(folder: Path) -> DiskSpace:
     for path in (folder, *folder.parents):
         try:
             disk = shutil.disk_usage(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except OSError:
             break

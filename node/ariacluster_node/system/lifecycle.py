@@ -7,7 +7,7 @@ import gc
 import os
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
@@ -32,8 +32,6 @@ HANG_S = 60
 WATCHDOG_INTERVAL_S = 2
 
 TRIM_INTERVAL_S = 15.0
-
-T = TypeVar("T")
 
 
 def raise_file_limit() -> None:
@@ -109,7 +107,7 @@ async def background_tasks(*loops: Coroutine[Any, Any, None]) -> AsyncIterator[N
                 task.cancel()
 
 
-async def keep_running(service: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def keep_running[T](service: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run the service until it returns, and again after each error. Only `FatalError` and `StartFailed` are raised."""
     backoff = Backoff(FIRST_RESTART_S, MAX_RESTART_S, stable_after=MAX_RESTART_S)
     while True:
@@ -121,7 +119,7 @@ async def keep_running(service: Callable[[], Coroutine[Any, Any, T]]) -> T:
             await cancel_and_wait(run)
         try:
             return run.result()
-        except* (FatalError, StartFailed):
+        except* FatalError, StartFailed:
             raise
         except* Exception:
             pause = backoff.next_delay(loop_time() - began)

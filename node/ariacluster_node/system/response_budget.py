@@ -1,11 +1,8 @@
 """Limit the size of a JSON response, whatever the request asks for. Files and event streams have no limit."""
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 import msgspec
-
-T = TypeVar("T")
 
 MAX_RESPONSE_BYTES = 16_000_000
 
@@ -26,7 +23,7 @@ class ResponseBudget:
         return self._left >= 0
 
 
-def fitting(items: Iterable[T]) -> list[T]:
+def fitting[T](items: Iterable[T]) -> list[T]:
     """Return the first items that fit into one response, and at least one, so that paging makes progress.
 
     An iterator is read only up to the first item that doesn't fit.

@@ -3,15 +3,12 @@
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ariacluster_node.system.concurrency import cancel_and_wait
 
-K = TypeVar("K")
-T = TypeVar("T")
 
-
-class SharedCalls(Generic[K, T]):
+class SharedCalls[K, T]:
     """The running calls by their argument. A call goes on if its callers give up, because they may soon ask again."""
 
     def __init__(self) -> None:

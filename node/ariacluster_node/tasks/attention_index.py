@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from collections.abc import Iterator
-from typing import Generic, TypeVar
 
 from ariacluster.domain.task import Task, Trouble
 from ariacluster_node.cluster.node_liveness import NodeStatuses
@@ -17,10 +16,8 @@ from ariacluster_node.system.concurrency import WakeEvent
 CHUNK_SIZE = 400
 """Number of tasks that are indexed before the event loop continues with other work. That takes about 5 ms."""
 
-K = TypeVar("K")
 
-
-class _Sets(Generic[K]):
+class _Sets[K]:
     """Sets of tasks (as sequence numbers) by key. A key is removed when its set becomes empty."""
 
     def __init__(self) -> None:

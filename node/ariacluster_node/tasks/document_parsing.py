@@ -28,7 +28,7 @@ def decode_upload(kind: str, text: str) -> bytes:
         raise PayloadTooLarge("document.too_large", most=MAX_DOCUMENT, field=kind)
     try:
         data = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise InvalidInput("document.base64", field=kind) from None
     return decompress(kind, data)
 

@@ -61,7 +61,7 @@ class ListSnapshot(NamedTuple):
 
     selector: TaskSelector
     sort: str
-    seqs: "array[int]"
+    seqs: array[int]
 
 
 class CachedResult(NamedTuple):
@@ -71,7 +71,7 @@ class CachedResult(NamedTuple):
     """The `TaskIndex.version` for which the result is valid."""
     at: float
     """When the query ran, in monotonic seconds."""
-    seqs: "array[int]"
+    seqs: array[int]
     """The sequence numbers of the matching tasks, in order."""
 
 
@@ -212,7 +212,7 @@ class TaskQuery:
 
     # -- selection ----------------------------------------------------------------------------------------------
 
-    async def _seqs(self, selector: TaskSelector, sort: str) -> "array[int]":
+    async def _seqs(self, selector: TaskSelector, sort: str) -> array[int]:
         """Return the sequence numbers of all matching tasks in the order `sort`.
 
         The cache and the snapshots share the result, so it must not be modified.
@@ -246,7 +246,7 @@ class TaskQuery:
         self._cache[cache_key] = CachedResult(version, now, found)
         return found
 
-    async def _seqs_with_attention(self, selector: TaskSelector, sort: str) -> "array[int]":
+    async def _seqs_with_attention(self, selector: TaskSelector, sort: str) -> array[int]:
         """Return the sorted sequence numbers of the matching tasks for a filter that includes those that need attention.
 
         The result is not cached, because a task can come to need attention without any change of the state.

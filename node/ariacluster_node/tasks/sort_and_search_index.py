@@ -7,7 +7,6 @@ sequence number (`Task.seq`), which never changes. Long operations run in small 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
-from typing import Generic, TypeVar
 
 from sortedcontainers import SortedList
 
@@ -29,12 +28,9 @@ SCAN_CHUNK_SIZE = 8_192
 KEEP_S = 600.0
 """Seconds to keep an unused index: it takes about 20 MB with 100,000 tasks and slows down each change a little."""
 
-T = TypeVar("T")
 
 Key = tuple[str, int] | tuple[int, int]
 """The sort key of a task: the value to sort by, followed by the task's sequence number."""
-
-K = TypeVar("K", bound=Key)
 
 
 def seqs_of(state: ClusterState, task_state: TaskState | None = None) -> Sequence[int]:
@@ -148,7 +144,7 @@ class LazyIndex:
         raise NotImplementedError
 
 
-class SortIndex(LazyIndex, Generic[K]):
+class SortIndex[K: Key](LazyIndex):
     """The tasks that meet a condition, sorted by a key that ends with the sequence number."""
 
     def __init__(
@@ -178,7 +174,7 @@ class SortIndex(LazyIndex, Generic[K]):
     def clear(self) -> None:
         self._sorted = SortedList()
 
-    async def keys(self) -> "SortedList[K]":
+    async def keys(self) -> SortedList[K]:
         """Return the sorted keys. The list changes with the state, so read it before the next `await`."""
         await self.ready()
         return self._sorted
@@ -306,7 +302,7 @@ async def _sorted_by_value(
     return [*found, *sorted(values, key=lambda seq: (values[seq], seq)), *last]
 
 
-def chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+def chunks[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     """Yield consecutive slices of `items` with at most `size` items each."""
     for start in range(0, len(items), size):
         yield items[start : start + size]

@@ -162,7 +162,7 @@ class BackgroundChecks:
             async with asyncio.timeout(CHECK_TIMEOUT_S), self._slots:
                 spec = self.spec_of(task)
                 return CheckResult(await self.origin_probe.probe(spec, local_servers=self.local_servers(task)))
-        except (TimeoutError, AriaClusterError):
+        except TimeoutError, AriaClusterError:
             return CheckResult(None)
         except Exception as error:
             return error  # If the error were raised here, it would end the task group with all other checks.

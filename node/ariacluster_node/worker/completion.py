@@ -258,7 +258,7 @@ class CompletionRate(NamedTuple):
     at: float = 0.0
     """The time of the last update, in monotonic seconds."""
 
-    def updated(self, ended: int, now: float) -> "CompletionRate":
+    def updated(self, ended: int, now: float) -> CompletionRate:
         """Return the rate after `ended` more completions."""
         decay = math.exp(-max(0.0, now - self.at) / AVERAGING_S)
         return CompletionRate(self.rate * decay + ended / AVERAGING_S, now)

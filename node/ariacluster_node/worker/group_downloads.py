@@ -200,7 +200,7 @@ class GroupDownloads(Downloader):
             return await self._runs[task_id].origin.last_file_detail(int(number))
         return await self._aria2.last_detail(gid)
 
-    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes]:
         task_id, _, number = gid.partition("/")
         # aria2 knows a group's file under another GID, and by its path within the file's own staging subfolder.
         if number and task_id in self._runs:

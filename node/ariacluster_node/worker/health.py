@@ -47,7 +47,7 @@ class NodeHealth(NamedTuple):
         """Whether aria2 or the download folder has a fault, so that no task is to blame for a failure."""
         return self.since is not None
 
-    def update(self, fault: str, free: int | None, min_free: int, now: float, evictable: int = 0) -> "NodeHealth":
+    def update(self, fault: str, free: int | None, min_free: int, now: float, evictable: int = 0) -> NodeHealth:
         """Return the health that follows from this one and a new measurement.
 
         Args:

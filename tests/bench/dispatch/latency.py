@@ -24,7 +24,7 @@ class _Watched(Origin):
         super().__init__()
         self.asked: dict[str, asyncio.Future[float]] = {}
 
-    def expect(self, path: str) -> "asyncio.Future[float]":
+    def expect(self, path: str) -> asyncio.Future[float]:
         self.asked[path] = asyncio.get_running_loop().create_future()
         return self.asked[path]
 

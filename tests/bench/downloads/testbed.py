@@ -115,7 +115,7 @@ class Testbed:
                     process.kill()
                     await process.wait()
 
-    async def submit(self, node: nodes.Node, work: Workload) -> "NodeRun":
+    async def submit(self, node: nodes.Node, work: Workload) -> NodeRun:
         """Start the downloads on a new node. They are submitted in advance, with a start time that also starts the clock."""
         links = self._new_links(work)
         begun = time.time() + 1 + work.files / 1_000

@@ -5,7 +5,6 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from .cluster import BEST, OURS, STOCK, NodeError
 from .commits import commits, learners, plan
@@ -15,10 +14,8 @@ from .report import Report
 from .sizes import SUBJECTS, Sizes
 from .snapshots import pauses
 
-T = TypeVar("T")
 
-
-async def run(
+async def run[T](
     sizes: Sizes, subjects: Collection[str] = SUBJECTS, progress: Callable[[str], None] = lambda what: None
 ) -> Report:
     """Run the benchmarks, with progress messages to `progress`. Failures are added to the report's problems."""

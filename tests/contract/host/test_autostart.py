@@ -39,7 +39,7 @@ Launch = Callable[[str], "subprocess.Popen[bytes]"]
 def launch(tmp_path: Path) -> Iterator[Launch]:
     started: list[subprocess.Popen[bytes]] = []
 
-    def start(script: str) -> "subprocess.Popen[bytes]":
+    def start(script: str) -> subprocess.Popen[bytes]:
         started.append(subprocess.Popen([sys.executable, "-c", SUPERVISE, tmp_path, script]))
         return started[-1]
 

@@ -36,7 +36,7 @@ NO_SPACE = errno.ENOSPC, "No space left on device"
 class YearMachine(Machine):
     """Implement `Computer`. Only the download folder counts as used space."""
 
-    def __init__(self, home: "Year", name: str, kind: Any, folder: Path) -> None:
+    def __init__(self, home: Year, name: str, kind: Any, folder: Path) -> None:
         super().__init__(home, name, kind, folder)
         self.origin = home.models_origin
         self.downloads = folder / "downloads"
@@ -116,7 +116,7 @@ class _SmallFiles:
         self._machine = machine
 
     @asynccontextmanager
-    async def connection(self) -> AsyncIterator["_SmallFiles"]:
+    async def connection(self) -> AsyncIterator[_SmallFiles]:
         yield self
 
     async def fetch(self, entry: Entry) -> SmallFile | None:

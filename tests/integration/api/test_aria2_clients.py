@@ -5,7 +5,7 @@ import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import aioaria2
 import aria2p
@@ -18,10 +18,8 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
-T = TypeVar("T")
 
-
-async def wait(condition: Callable[[], T], what: str) -> T:
+async def wait[T](condition: Callable[[], T], what: str) -> T:
     """Wait for a blocking condition."""
     return await until(lambda: asyncio.to_thread(condition), what)
 

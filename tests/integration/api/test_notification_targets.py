@@ -46,7 +46,7 @@ class Target:
                 self.sent += len(self.flood)
 
     @contextlib.asynccontextmanager
-    async def serving(self) -> AsyncIterator["Target"]:
+    async def serving(self) -> AsyncIterator[Target]:
         async with await asyncio.start_server(self.handle, "127.0.0.1") as server:
             self.address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
             yield self

@@ -38,7 +38,7 @@ async def shows(node: Node) -> bool:
     """Return whether the web app shows the node."""
     try:
         status, text = await page(node.ui_port, "/ui/state")
-    except (aiohttp.ClientError, TimeoutError):  # its port is open before it answers
+    except aiohttp.ClientError, TimeoutError:  # its port is open before it answers
         return False
     return status == 200 and f'"name":"{node.name}"' in text
 

@@ -5,14 +5,13 @@ import xmlrpc.client
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import aiohttp
 import pytest
 
 from tests.support.waiting import guard, until
 
-T = TypeVar("T")
 Status = dict[str, Any]
 
 SECRET = "q7Lw2Zr9xKm4TfB8yHn1"
@@ -49,7 +48,7 @@ class Server:
             return xmlrpc.client.loads(await response.text())[0][0]
 
     @asynccontextmanager
-    async def connect(self, origin: str | None = None) -> AsyncIterator["Socket"]:
+    async def connect(self, origin: str | None = None) -> AsyncIterator[Socket]:
         async with self._session.ws_connect(f"ws://127.0.0.1:{next(self.ports)}/jsonrpc", origin=origin) as connection:
             yield Socket(connection)
 
@@ -69,7 +68,7 @@ class Server:
 class Socket:
     """A WebSocket with one call at a time, which keeps the notifications in their order."""
 
-    def __init__(self, connection: "aiohttp.ClientWebSocketResponse[Any]") -> None:
+    def __init__(self, connection: aiohttp.ClientWebSocketResponse[Any]) -> None:
         self._connection = connection
         self._events: list[tuple[str, str]] = []
 
@@ -107,7 +106,7 @@ def has_all_bytes(status: Status) -> bool:
     return bool(status["status"] == "complete" or (status["status"] == "active" and is_full))
 
 
-async def poll(ask: Callable[[], Awaitable[T]], condition: Callable[[T], object]) -> T:
+async def poll[T](ask: Callable[[], Awaitable[T]], condition: Callable[[T], object]) -> T:
     """Return the first answer that meets the condition. A timeout shows the last one."""
     last: list[T] = []
 

@@ -205,7 +205,7 @@ class Play:
     async def _try_propose(self, line: Line, command: str) -> bool:
         try:
             await line.ask("propose", command, 0.8, within=1.2)
-        except (Refused, NoResponse):
+        except Refused, NoResponse:
             return False
         return True
 
@@ -356,7 +356,7 @@ async def table_of(member: Member) -> list[Row]:
             try:
                 await line.ask("read", 2.0)
                 break
-            except (Refused, NoResponse):
+            except Refused, NoResponse:
                 assert asyncio.get_running_loop().time() < deadline, f"{member.me} cannot serve a read"
                 await asyncio.sleep(0.05)
         return msgspec.convert(await line.ask("table"), list[Row])

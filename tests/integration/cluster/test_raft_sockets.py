@@ -63,7 +63,7 @@ class Node:
             self.got.append((peer, message))
             self.on_message(peer, message)
 
-    async def start(self) -> "Node":
+    async def start(self) -> Node:
         await self.sockets.start(self.sock)
         self.ticking = asyncio.create_task(self._tick())
         return self

@@ -4,7 +4,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -12,7 +12,6 @@ from tests.support.nodes import Node
 from tests.support.servers.scripted import Request, Response, file
 from tests.support.waiting import until
 
-T = TypeVar("T")
 Task = dict[str, Any]
 
 MARKS = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
@@ -87,7 +86,7 @@ async def first_error(node: Node, url: str, **fields: Any) -> str:
     return messages(task)[0]
 
 
-async def check_all(check: Callable[[T], Awaitable[None]], cases: Mapping[str, T]) -> None:
+async def check_all[T](check: Callable[[T], Awaitable[None]], cases: Mapping[str, T]) -> None:
     """Check cases at the same time, because each one mostly waits. Report all that fail, by name."""
     results = await asyncio.gather(*map(check, cases.values()), return_exceptions=True)
     failed = {name: result for name, result in zip(cases, results, strict=True) if result is not None}

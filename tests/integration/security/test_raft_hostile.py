@@ -210,7 +210,7 @@ async def is_greeted(node: Watched, context: ssl.SSLContext, hello: bytes | None
     """Send a hello, by default a valid one. Return whether the node answers, rather than closing the connection."""
     try:
         rogue = await Rogue.greets(node.setup.port, context, hello or hello_of(node.setup.cluster_id))
-    except (ssl.SSLError, ConnectionError, asyncio.IncompleteReadError):
+    except ssl.SSLError, ConnectionError, asyncio.IncompleteReadError:
         return False
     rogue.ends[1].transport.abort()
     return True
@@ -227,15 +227,15 @@ class Rogue:
         self.ends = ends
 
     @classmethod
-    async def joins(cls, node: Watched, me: str = "mallory") -> "Rogue":
+    async def joins(cls, node: Watched, me: str = "mallory") -> Rogue:
         return await cls.dials(node.setup.port, node.setup.cluster_id, identity_of(me))
 
     @classmethod
-    async def dials(cls, port: int, cluster_id: str, identity: Identity) -> "Rogue":
+    async def dials(cls, port: int, cluster_id: str, identity: Identity) -> Rogue:
         return await cls.greets(port, presenting(identity), hello_of(cluster_id))
 
     @classmethod
-    async def greets(cls, port: int, context: ssl.SSLContext, hello: bytes) -> "Rogue":
+    async def greets(cls, port: int, context: ssl.SSLContext, hello: bytes) -> Rogue:
         rogue = cls(await asyncio.open_connection("127.0.0.1", port, ssl=context))
         try:
             rogue.send(hello)

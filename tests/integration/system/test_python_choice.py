@@ -45,7 +45,7 @@ class Machine:
     def add_python(self, path: str, flaw: str = GOOD) -> Path:
         return self.add_program(path, PYTHON.format(real=sys.executable, flaw=flaw))
 
-    def set_up(self, **env: str) -> "subprocess.CompletedProcess[str]":
+    def set_up(self, **env: str) -> subprocess.CompletedProcess[str]:
         env |= {"HOME": str(self.home), "PATH": f"{self.home}/shims:{self.home}/bin"}
         return subprocess.run([self.home / "scripts/setup"], env=env, capture_output=True, text=True, check=False)
 

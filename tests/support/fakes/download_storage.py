@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import count
 from pathlib import Path
-from typing import TypeVar
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import numbered
@@ -23,8 +22,6 @@ from ariacluster_node.storage.interface import (
     digest_of,
 )
 from ariacluster_node.storage.transfer import whole_file
-
-T = TypeVar("T")
 
 
 class FakeDownloadStorage:
@@ -114,7 +111,7 @@ class FakeDownloadStorage:
             await _result_or_error(self.open(work.task_id, discard_existing=work.discard_existing)) for work in requests
         ]
 
-    async def partial_source(self, task_id: str) -> "MemorySource | None":
+    async def partial_source(self, task_id: str) -> MemorySource | None:
         inventory = self._describe(task_id)
         return (
             MemorySource({file.path: self.staging[task_id][file.path] for file in inventory.files})
@@ -145,7 +142,7 @@ class FakeDownloadStorage:
                 return name
         return None
 
-    async def begin_receiving(self, task_id: str, dir: str = "") -> "MemoryIncoming":
+    async def begin_receiving(self, task_id: str, dir: str = "") -> MemoryIncoming:
         await self.open(task_id, discard_existing=True)
         self._arriving[task_id] = MemoryIncoming(self._refuse)
         return self._arriving[task_id]
@@ -306,7 +303,7 @@ class MemoryIncoming:
             self.files[number] = self.files[number].ljust(file.size, b"\0")
 
 
-async def _result_or_error(answer: Awaitable[T]) -> T | Unavailable:
+async def _result_or_error[T](answer: Awaitable[T]) -> T | Unavailable:
     try:
         return await answer
     except Unavailable as error:

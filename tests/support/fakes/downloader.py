@@ -101,7 +101,7 @@ class FakeDownloader:
     async def last_detail(self, gid: str) -> Detail | None:
         return await self.detail(gid)
 
-    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes]:
         raise Unavailable("failure.no_resume")
 
     async def set_limits(self, limits: Aria2Limits) -> None:

@@ -137,7 +137,7 @@ class FakePeerClient:
         return await (await self._call("fetch_digests", member.api_address)).transfer_server.digests(ref, number, first)
 
     @asynccontextmanager
-    async def report_stream(self, member: Member) -> AsyncIterator["FakeReportStream"]:
+    async def report_stream(self, member: Member) -> AsyncIterator[FakeReportStream]:
         leader = await self._call("report_stream", member.api_address)
         with leader.status_reporter.listen() as leader_stream:
             stream = FakeReportStream(self, member.api_address, leader_stream)
@@ -154,7 +154,7 @@ class FakePeerClient:
             if stream.api_address == api_address:
                 stream.end(Unavailable(f"The connection to {api_address} is lost."))
 
-    async def _call(self, name: str, api_address: str) -> "SiteNode":
+    async def _call(self, name: str, api_address: str) -> SiteNode:
         self.calls.append((name, api_address))
         await asyncio.sleep(0)
         if api_address in self.unreachable or api_address not in self.nodes:

@@ -88,7 +88,7 @@ class SiteNode(Wiring):
 
     def __init__(
         self,
-        site: "FakeSite",
+        site: FakeSite,
         name: str,
         *,
         node_id: str = "",

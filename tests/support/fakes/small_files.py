@@ -31,7 +31,7 @@ class _Client:
         self._connections = asyncio.Semaphore(FIRST_CONNECTIONS)
 
     @asynccontextmanager
-    async def connection(self) -> AsyncIterator["_Client"]:
+    async def connection(self) -> AsyncIterator[_Client]:
         async with self._connections:
             yield self
 

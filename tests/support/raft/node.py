@@ -306,7 +306,7 @@ def watch(path: Path) -> None:
 
 
 @contextlib.asynccontextmanager
-async def running(setup: Setup, ended: "asyncio.Future[str]") -> AsyncIterator[None]:
+async def running(setup: Setup, ended: asyncio.Future[str]) -> AsyncIterator[None]:
     """Run the node. `ended` receives the reason if Raft fails."""
     folder = Path(setup.folder)
     folder.mkdir(parents=True, exist_ok=True)

@@ -139,10 +139,10 @@ class PowerDisk(Disk):
     def size(self, name: str) -> int:
         return len(self._inode(name).data)
 
-    def open_read(self, name: str) -> "_Reader":
+    def open_read(self, name: str) -> _Reader:
         return _Reader(self, self._inode(name))
 
-    def create(self, name: str) -> "_File":
+    def create(self, name: str) -> _File:
         done = self._begin("create", name)
         inode = self._names.get(name)
         if done:
@@ -155,7 +155,7 @@ class PowerDisk(Disk):
         assert inode is not None
         return _File(self, inode)
 
-    def append(self, name: str) -> "_File":
+    def append(self, name: str) -> _File:
         return _File(self, self._inode(name))
 
     def truncate(self, name: str, size: int) -> None:

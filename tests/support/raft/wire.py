@@ -18,7 +18,7 @@ A, B, C = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 class End:
     """Implement `Stream`: one end of a connection. Data waits in `incoming` until a step delivers it."""
 
-    def __init__(self, network: "Network", host: str, serial: int) -> None:
+    def __init__(self, network: Network, host: str, serial: int) -> None:
         self.network = network
         self.host = host
         self.serial = serial
@@ -82,7 +82,7 @@ class Network:
         self.dialed = 0
         self._cut: set[frozenset[str]] = set()
 
-    def wire(self, host: str) -> "HostWire":
+    def wire(self, host: str) -> HostWire:
         return HostWire(self, host)
 
     def cut(self, one: str, other: str) -> None:
@@ -161,7 +161,7 @@ class Clock:
 class Node:
     """A node that has only connections. `events` records the callbacks: ("+", peer), ("-", peer) and (peer, messages)."""
 
-    def __init__(self, lan: "Lan", name: str, host: str, *, cluster_id: str, port: int, seed: int) -> None:
+    def __init__(self, lan: Lan, name: str, host: str, *, cluster_id: str, port: int, seed: int) -> None:
         self.lan = lan
         self.name = name
         self.host = host

@@ -101,7 +101,7 @@ class Hub:
     def sha(self, revision: str = "main") -> str:
         return self._revisions[revision].sha
 
-    def add(self, repository: str, files: dict[str, bytes]) -> "Hub":
+    def add(self, repository: str, files: dict[str, bytes]) -> Hub:
         """Serve a further repository. It has its own attributes, but only those of the first take the server offline."""
         added = Hub(repository)
         added.commit(files)

@@ -10,7 +10,7 @@ _DATE = "2026-01-02T03:04:05.000Z"
 
 
 class Commit:
-    def __init__(self, sha: str, files: dict[str, bytes], parent: "Commit | None") -> None:
+    def __init__(self, sha: str, files: dict[str, bytes], parent: Commit | None) -> None:
         self.sha = sha
         self.files = files
         self.parent = parent

@@ -82,7 +82,7 @@ async def libtorrent_peer(
     """
     try:
         await output_of(_PYTHON, "-I", "-c", "import libtorrent")
-    except (Failed, FileNotFoundError):
+    except Failed, FileNotFoundError:
         pytest.skip("no libtorrent on this machine: apt-get install python3-libtorrent")
     port = ports.free_port()
     settings = _SETTINGS | {"listen_interfaces": f"127.0.0.1:{port}"} | (settings or {})

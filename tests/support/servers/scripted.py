@@ -28,7 +28,7 @@ class Request:
     """Only a body with a Content-Length is read."""
 
     @classmethod
-    def parse(cls, head: bytes) -> "Request":
+    def parse(cls, head: bytes) -> Request:
         first, *lines = head.decode("latin-1").strip().split("\r\n")
         method, target, _ = first.split(" ")
         fields = (line.partition(":") for line in lines)

@@ -32,7 +32,7 @@ class Events:
         self.runner = runner
 
     @asynccontextmanager
-    async def socket(self, query: str = "") -> AsyncIterator["Ear"]:
+    async def socket(self, query: str = "") -> AsyncIterator[Ear]:
         async with self.session.ws_connect(f"{self.url}?{query}") as socket:
             yield Ear(socket)
 

@@ -163,11 +163,11 @@ async def world() -> World:
     return World()
 
 
-def leaving(node: SiteNode) -> "asyncio.Task[Membership]":
+def leaving(node: SiteNode) -> asyncio.Task[Membership]:
     return asyncio.create_task(node.cluster_merge.wait_for_merge())
 
 
-async def ended(task: "asyncio.Task[Membership]") -> None:
+async def ended(task: asyncio.Task[Membership]) -> None:
     task.cancel()
     await asyncio.wait({task})
 

@@ -2,7 +2,6 @@
 
 import hashlib
 from pathlib import Path
-from typing import TypeAlias
 
 import pytest
 
@@ -10,7 +9,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.torrent import MAX_DEPTH, MAX_VALUES, Bencode, TorrentFile, read_torrent, with_links
 from tests.support.servers.torrent import Bencodable, bencode, make_hybrid, make_torrent
 
-Loose: TypeAlias = "Bencodable | None"
+type Loose = "Bencodable | None"
 
 
 def info(**changes: Loose) -> dict[str, Bencodable]:

@@ -37,7 +37,7 @@ PACKED = gzip.compress(BODY)
 
 
 def open_client(
-    network: OriginNetwork, url: str, relays: "Relays | None" = None, received: list[int] | None = None, **fields: Any
+    network: OriginNetwork, url: str, relays: Relays | None = None, received: list[int] | None = None, **fields: Any
 ) -> SmallFileClient:
     balancer = UplinkBalancer()
     balancer.relays = relays
@@ -292,7 +292,7 @@ class Relays:
     def available(self, task_ids: Sequence[str]) -> dict[str, list[str]]:
         return {task_id: ["relay"] for task_id in task_ids}
 
-    async def open(self, node: str, task_id: str, request: RelayRequest | FileRequest) -> "Answer":
+    async def open(self, node: str, task_id: str, request: RelayRequest | FileRequest) -> Answer:
         assert isinstance(request, FileRequest)
         self.requests.append(request)
         return Answer(msgspec.msgpack.encode(await self._answer(request)))

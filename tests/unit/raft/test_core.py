@@ -176,7 +176,7 @@ class Stage:
     def commit(self) -> int:
         return int(self.core.raftCommitIndex)
 
-    def lead(self) -> "Stage":
+    def lead(self) -> Stage:
         """Elect the node and commit its first entry."""
         wanted = self.pass_time(0.6)
         assert RequestVote(1, 2, 0, True) in wanted
@@ -1066,7 +1066,7 @@ def test_node_survives_any_message_and_can_restart(leads: bool) -> None:
             text = _lie(b, rng)
             try:
                 [message] = decode(encode([text]))
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 continue
             peer = rng.choice("acd")
             try:

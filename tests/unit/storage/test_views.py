@@ -33,7 +33,7 @@ class Seed:
     compared: list[set[int]] = field(default_factory=list)
 
     @classmethod
-    async def of(cls, folders: LocalDownloadStorage) -> "Seed":
+    async def of(cls, folders: LocalDownloadStorage) -> Seed:
         write(await folders.open(A, discard_existing=True), CONTENT)
         [receipt] = await publish_all(folders, [PublishRequest(A, 1, "")], seeding=True)
         assert isinstance(receipt, Receipt)

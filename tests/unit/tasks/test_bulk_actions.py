@@ -26,7 +26,7 @@ SPECS = [
 @pytest.fixture
 async def site() -> FakeSite:
     site = await FakeSite.with_nodes("ab")
-    await site.commit(*map(Submit, IDS, SPECS))
+    await site.commit(*map(Submit, IDS, SPECS, strict=True))
     await site.commit(Assign(IDS[1], 1, site.nodes["a"].me.id, "why"), Pause(IDS[3]))
     return site
 

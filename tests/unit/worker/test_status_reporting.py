@@ -1,7 +1,6 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable
-from typing import TypeVar
 
 import msgspec
 import pytest
@@ -19,8 +18,6 @@ from ariacluster_node.worker.status_reporting import HALF_LIFE_S, PeakSpeed
 from ariacluster_node.worker.worker import Worker
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns, working
 from tests.support.waiting import guard, until
-
-T = TypeVar("T")
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +40,7 @@ async def reporting(*nodes: SiteNode) -> AsyncIterator[None]:
         yield
 
 
-async def soon(expected: Awaitable[T]) -> T:
+async def soon[T](expected: Awaitable[T]) -> T:
     async with asyncio.timeout(guard()):
         return await expected
 

@@ -22,7 +22,7 @@ MAX_IDS = 5000
 class Result(NamedTuple):
     """The outcome of an action on one or many downloads."""
 
-    changed: "Target | None"
+    changed: Target | None
     """The downloads that the action has changed; None if there are none."""
     unchanged: int = 0
     """The number of downloads for which the node has refused the action."""
@@ -46,7 +46,7 @@ class Confirmation(NamedTuple):
     """The label of the button that cancels."""
     deletable_bytes: int
     """The size of the finished files that are deleted if the user agrees to that."""
-    deletable: "Target"
+    deletable: Target
     """The downloads that `deletable_bytes` counts. The user has agreed only to these, so no other files may be deleted."""
     nodes: Sequence[str] = ()
     """The names of the nodes that have the files to delete."""

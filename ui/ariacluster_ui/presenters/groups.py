@@ -45,7 +45,7 @@ class _Totals(NamedTuple):
     file_count: int
     unsized_count: int
 
-    def without(self, part: "_Totals") -> "_Totals":
+    def without(self, part: _Totals) -> _Totals:
         return _Totals(
             self.total_bytes - part.total_bytes,
             self.file_count - part.file_count,

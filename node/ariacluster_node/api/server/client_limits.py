@@ -124,7 +124,7 @@ ANONYMOUS_THREADS = web.AppKey("anonymous_threads", ConcurrencyLimit)
 
 _AUTHORIZED = web.RequestKey("authorized", bool)
 _BODY_BYTES: web.RequestKey[Counter[Quota]] = web.RequestKey("body_bytes")
-_CONNECTION: "web.RequestKey[Connection]" = web.RequestKey("connection")
+_CONNECTION: web.RequestKey[Connection] = web.RequestKey("connection")
 
 
 class Listener(NamedTuple):
@@ -142,7 +142,7 @@ class Listener(NamedTuple):
 @asynccontextmanager
 async def running_server(
     application: web.Application, *listeners: Listener | socket.socket, share: float = 1.0
-) -> AsyncIterator["ConnectionLimiter"]:
+) -> AsyncIterator[ConnectionLimiter]:
     """Serve the application on `listeners` while the block runs. A bare socket serves only plain HTTP.
 
     `share` scales the limit of connections. At the end, event streams are closed, and requests in progress have two seconds
@@ -317,7 +317,7 @@ class Connection(asyncio.Protocol):
     """One client's connection: it passes the input to aiohttp, decrypted if necessary, and keeps the limiter informed."""
 
     def __init__(
-        self, limiter: "ConnectionLimiter", handler: web.RequestHandler, listener: Listener, called: str = ""
+        self, limiter: ConnectionLimiter, handler: web.RequestHandler, listener: Listener, called: str = ""
     ) -> None:
         self._called = called
         """If this node has opened the connection as a call back: the id of the member that has asked for it."""

@@ -52,7 +52,7 @@ class TlsTransport(asyncio.Transport):
         self._flush()
         return b"".join(parts)
 
-    def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
+    def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
         rest, records = memoryview(data), []
         while rest and not self.is_closing():
             try:

@@ -98,7 +98,7 @@ async def _forward_when_started(request: web.Request, web_app: WebApp) -> web.St
         return _waiting_page(request, "connection.starting", 200, delay_s=0)
     except h11.LocalProtocolError:
         return _text_response(request, message("request.invalid_http"), 400)
-    except (OSError, h11.RemoteProtocolError):
+    except OSError, h11.RemoteProtocolError:
         if _opens_page(request):
             return _waiting_page(request, "connection.web_app_failed", 503, delay_s=RETRY_S)
         return _text_response(request, message("connection.web_app_failed"), 503)
@@ -134,7 +134,7 @@ class _Exchange:
             client_limits.set_authorized(self._request, head.status_code < 300)
             try:
                 await (self._tunnel(response) if head.status_code == 101 else self._copy_body(response))
-            except (OSError, h11.RemoteProtocolError):
+            except OSError, h11.RemoteProtocolError:
                 client_limits.abort_connection(self._request)  # The browser must not take a partial body for complete.
             return response
 
@@ -164,7 +164,7 @@ class _Exchange:
                     self._send(h11.Data(block))
                     await self._writer.drain()
             self._send(h11.EndOfMessage())
-        except (OSError, HttpProcessingError, web.RequestPayloadError, h11.LocalProtocolError):
+        except OSError, HttpProcessingError, web.RequestPayloadError, h11.LocalProtocolError:
             # Close the connection to the web app, which would otherwise wait for the rest of the body.
             self._writer.close()
 

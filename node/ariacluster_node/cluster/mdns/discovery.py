@@ -270,7 +270,7 @@ class ZeroconfDiscovery:
                 raise OSError("no interface supports multicast")
             self._zeroconf.zeroconf.async_add_listener(_AddressListener(self._report_address), None)
             await self._browse(self._zeroconf)
-        except (OSError, RuntimeError, Error):
+        except OSError, RuntimeError, Error:
             await self._close()
             raise
         self._interfaces = interfaces
@@ -290,7 +290,7 @@ class ZeroconfDiscovery:
             await self._browse(zeroconf)
             for entry in self._entries:
                 self._entries[entry] = 0.0
-        except (OSError, RuntimeError, ValueError, Error):
+        except OSError, RuntimeError, ValueError, Error:
             self._interfaces = before if interfaces else interfaces  # The next check sees the change and tries again.
             raise
         self._last_warning = ""

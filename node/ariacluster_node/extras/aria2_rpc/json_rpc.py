@@ -41,7 +41,7 @@ async def answer(response: Response, text: bytes | str) -> int:
         batch = [request] if isinstance(request, dict) else [entry for entry in request if isinstance(entry, dict)]
         # The response repeats the ids, which can have any length.
         response.reserve(len(batch), len(msgspec.json.encode([entry.get("id") for entry in batch])))
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return _add_error(response, None, PARSE_ERROR)
     except RpcError as error:
         return _add_error(response, None, error)
@@ -87,7 +87,7 @@ def request_of(query: Mapping[str, str]) -> bytes:
     """
     try:
         parameters = base64.b64decode(query.get("params", ""), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return b"{}"
     if "method" not in query:
         return parameters or b"{}"

@@ -581,7 +581,7 @@ def _is_url(text: str) -> bool:
 def _with_web_seeds(document: str, urls: list[str]) -> str:
     try:
         return base64.b64encode(add_web_seeds(base64.b64decode(document), urls)).decode()
-    except (InvalidInput, ValueError):
+    except InvalidInput, ValueError:
         raise RpcError("Bencode decoding failed") from None
 
 

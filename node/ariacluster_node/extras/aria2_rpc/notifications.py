@@ -150,7 +150,7 @@ class Client:
                 message = await self._waiting.get()
                 async with asyncio.timeout(STALL_TIMEOUT_S):
                     await self._socket.send_str(message)
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             abort_connection(self._request)
 
 

@@ -148,7 +148,7 @@ class TaskLists:
         }
         return min(versions, key=_version_numbers, default="")
 
-    def _tasks(self, keys: "list[Key]") -> list[Task]:
+    def _tasks(self, keys: list[Key]) -> list[Task]:
         state = self._replica.state
         return [state.tasks[state.order[seq]] for _, seq in keys]
 
@@ -157,7 +157,7 @@ def _version_numbers(version: str) -> list[int]:
     return [int(part) for part in version.split(".") if part.isdigit()]
 
 
-def page(keys: "SortedList[Key] | list[Key]", offset: int, count: int) -> "list[Key]":
+def page(keys: SortedList[Key] | list[Key], offset: int, count: int) -> list[Key]:
     """Return `count` keys from `offset`, as `tellWaiting` pages.
 
     A negative offset counts from the end, -1 being the last key, and the page goes backwards from there.

@@ -97,7 +97,7 @@ def parse_call(body: bytes) -> Call:
         if not parse_in_chunks(parser, body):
             raise InvalidXml
         parameters, method = unmarshaller.close(), unmarshaller.getmethodname()
-    except (expat.ExpatError, xmlrpc.client.Error, ValueError, TypeError, LookupError, ArithmeticError):
+    except expat.ExpatError, xmlrpc.client.Error, ValueError, TypeError, LookupError, ArithmeticError:
         raise InvalidXml from None
     if not method:
         raise InvalidXml

@@ -86,7 +86,7 @@ def _has_only(path: Path, file_count: int) -> bool:
         files = (entry for entry in list_tree(path) if not entry.is_dir())
         return next(islice(files, file_count, None), None) is None
     # A symbolic link or an unreadable folder can't be from the task, so `path` holds something else, too.
-    except (OSError, Unavailable):
+    except OSError, Unavailable:
         return False
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import structlog
@@ -43,7 +43,6 @@ from ariacluster_node.tasks.listings import Listings
 
 log = structlog.get_logger()
 
-T = TypeVar("T")
 
 AUDIT_INTERVAL_S = 4.0
 """Seconds between two routine checks of all models, which notice edited files, deleted links, and a cache that works again."""
@@ -371,7 +370,7 @@ class HfCacheReconciler:
         if not await self._on_disk(self._links.tidy, task_id):
             self._snapshots.pop(task_id, None)
 
-    async def _on_disk(self, work: Callable[..., T], *arguments: object) -> T:
+    async def _on_disk[T](self, work: Callable[..., T], *arguments: object) -> T:
         try:
             return await in_thread("storage.cannot_write", work, *arguments)
         except NoHardLinks:

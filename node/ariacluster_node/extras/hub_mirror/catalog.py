@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -21,8 +21,6 @@ from ariacluster_node.sources.interface import Lister
 from ariacluster_node.state.cluster_state import drop_oldest
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.shared_calls import SharedCalls
-
-T = TypeVar("T")
 
 MAX_FILES = 100_000
 """The most files in one tree, and in all cached trees together.
@@ -85,7 +83,7 @@ class HubCatalog:
         self._browsed: dict[tuple[str, str], None] = {}
         """The kinds and names of the repositories whose files a client has listed, the oldest first."""
 
-    async def from_hub_or_stored(
+    async def from_hub_or_stored[T](
         self,
         key: Hashable,
         from_hub: Callable[[], Coroutine[Any, Any, T]],

@@ -331,7 +331,7 @@ class _Reading:
             if self._offset == start:
                 raise Unavailable("failure.no_resume")
 
-    async def _copy(self, source: AsyncGenerator[bytes, None], position: int, *, is_checked: bool = False) -> None:
+    async def _copy(self, source: AsyncGenerator[bytes], position: int, *, is_checked: bool = False) -> None:
         """Add the blocks of a source that begins at `position`. `is_checked` says that a node has verified its file."""
         async with aclosing(source) as blocks:
             async for block in blocks:
@@ -516,7 +516,7 @@ async def _obstacle_of(change: Awaitable[None]) -> str:
     """Await a change of the hub mirror's downloads. Return its error if a later try may succeed, as after an election."""
     try:
         await change
-    except (NotEnoughSpace, UntrustedHub):
+    except NotEnoughSpace, UntrustedHub:
         raise
     except Conflict:  # Another node has changed the download first.
         return ""

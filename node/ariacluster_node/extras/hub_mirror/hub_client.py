@@ -192,7 +192,7 @@ class HubClient:
                     break
         return _described(file, commit, digest, size)
 
-    async def _answers(self, question: Question) -> AsyncGenerator[Answer, None]:
+    async def _answers(self, question: Question) -> AsyncGenerator[Answer]:
         """Yield each redirect, and then the last answer. A redirect is followed only when the next answer is wanted."""
         session, url = await self.session(question.hub, question.sender), question.url
         for _ in range(MAX_REDIRECTS):

@@ -152,7 +152,7 @@ def _commit_of(name: HubFolder, text: bytes) -> Commit:
         raise ListingFailed("listing.too_large")
     try:
         manifest, decoded = msgspec.json.decode(text, type=_Manifest), text.decode()
-    except (msgspec.MsgspecError, UnicodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeError, RecursionError:
         raise ListingFailed("listing.malformed") from None
     files = {}
     for blob in filter(None, (*manifest.layers, manifest.config)):

@@ -57,7 +57,7 @@ class HubRanges:
         drop_oldest(self._passed, MAX_COUNTED_FILES)
         return True
 
-    async def read(self, file: FileAtHub, span: range, caller: Caller) -> AsyncGenerator[bytes, None]:
+    async def read(self, file: FileAtHub, span: range, caller: Caller) -> AsyncGenerator[bytes]:
         """Yield the bytes of `span`, or its first ones, from a file. Raises `Unavailable`."""
         passing, left = _Passing(), len(span)
         try:

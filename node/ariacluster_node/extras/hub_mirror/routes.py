@@ -323,7 +323,7 @@ async def _passed_response(request: web.Request, route: HubRoute, answer: Answer
 def _json_for_client(body: bytes, hubs: tuple[str, ...], mirror: str) -> bytes:
     try:
         return msgspec.json.encode(for_client(msgspec.json.decode(body), hubs, mirror))
-    except (msgspec.MsgspecError, UnicodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeError, RecursionError:
         raise Unavailable("listing.malformed") from None
 
 

@@ -59,7 +59,7 @@ async def paths_info_of(commit: Commit, body: bytes, *, is_json: bool) -> list[J
     if is_json:
         try:
             paths = msgspec.json.decode(body, type=_PathsRequest).paths
-        except (msgspec.MsgspecError, UnicodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeError, RecursionError:
             raise InvalidInput("input.expected", expected='{"paths": […]}', field="paths") from None
     else:
         paths = parse_qs(body.decode(errors="replace")).get("paths", [])

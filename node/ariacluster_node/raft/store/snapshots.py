@@ -149,7 +149,7 @@ class Snapshots:
         outgoing = self.outgoing()
         return self._read(outgoing, str(self._disk.folder / _name(outgoing.meta.index)))
 
-    def _read(self, outgoing: "Outgoing", path: str) -> Iterator[bytes]:
+    def _read(self, outgoing: Outgoing, path: str) -> Iterator[bytes]:
         try:
             _, at, crc = _meta(outgoing.reader, path)
             yield from _chunks(outgoing.reader, path, at, crc)
@@ -160,7 +160,7 @@ class Snapshots:
         finally:
             outgoing.close()
 
-    def outgoing(self) -> "Outgoing":
+    def outgoing(self) -> Outgoing:
         """Open the latest snapshot for sending. It stays readable when a newer one replaces it. Raises `DiskFailed`."""
         assert self.latest is not None, "there is no snapshot"
         try:

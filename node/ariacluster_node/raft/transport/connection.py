@@ -131,16 +131,16 @@ class Owner(Protocol):
     They are called only from the connection's `opened`, `failed`, `received` and `lost`.
     """
 
-    def refuses(self, link: "PeerConnection", peer: str) -> str | None:
+    def refuses(self, link: PeerConnection, peer: str) -> str | None:
         """Return a reason to reject `peer` after its hello, if there is one."""
 
-    def established(self, link: "PeerConnection") -> None:
+    def established(self, link: PeerConnection) -> None:
         """Take a connection whose handshake is complete."""
 
-    def on_received(self, link: "PeerConnection", messages: list[Message]) -> None:
+    def on_received(self, link: PeerConnection, messages: list[Message]) -> None:
         """Handle the messages of one frame. Raising `Inconsistent` closes the connection."""
 
-    def closed(self, link: "PeerConnection", reason: str, *, suspect: bool) -> None:
+    def closed(self, link: PeerConnection, reason: str, *, suspect: bool) -> None:
         """Handle the end of a connection. `suspect` says that the peer has misbehaved, which should be logged."""
 
 
@@ -326,7 +326,7 @@ class PeerConnection(StreamHandler):
             if version != VERSION:
                 return f"it speaks version {version} of the protocol, this node speaks {VERSION}: update the older one"
             hello = _decode_hello(payload)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return "its hello is invalid"
         if not 0 <= hello.port <= 0xFFFF:
             return "its hello is invalid"
@@ -346,7 +346,7 @@ class PeerConnection(StreamHandler):
             return
         try:
             messages = decode(frame)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             self._end("it sent a frame that does not decode: does it run another version?", suspect=True)
             return
         try:

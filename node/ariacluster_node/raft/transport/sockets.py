@@ -146,7 +146,7 @@ class Sockets(Wire):
                 sock = await tcp.dial(*await self._peers.check(address))
             with sock:
                 connection = _Connection(self, sock, server_side=False)
-        except (OSError, ValueError):  # includes TimeoutError, and UnicodeError for invalid names
+        except OSError, ValueError:  # includes TimeoutError, and UnicodeError for invalid names
             handler.failed()
             self.on_work()
         else:

@@ -335,7 +335,7 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     only_drops: bool = False
 
     @classmethod
-    def of_kind(cls, kind: SyncKind, group: Task, spec: TaskSpec) -> "Sync":
+    def of_kind(cls, kind: SyncKind, group: Task, spec: TaskSpec) -> Sync:
         """Return the command that gives `group` this spec, unless its own has changed in the meantime."""
         only_drops = kind in (SyncKind.DROP_MOVED_FILES, SyncKind.EVICT_FILES)
         return cls(

@@ -501,7 +501,7 @@ def test_intact_snapshot_survives_any_history(
                         life.disk.fail_with(FULL)
                     try:
                         life.step(*step)
-                    except (DiskFailed, OSError):
+                    except DiskFailed, OSError:
                         break
             life.disk.fail_with(None)
             life.disk.cut_power() if "power" in end else life.disk.restart()
