@@ -1,4 +1,4 @@
-"""Make imports under Wine cheaper. `scripts/wine` installs this file as `sitecustomize`.
+"""Adapt Python to Wine, and make its imports cheaper. `scripts/wine` installs this file as `sitecustomize`.
 
 Each `stat` makes a round trip to another process of Wine, and Python needs five of them for one module.
 """
@@ -16,6 +16,10 @@ def _stat_once(path: str) -> os.stat_result:
 
 
 if sys.platform == "win32":
+    import _winapi
+
+    # Wine 8 aborts a program that calls this function. Without it, `shutil` copies files by itself.
+    del _winapi.CopyFile2
 
     def _read_without_stat(_loader: object, path: str) -> bytes:
         file = os.open(path, os.O_RDONLY | os.O_BINARY)
