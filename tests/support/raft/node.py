@@ -339,6 +339,9 @@ async def running(setup: Setup, ended: asyncio.Future[str]) -> AsyncIterator[Non
         yield
     finally:
         leases.cancel()
+        # asyncio prints a traceback if a server closes between accepting a connection and setting it up.
+        asyncio.get_running_loop().remove_reader(server.sockets[0].fileno())
+        await asyncio.sleep(0)
         server.close()
         await consensus.stop()
         record("stopped")
