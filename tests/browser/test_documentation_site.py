@@ -46,7 +46,7 @@ async def test_pages_fit_a_phone_and_are_searchable_without_other_hosts(site: Pa
         await page.get_by_title("Switch to light mode").click()
         await expect(page.locator("body")).to_have_attribute("data-md-color-scheme", "default")
 
-        await page.locator(".md-header__button[for=__search]").click()
+        await page.get_by_role("button", name="Search").click()
         await page.get_by_role("combobox").fill("stolen")
         await expect(page.locator("a[href$='#stolen-machine']").first).to_be_visible()
         watched.clean()
