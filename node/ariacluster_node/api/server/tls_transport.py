@@ -47,7 +47,8 @@ class TlsTransport(asyncio.Transport):
                     while part := self._tls.read(SLICE_BYTES):
                         parts.append(part)
                     self.close()  # `read` returns nothing, instead of raising, only after the client's `close_notify`.
-        except ssl.SSLError:
+        # After a failure, Windows reports further bytes with a plain `OSError`, whose code is left over from another call.
+        except OSError:
             self.close()
         self._flush()
         return b"".join(parts)
