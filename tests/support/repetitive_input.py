@@ -9,6 +9,7 @@ import random
 import re
 import signal
 import time
+from annotationlib import Format
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -211,7 +212,8 @@ def scanners() -> dict[str, Callable[[str], object]]:
         if name.startswith(PARSERS):
             for function in vars(importlib.import_module(name)).values():
                 if isinstance(function, FunctionType) and function.__module__ == name and function.__name__[0] != "_":
-                    parameters = inspect.signature(function).parameters.values()
+                    # Some annotations name types that exist only for the type checker.
+                    parameters = inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values()
                     needed = [one.annotation for one in parameters if one.default is one.empty]
                     if needed in ([str], [bytes]):
                         found[f"{name}.{function.__name__}"] = functools.partial(_scan, function, needed[0])
