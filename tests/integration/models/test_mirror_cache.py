@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from ariacluster_node.extras.hub_mirror.file_reads import HELD_BYTES
 from tests.integration.files.steps import add, ask, completed, copy, download, edit, guest, mounted, task_when, verify
 from tests.integration.models.hub_mirror_steps import (
     MB,
@@ -58,6 +59,16 @@ def stored(disk: Path) -> list[str]:
     return sorted(path.name for path in disk.glob("**/[!.]*") if path.is_file() and ".ariacluster" not in str(path))
 
 
+def assert_sent(served: Hub, sizes: dict[str, int]) -> None:
+    """Check that the hub has sent each of these files once, and no others.
+
+    If a download needs seconds to start, the mirror also fetches the first bytes, to keep its client from giving up.
+    """
+    assert served.sent.keys() == sizes.keys()
+    for name, size in sizes.items():
+        assert served.sent[name] in (size, size + HELD_BYTES), name
+
+
 async def room_in(node: Node, served: Hub) -> int:
     """Return the bytes that a user may add on the mirror's disk."""
     preview = await ask(
@@ -100,7 +111,7 @@ async def test_least_recently_read_file_makes_room_also_after_a_restart(tmp_path
         row = await verify(node, row)
         assert stored(disk) == ["a", "c"]
         assert (row["damaged"], row["result"]) == ([], {"total_bytes": 2 * SHARD, "file_count": 2})
-        assert served.sent == {"a": SHARD, "b": SHARD, "c": SHARD}
+        assert_sent(served, {"a": SHARD, "b": SHARD, "c": SHARD})
         await read_all(cluster, served, "")
         assert await fetch(node, served, "b") == model["b"]
         await settled(cluster)
@@ -154,7 +165,7 @@ async def test_model_that_a_user_adds_after_the_mirror_is_stored_and_sent_once(t
         await until(lambda: has_only(node, added), "the mirror's download is gone")
         assert stored(disk) == ["a", "b"]
         assert await fetch(node, served, "a") == model["a"]
-        assert served.sent == {"a": SHARD, "b": SHARD}
+        assert_sent(served, {"a": SHARD, "b": SHARD})
 
 
 @pytest.mark.slow
@@ -216,7 +227,7 @@ async def test_running_download_evicts_its_own_file_and_does_not_fetch_it_again(
         assert (await first, await second) == (model["b"], model["c"])
         [row] = await settled(cluster)
         assert (stored(disk), row["attempt"], row["result"]["file_count"]) == (["b", "c", "d"], before["attempt"], 3)
-        assert served.sent == {name: len(content) for name, content in model.items()}
+        assert_sent(served, {name: len(content) for name, content in model.items()})
 
 
 @pytest.mark.slow
