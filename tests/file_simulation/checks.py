@@ -6,7 +6,7 @@ from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.task import Copy, CopyState, Task, TaskState
 
 from .cluster import Cluster, Machine
-from .disks import Folder
+from .disks import Folder, Wish
 
 
 def has_arrived(cluster: Cluster, task: Task) -> bool:
@@ -51,10 +51,7 @@ def when_verified(cluster: Cluster) -> Iterator[str]:
             is_intact = [path in own and own[path].content for path in listed] == list(wish.files.values())
             # A file that the user has put back stays missing if another task has taken its path in the meantime.
             has_lost_path = is_intact and any(folder.last_owners[path] != task.id for path in listed)
-            # The user may also have put back an equal file of another task.
-            found = [folder.files.get(path) for path in listed]
-            contents = [file and (file.task == task.id or file.may_stay) and file.content for file in found]
-            has_equal_files = not is_intact and contents == list(wish.files.values())
+            has_equal_files = not is_intact and _has_content(task, wish, folder, listed)
             if copy and is_intact != (copy.state is CopyState.STORED) and not (has_lost_path or has_equal_files):
                 yield f"the copy in {folder.name} is not {copy.state}: {task}"
             # Files of an attempt that has lost stay until there is proof.
@@ -100,8 +97,20 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
         key for key, one in folders.items() if one in wish.removed_from or cluster.disks.is_touched(one, task.id)
     }
     left_out = emptied & {copy.folder for copy in task.copies if copy.left_out}
-    if len(intact) < min(len(folders) - len(left_out), wanted):
+    usable = [
+        copy
+        for copy in stored
+        if copy in intact or _has_content(task, wish, folders[copy.folder], [file.path for file in task.files_in(copy)])
+    ]
+    if len(usable) < min(len(folders) - len(left_out), wanted):
         yield "copies are lacking"
+
+
+def _has_content(task: Task, wish: Wish, folder: Folder, paths: list[str]) -> bool:
+    """Return whether these paths hold the task's content. The user may have put back an equal file of another task."""
+    found = [folder.files.get(path) for path in paths]
+    contents = [file and (file.task == task.id or file.may_stay) and file.content for file in found]
+    return contents == list(wish.files.values())
 
 
 def _is_doubted(task: Task, copy: Copy, folder: Folder) -> bool:
