@@ -385,7 +385,9 @@ async def test_flapping_follower_does_not_disrupt_the_cluster(grown: Lab) -> Non
             await part(lab, [flapping], others)
             await asyncio.sleep(FLAP_S)
             name = f"meanwhile-{number}"
-            ids[name] = await submit(others[number % len(others)], task_of(origin, name))
+            # Each task is pinned to a host. Otherwise a slow reconnect would cause a takeover, and the task would run twice.
+            pinned = task_of(origin, name) | {"tags": {"host": lab.hosts[number % HOSTS].name}}
+            ids[name] = await submit(others[number % len(others)], pinned)
             noticed += await read_staleness(flapping, "/tasks") == (200, "true")
             await lab.heal()
             await asyncio.sleep(FLAP_S)
