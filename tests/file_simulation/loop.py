@@ -102,7 +102,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         assert timeout is not None, "everything waits for ever"
         self._turns = 0 if timeout else self._turns + 1
         assert self._turns < MAX_TURNS, "a busy loop"
-        self.now += timeout and timeout + 1e-7  # beyond rounding errors
+        # asyncio fires timers up to a nanosecond early. If the clock stood still, `until_next` would repeat them forever.
+        if timeout or self._turns == MAX_TURNS // 10:
+            self.now += timeout + 1e-7  # beyond rounding errors
         return []
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
