@@ -299,7 +299,8 @@ async def test_aria2c_restarts_empty_after_a_crash(bench: Bench) -> None:
     await until(available, "aria2c is up again")
     await until(lambda: calls, "the restart event")
     assert await bench.downloader.poll() == {}
-    await add(bench.downloader, bench.quick(A))
+    # The GID is free again. The job gets another folder, because the old one may hold a part of the endless download.
+    await add(bench.downloader, msgspec.structs.replace(bench.quick(B), gid=A))
     await in_status(bench.downloader, A, "complete")
 
 
