@@ -103,7 +103,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._turns = 0 if timeout else self._turns + 1
         assert self._turns < MAX_TURNS, "a busy loop"
         # asyncio fires timers up to a nanosecond early. If the clock stood still, `until_next` would repeat them forever.
-        if timeout or self._turns == MAX_TURNS // 10:
+        # So the clock moves once after many turns without a wait, which doesn't end a real busy loop.
+        is_stuck = self._turns == MAX_TURNS // 10
+        if timeout or is_stuck:
             self.now += timeout + 1e-7  # beyond rounding errors
         return []
 

@@ -235,12 +235,12 @@ async def test_node_exits_with_the_reason_if_its_log_is_not_writable(node: Node)
     _, first = await node.post("/tasks", {"url": "http://127.0.0.1:9/first"})
     written = max(map(len, (await asyncio.to_thread(files_in, node.data / "raft")).values()))
     psutil.Process(node.process.pid).rlimit(psutil.RLIMIT_FSIZE, (written + 10_000, written + 10_000))
-    attempts = itertools.cycle((2, 3))
+    changing_values = itertools.cycle((2, 3))
 
     async def ended() -> bool:
         with contextlib.suppress(aiohttp.ClientError, TimeoutError):
             # New tasks might not reach the log: the node refuses them if the limit has hit its file index first.
-            await node.call("PATCH", "/settings", {"max_attempts": next(attempts)})
+            await node.call("PATCH", "/settings", {"max_attempts": next(changing_values)})
         return not node.process.running
 
     await until(ended, "the node ends")
