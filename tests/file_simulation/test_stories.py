@@ -5,6 +5,7 @@ import errno
 import shutil
 from collections.abc import Callable, Collection
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -15,6 +16,7 @@ from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate
+from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.files.group_transfer import head_of
 from ariacluster_node.groups.plan import Draft
 from ariacluster_node.storage import checked_files, stored_files
@@ -400,3 +402,34 @@ class UnreadableBeforeDeletion(Story):
 @pytest.mark.parametrize("kind", [FILE, FOLDER])
 def test_moved_copy_goes_although_its_disk_has_failed_during_the_last_check(kind: str) -> None:
     UnreadableBeforeDeletion(kind).play()
+
+
+class RepairedAndDeletedAtOnce(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do("add --deliver-to a; copy b")
+        [name] = b.files
+        self._disks.take(b, name)
+        (b.root / name).write_bytes(b"edited")
+        await self._do("verify")
+        original, published, deleted = CopyFetcher.check, asyncio.Event(), asyncio.Event()
+
+        async def check(fetcher: CopyFetcher, task: Task, depth: Depth = Depth.QUICK, **report: Any) -> Findings:
+            if report.get("arrived") and not published.is_set():
+                published.set()
+                await deleted.wait()
+                # Another check notices the deletion, and its report is committed before that of the arrival.
+                await original(fetcher, task)
+            return await original(fetcher, task, depth, **report)
+
+        with patch.object(CopyFetcher, "check", check):
+            await self._user.run("copy b")
+            await published.wait()
+            self._disks.take(b, repaired := f"{name}.1")
+            (b.root / repaired).unlink()
+            deleted.set()
+            await self._settle()
+        assert not (b.root / repaired).exists()
+
+
+def test_repaired_file_does_not_return_if_the_user_deletes_it_before_its_arrival_is_reported() -> None:
+    RepairedAndDeletedAtOnce(FILE).play()

@@ -283,8 +283,20 @@ class CopyFetcher:
         log.info("copy arrived", task=task.id)
         if numbers:  # Check the other files again, because the repair may have taken hours.
             await self.check(self._current(task.id), depth, arrived=True)
-            return
-        await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
+        else:
+            findings = Findings(dict(enumerate(manifest.files, 1)), {}, [])
+            await self._report(self._current(task.id), findings, arrived=True)
+        if self._has_same_job(task):
+            # Another check has overtaken the report. If the job stayed, a file that the user has just deleted would return.
+            await self.check(self._current(task.id), depth, arrived=True)
+
+    def _has_same_job(self, before: Task) -> bool:
+        """Return whether this folder's copy still has the job that it has in `before`, an earlier version of the task."""
+        now = self._replica.state.tasks.get(before.id)
+        if now is None or now.result != before.result:
+            return False
+        old, new = before.copy_in(self._files.folder), now.copy_in(self._files.folder)
+        return old is not None and new is not None and (new.job, new.arrived_at) == (old.job, old.arrived_at)
 
     async def _clear_other_attempts(self, task: Task) -> None:
         """Delete this folder's files of the task's superseded attempts, to free their names for the new copy.
