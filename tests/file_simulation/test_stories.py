@@ -3,7 +3,7 @@
 import asyncio
 import errno
 import shutil
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container, Iterable
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -11,6 +11,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
+from ariacluster.domain.errors import NotReady
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.messages import to_text
@@ -25,7 +26,7 @@ from ariacluster_node.storage.checked_files import CheckedFiles
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
 from ariacluster_node.storage.group_parts import as_removed
 from ariacluster_node.storage.interface import NO_FILE
-from ariacluster_node.storage.manifests import ALL_NUMBERS
+from ariacluster_node.storage.manifests import ALL_NUMBERS, Manifests
 from ariacluster_node.tasks.listings import Listings
 from tests.support.waiting import until
 
@@ -405,6 +406,10 @@ def test_moved_copy_goes_although_its_disk_has_failed_during_the_last_check(kind
 
 
 class RepairedAndDeletedAtOnce(Story):
+    def __init__(self, *, is_being_read: bool) -> None:
+        super().__init__(FILE)
+        self._is_being_read = is_being_read
+
     async def _tell(self, a: Folder, b: Folder) -> None:
         await self._do("add --deliver-to a; copy b")
         [name] = b.files
@@ -417,6 +422,8 @@ class RepairedAndDeletedAtOnce(Story):
             if report.get("arrived") and not published.is_set():
                 published.set()
                 await deleted.wait()
+                if self._is_being_read:
+                    raise NotReady("file_error.changing", name=name)
                 # Another check notices the deletion, and its report is committed before that of the arrival.
                 await original(fetcher, task)
             return await original(fetcher, task, depth, **report)
@@ -431,5 +438,29 @@ class RepairedAndDeletedAtOnce(Story):
         assert not (b.root / repaired).exists()
 
 
-def test_repaired_file_does_not_return_if_the_user_deletes_it_before_its_arrival_is_reported() -> None:
-    RepairedAndDeletedAtOnce(FILE).play()
+@pytest.mark.parametrize("is_being_read", [False, True])
+def test_repaired_file_does_not_return_if_it_is_deleted_before_its_arrival_is_reported(is_being_read: bool) -> None:
+    RepairedAndDeletedAtOnce(is_being_read=is_being_read).play()
+
+
+class WantedAgainAfterUnreportedDeletion(Story):
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do("add --deliver-to a")
+        original = Manifests.forget
+
+        def forget(manifests: Manifests, ids: Iterable[str], retire: Container[str] = ()) -> None:
+            original(manifests, ids, retire)
+            if not a.files:
+                self._cluster.machines["a"].set_cut(True)
+
+        with patch.object(Manifests, "forget", forget):
+            await self._do("move b")
+        self._cluster.machines["a"].kill()
+        self._cluster.machines["a"].set_cut(False)
+        assert self._task.copies[1].state is CopyState.DROPPING
+        await self._do("copy a; delete b; wake a; retry")
+        await self._expect("completed on a b", quiet_s=1)
+
+
+def test_retry_downloads_again_if_the_only_listed_copy_was_deleted_without_a_report() -> None:
+    WantedAgainAfterUnreportedDeletion(FILE).play()

@@ -248,6 +248,9 @@ class CopyFetcher:
             # The files were published here before. Don't fetch them again: the user may have moved them on purpose.
             await self.check(task, Depth.SURE, arrived=True)
             return
+        if manifest is None and task.result and copy.state is CopyState.DROPPING:
+            # The report of this copy's deletion was lost. Without it, `retry` would still count on the deleted files.
+            await self.check(task)
         # Read the bytes: another copy may be deleted in favor of this one, and a disk can corrupt files silently.
         numbers, depth = None, Depth.SURE if copy.job is CopyJob.RULE else Depth.FULL
         if manifest:
@@ -282,12 +285,14 @@ class CopyFetcher:
         del self._unpublished[task.id]
         log.info("copy arrived", task=task.id)
         if numbers:  # Check the other files again, because the repair may have taken hours.
-            await self.check(self._current(task.id), depth, arrived=True)
+            with suppress(NotReady):
+                await self.check(self._current(task.id), depth, arrived=True)
         else:
             findings = Findings(dict(enumerate(manifest.files, 1)), {}, [])
             await self._report(self._current(task.id), findings, arrived=True)
         if self._has_same_job(task):
-            # Another check has overtaken the report. If the job stayed, a file that the user has just deleted would return.
+            # A file has changed while it was read, or another check has overtaken the report. If the job stayed, a file
+            # that the user has just deleted would be fetched again.
             await self.check(self._current(task.id), depth, arrived=True)
 
     def _has_same_job(self, before: Task) -> bool:
