@@ -2,7 +2,7 @@
 
 import copy
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from types import TracebackType
 from typing import Any, NamedTuple, Self
@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode
 from msgspec.structs import replace
 
 from ariacluster.client.transport import NotReached, RequestQuota, Stream, Transport
-from ariacluster.domain.errors import AriaClusterError, FileChanged, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, FileChanged, InvalidInput, Unauthorized
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.protocol import routes
@@ -26,6 +26,7 @@ from ariacluster.protocol.cluster_resources import (
     StatisticsResource,
     StatusResource,
 )
+from ariacluster.protocol.codes import AllowRequest, ConfirmRequest, Newcomer, WaitingResource, join_key, login_proof
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, HubResource, SyncRequest
 from ariacluster.protocol.joining import JoinBody, JoinResource
 from ariacluster.protocol.lock import (
@@ -39,6 +40,7 @@ from ariacluster.protocol.lock import (
     PasswordRequest,
     Scope,
     SessionResource,
+    TicketResource,
     TokenRequest,
     TokenResource,
 )
@@ -119,7 +121,7 @@ class NodeClient:
         token: str = "",
         as_owner: bool = False,
         quota: RequestQuota = nullcontext,
-        on_exposed_secret: Callable[[], None] | None = None,
+        confirm_nodes: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         """Prepare a client. Each request opens its own connection.
 
@@ -127,16 +129,17 @@ class NodeClient:
             url: The base URL of the node.
             deadline: The seconds that one call may take, including retries.
             client: The name under which the history shows this client's changes, such as `cli@laptop`.
-            token: A token or session for a locked cluster.
+            token: A token or session.
             as_owner: Whether to send the owner token to a node of this user on this machine. The client then needs no other
                 token, and its new tasks may download from this machine. Never set this in a program that takes links from other
                 people.
             quota: Limits the number of concurrent requests.
-            on_exposed_secret: Called after a request has stored a cookie, login or token in a cluster that is not locked.
+            confirm_nodes: Awaited when a request fails with `UnconfirmedNodes`, to ask the user and call the method of the
+                same name. If it returns true, the request is sent again.
         """
         self.url = url
         self._transport = Transport(
-            url, deadline, client, token=token, as_owner=as_owner, quota=quota, on_exposed_secret=on_exposed_secret
+            url, deadline, client, token=token, as_owner=as_owner, quota=quota, confirm_nodes=confirm_nodes
         )
 
     async def __aenter__(self) -> Self:
@@ -185,36 +188,73 @@ class NodeClient:
     # -- the lock
 
     async def access(self) -> AccessResource:
-        """Return whether the cluster is locked, and the rights of this client. An invalid token is not an error."""
+        """Return whether the cluster has a password, and the rights of this client. An invalid token is not an error."""
         return await self._transport.read(routes.ACCESS, AccessResource)
 
-    async def login(self, password: str, *, visitor: str = "") -> SessionResource:
+    async def login(self, password: str, *, visitor: str = "", client: str = "") -> SessionResource:
         """Log in with the cluster's password, and return the new session.
 
-        `visitor` is the IP address that a wrong password counts against, if the web app logs in for somebody. Raises
-        `Unauthorized`, `TooManyGuesses`, or `Conflict` if the cluster is not locked.
+        `visitor` is the IP address that a wrong password counts against, if the web app logs in for somebody. `client`
+        is the program's name for the list of tokens. Raises `Unauthorized`, `TooManyGuesses`, or `Conflict` if the cluster has
+        no password.
         """
-        body = LoginRequest(password=password, visitor=visitor)
+        body = LoginRequest(password=password, visitor=visitor, client=client)
         return await self._transport.send("POST", routes.LOGIN, body, SessionResource)
 
     async def create_login_link(self) -> LoginLinkResource:
-        """Create a link that logs a browser in to the web app as the owner, and works once.
-
-        Raises `Forbidden` without the owner token, and `Conflict` if the node has no web app.
-        """
+        """Create a link that logs a browser in to the web app, and works once. Raises `Conflict` without a web app."""
         return self._transport.decode(await self._transport.call("POST", routes.LOGIN_LINKS), LoginLinkResource)
 
-    async def login_with_link(self, code: str) -> SessionResource:
+    async def login_with_link(self, code: str, *, client: str = "") -> SessionResource:
         """Log in with the code of a link from `create_login_link`, which works only once. Raises `Unauthorized`."""
-        body = LoginRequest(link_code=code)
+        body = LoginRequest(link_code=code, client=client)
         return await self._transport.send("POST", routes.LOGIN, body, SessionResource, idempotent=False)
 
+    async def login_with_code(self, code: str, *, client: str = "", dialed: str = "") -> SessionResource:
+        """Log in with a code from `new_code`. Raises `Unauthorized` until an admin has allowed it, so ask every two seconds.
+
+        `dialed` is the node's IP address if mDNS has found it. Anybody could pose as such a node.
+        """
+        key = join_key(code)
+        body = LoginRequest(code_proof=login_proof(key, "request", dialed), dialed=dialed, client=client)
+        login = await self._transport.send("POST", routes.LOGIN, body, SessionResource, idempotent=False)
+        if login.proof != login_proof(key, "response", dialed):
+            raise Unauthorized("allow.unproven", url=self.url)
+        return login
+
+    async def create_ticket(self) -> TicketResource:
+        """Create a ticket that continues this client's login at another node."""
+        return self._transport.decode(await self._transport.call("POST", routes.LOGIN_TICKETS), TicketResource)
+
+    async def login_with_ticket(self, ticket: str, *, client: str = "") -> SessionResource:
+        """Return the session of a ticket from `create_ticket`, which works once at each node. Raises `Unauthorized`."""
+        body = LoginRequest(ticket=ticket, client=client)
+        return await self._transport.send("POST", routes.LOGIN, body, SessionResource, idempotent=False)
+
+    async def logout(self) -> AccessChangeResource:
+        """End this client's session on all nodes. A program's token stays valid."""
+        response = await self._transport.call("POST", routes.LOGOUT, idempotent=False)
+        return self._transport.decode(response, AccessChangeResource)
+
+    async def waiting(self) -> WaitingResource:
+        """Return who waits to be allowed in, this node's own code, and the members that need a confirmation."""
+        return await self._transport.read(routes.CLUSTER_ALLOW, WaitingResource)
+
+    async def allow(self, code: str) -> Newcomer:
+        """Let in the node or client that shows this code, and return it. Raises `NotFound` if nobody does."""
+        body = AllowRequest(code=code)
+        return await self._patient().send("POST", routes.CLUSTER_ALLOW, body, Newcomer, idempotent=False)
+
+    async def confirm_nodes(self, ids: Sequence[str]) -> None:
+        """Confirm that the nodes in `WaitingResource.unconfirmed` are the user's. Raises `Conflict` if another has joined."""
+        await self._transport.send("POST", routes.CLUSTER_CONFIRM, ConfirmRequest(nodes=list(ids)), WaitingResource)
+
     async def lock_plan(self) -> LockPlanResource:
-        """Return what the user should review before locking the cluster. Raises `Forbidden` without the owner token."""
+        """Return what the user should review before setting the password. If there is one, only the owner may ask."""
         return await self._transport.read(routes.CLUSTER_LOCK, LockPlanResource)
 
     async def lock(self, password: str, confirm: str) -> AccessChangeResource:
-        """Lock the cluster with a password, or renew its lock.
+        """Set the password, and renew the cluster's keys. If it has a password already, this also ends all tokens.
 
         `confirm` is the code from `lock_plan`. Raises `Conflict` if that plan is outdated.
         """
@@ -222,7 +262,7 @@ class NodeClient:
         return await self._transport.send("POST", routes.CLUSTER_LOCK, body, AccessChangeResource, idempotent=False)
 
     async def unlock(self) -> AccessChangeResource:
-        """Open the cluster, and delete its password and tokens."""
+        """Remove the password. Tokens and logins stay."""
         response = await self._transport.call("DELETE", routes.CLUSTER_LOCK, idempotent=False)
         return self._transport.decode(response, AccessChangeResource)
 
@@ -234,11 +274,11 @@ class NodeClient:
         return await self._transport.send("PUT", routes.CLUSTER_PASSWORD, body, AccessChangeResource, idempotent=False)
 
     async def tokens(self) -> list[TokenResource]:
-        """List the API tokens of a locked cluster, without their secrets."""
+        """List the tokens of programs and logins, without their secrets."""
         return await self._transport.read(routes.TOKENS, list[TokenResource])
 
     async def create_token(self, name: str, scope: Scope = "downloads") -> NewTokenResource:
-        """Create an API token. Raises `Conflict` if the name is taken or the cluster is not locked."""
+        """Create an API token. Raises `Conflict` if the name is taken."""
         body = TokenRequest(name=name, scope=scope)
         return await self._transport.send("POST", routes.TOKENS, body, NewTokenResource, idempotent=False)
 
@@ -404,9 +444,11 @@ class NodeClient:
         """Return the consequences of `recover`, and the code that confirms it."""
         return await self._transport.read(routes.CLUSTER_RECOVER, RecoveryResource)
 
-    async def recover(self, confirm: str) -> ClusterResource:
+    async def recover(self, confirm: str, *, end_tokens: bool = False) -> ClusterResource:
         """Start a new cluster from the data of this node; `confirm` comes from `recovery`."""
-        return await self._change_cluster(routes.CLUSTER_RECOVER, RecoverRequest(confirm=confirm))
+        return await self._change_cluster(
+            routes.CLUSTER_RECOVER, RecoverRequest(confirm=confirm, end_tokens=end_tokens)
+        )
 
     async def set_home(self, home: bool = True) -> ClusterResource:
         """Tell a laptop's node whether its current network is the home network.

@@ -73,7 +73,7 @@ class EventStream:
             topics: The kinds of events to receive.
             since: The number of the history event after which to start. By default, only new events are sent.
             top: How many of the fastest downloads the node reports.
-            token: A token or session for a locked cluster.
+            token: A token or session.
             as_owner: Whether to send the owner token to a node of this user on this machine, if there is no `token`.
         """
         self._urls = list(urls)
@@ -128,7 +128,7 @@ class EventStream:
                     self._attempts = 0
                 self._connected_at = float("inf")
                 reason = _reason(error)
-                # Unlike other reasons, a refusal by a locked node is reported on every attempt.
+                # Unlike other reasons, a refused token is reported on every attempt.
                 if cause_of(reason) is Cause.TOKEN_NEEDED or not self._is_disconnected:
                     self._is_disconnected = True
                     return Disconnected(reason)

@@ -9,7 +9,7 @@ import socket
 import ssl
 import time
 from base64 import b64encode
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from types import TracebackType
 from typing import Any, NamedTuple, Self
@@ -31,6 +31,7 @@ from ariacluster.domain.errors import (
     NoQuorum,
     NotReady,
     Overloaded,
+    UnconfirmedNodes,
     UnknownOutcome,
 )
 from ariacluster.host.machine import system_tls_context
@@ -158,7 +159,7 @@ class Transport:
         token: str = "",
         as_owner: bool = False,
         quota: RequestQuota = nullcontext,
-        on_exposed_secret: Callable[[], None] | None = None,
+        confirm_nodes: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         self.url = url
         self.deadline = deadline
@@ -172,7 +173,7 @@ class Transport:
         self._client_name = client
         self._as_owner = as_owner
         self._quota = quota
-        self._on_exposed_secret = on_exposed_secret
+        self._confirm_nodes = confirm_nodes
         self._tls: ssl.SSLContext | None = None
         self._connected_once = False
 
@@ -243,6 +244,9 @@ class Transport:
                 if response.status < 400:
                     return response
                 error = last_error = self._error_from(response)
+                if isinstance(error, UnconfirmedNodes) and self._confirm_nodes and await self._confirm_nodes():
+                    budget = RetryBudget(self.deadline)  # The user may have taken long to answer.
+                    continue
                 temporary = isinstance(error, NoLeader | NotReady | Overloaded) and not isinstance(error, NoQuorum)
                 should_retry = temporary or (idempotent and isinstance(error, UnknownOutcome))
             delay = budget.next_delay() if should_retry else None
@@ -295,8 +299,6 @@ class Transport:
             try:
                 async with self._open(method, target, headers or {}, body) as response:
                     self.is_stale = response.headers.get(routes.STALE.lower()) == "true"
-                    if self._on_exposed_secret and response.headers.get(routes.EXPOSED_SECRET.lower()):
-                        self._on_exposed_secret()
                     return await _read_all(response)
             finally:
                 if watch:

@@ -111,6 +111,12 @@ class Conflict(AriaClusterError):
     code, status, title = "conflict", 409, "Conflict"
 
 
+class UnconfirmedNodes(Conflict):
+    """The request has a secret, and no admin has confirmed yet that the nodes which have joined by pairing are theirs."""
+
+    code, title = "unconfirmed_nodes", "The nodes of the cluster are not confirmed"
+
+
 class InvalidTransition(Conflict):
     """The task's state doesn't allow the action, such as pausing a completed task."""
 

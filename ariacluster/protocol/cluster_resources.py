@@ -299,7 +299,7 @@ class ClientSetupResource(msgspec.Struct, frozen=True, kw_only=True):
     api_port: int = 0
     """The port of the whole API, which includes the mirror of Hugging Face. `port` may serve only aria2's RPC."""
     public_mirror: bool = False
-    """Whether the mirror serves public models without a token even if the cluster is locked."""
+    """Whether the mirror serves public models without a token."""
 
 
 class OtherClusterResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -339,6 +339,8 @@ class RecoveryResource(msgspec.Struct, frozen=True, kw_only=True):
     """The message code of each of the `consequences`, for other languages."""
     consequence_values: list[Values] = []
     """The values for each of the `consequence_codes`."""
+    tokens: list[str] = []
+    """The names of the tokens that stay valid unless the request ends them. This node may have missed a revocation."""
 
 
 class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -347,7 +349,7 @@ class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     name: str
     mode: str
-    """`open` or `locked`."""
+    """`locked` if the cluster has a password, and otherwise `private`. Strangers get nothing in either case."""
     leader: NamedId | None
     term: int
     voters: int

@@ -17,11 +17,12 @@ class JoinBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 class JoinResource(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a request to join. Nothing has moved unless `outcome` is `joined`."""
 
-    outcome: Literal["joined", "question", "elsewhere"]
-    """The result: `joined`, `question` or `elsewhere`.
+    outcome: Literal["joined", "question", "elsewhere", "code"]
+    """The result: `joined`, `question`, `elsewhere` or `code`.
 
     For `question`, show the sentences, and repeat the request with `confirm`. `elsewhere` means that the other cluster has to
-    move instead.
+    move instead. For `code`, show the sentences and `command`, and repeat the request until an admin of the other cluster has
+    run it.
     """
     sentences: list[str]
     """The result or question for the user, in English. `sentence_codes` and `sentence_values` have it for translation."""
@@ -30,5 +31,5 @@ class JoinResource(msgspec.Struct, frozen=True, kw_only=True):
     confirm: str = ""
     """For `question`: the value to send back if the user answers with yes."""
     command: str = ""
-    """For `elsewhere`: the command that the owner of `machine` has to run there."""
+    """For `elsewhere` and `code`: the command that the owner of `machine` has to run there."""
     machine: str = ""

@@ -8,10 +8,11 @@ import msgspec
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.protocol.cluster_resources import NamedId
 
-Scope = Literal["downloads", "admin"]
-"""The rights of a token.
+Scope = Literal["read", "downloads", "admin"]
+"""The rights of a token. Each scope includes those before it.
 
-`downloads` covers tasks, files, events, metrics and aria2's RPC. `admin` also covers settings, nodes, tokens and the cluster.
+`read` covers the lists, the status, events and metrics. `downloads` also covers changing tasks, and their files. `admin` also
+covers settings, nodes, tokens and the cluster.
 """
 
 MIN_PASSWORD_CHARS = 8
@@ -30,7 +31,7 @@ def check_new_password(password: str) -> None:
 
 
 class LoginRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A login with the password or a one-time link: the body of `POST /login`."""
+    """A login with the password, a one-time link, a code or a ticket: the body of `POST /login`."""
 
     password: str = ""
     link_code: str | None = None
@@ -40,6 +41,17 @@ class LoginRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     It is ignored without the owner token.
     """
+    code_proof: Annotated[str, msgspec.Meta(max_length=64)] | None = None
+    """The proof of the code that the client shows. It replaces the password once an admin has allowed that code.
+
+    It is the HMAC-SHA256, in hex, of `ariacluster login request DIALED`. The key is the SHA-256 of the code.
+    """
+    dialed: Address = ""
+    """For `code_proof`: the node's IP address, if the client has found the node by mDNS. Any other node refuses the proof."""
+    ticket: Annotated[str, msgspec.Meta(max_length=1000)] | None = None
+    """A ticket from `POST /login/tickets` of another node. It replaces the password."""
+    client: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    """The program that logs in, such as `firefox`. The list of tokens shows it."""
 
 
 class LockRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -72,35 +84,43 @@ class AccessResource(msgspec.Struct, frozen=True, kw_only=True):
     """The rights of the request's credential, and the facts that the node announces to everybody."""
 
     locked: bool
+    """Whether the cluster has a password."""
     scope: Scope | None
-    """The scope of the credential; null if it has none. Everybody has `admin` in an open cluster."""
+    """The scope of the credential; null if it has none."""
     owner: bool
-    """Whether the credential is an owner's.
-
-    That is the owner token of this node or, while the cluster is open, a session from a link of `ariacluster ui`.
-    """
+    """Whether the request comes from the user who runs this node, on its machine."""
     cluster_id: str = ""
     node: NamedId
     version: str
+    cluster_name: str = ""
 
 
 class SessionResource(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a login."""
 
     session: str
-    """A secret that works like an `admin` token until it expires or the password changes."""
+    """A secret that works like an `admin` token until it expires or is ended, or a new password is set."""
+    expires_at: datetime
+    proof: str = ""
+    """For a `code_proof`: the node's own proof that it knows the code, with `response` in place of `request`."""
+
+
+class TicketResource(msgspec.Struct, frozen=True, kw_only=True):
+    """A secret with which a page takes its login along to another node, if its own fails."""
+
+    ticket: str
     expires_at: datetime
 
 
 class LoginLinkResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A link to the node's web app that works once. It logs the browser in or, in an open cluster, makes it an owner."""
+    """A link to the node's web app that works once, and logs a browser in."""
 
     url: str
     expires_at: datetime
 
 
 class LockMember(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine that keeps full access when the cluster is locked."""
+    """A machine that keeps full access when the password is set."""
 
     id: str
     name: str
@@ -109,43 +129,40 @@ class LockMember(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LockSetting(msgspec.Struct, frozen=True, kw_only=True):
-    """A setting with which a stranger could do lasting harm, and that differs from its default."""
+    """A setting that setting the password would reset."""
 
     name: str
-    """The name of the setting. The default options of aria2 clients are named `rpc_options.NAME`."""
     value: str
-    """The value of the setting, without its secrets."""
     reset: bool
-    """Whether locking resets the setting, because no owner of a current node has set it."""
 
 
 class LockPlanResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The things to check before locking, because anybody could add them to an open cluster."""
+    """The things to check before setting the password."""
 
     locked: bool
+    """Whether the cluster has a password already."""
     members: list[LockMember]
     notify: list[str]
-    """The notification targets, for clients that don't know `settings`."""
+    """The notification targets, without their secrets."""
     settings: list[LockSetting] = []
+    """Always empty: all settings stay."""
     paused_downloads: int = 0
-    """The number of unfinished downloads that locking pauses.
-
-    They were added or changed without a credential or on a removed node, and have a new link, use a proxy or may replace files.
-    """
+    """Always 0: all downloads continue."""
     tokens: list[str]
-    """The names of the tokens that end if the cluster is `locked` already."""
+    """The names of the programs' tokens that end. They stay unless the cluster is `locked` already."""
     confirm: str
-    """The value for `POST /cluster/lock`, which is refused if the nodes, settings or tokens have changed since."""
+    """The value for `POST /cluster/lock`, which is refused if the nodes or those tokens have changed since."""
 
 
 class AccessChangeResource(msgspec.Struct, frozen=True, kw_only=True):
     """The result of changing the lock, the password or a token. All online nodes enforce the change."""
 
     locked: bool
+    """Whether the cluster has a password."""
     offline: list[str]
     """The names of the offline nodes, which keep the old rules until they meet another node of the cluster."""
     forgotten_logins: list[str] = []
-    """The servers whose remembered logins an unlock has deleted. Change those logins: a node that joins can still find them."""
+    """Always empty: remembered logins stay."""
 
 
 class TokenResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -154,6 +171,10 @@ class TokenResource(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     scope: Scope
     created_at: datetime
+    kind: Literal["program", "login"] = "program"
+    """`login` for a browser or a command line that has logged in. Its name is `PROGRAM@ADDRESS`."""
+    is_current: bool = False
+    """Whether the request itself has this token."""
 
 
 class NewTokenResource(TokenResource, frozen=True, kw_only=True):

@@ -291,7 +291,7 @@ class SettingsPatch(_Settings):  # type: ignore[misc]
     Only the named fields change. Null resets a field to its default, or removes the limit of a server.
 
     `logins` names servers, such as `https://example.org`. A login is remembered for that server, null forgets it, and `{}`
-    retries one that was refused. This needs a locked cluster. Everybody who may add downloads can then fetch from that server.
+    retries one that was refused. Everybody who may add downloads can then fetch from that server.
     """
 
 
@@ -307,6 +307,8 @@ class RecoverRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
     confirm: str
     """The id of the cluster that is abandoned."""
+    end_tokens: bool = False
+    """Whether to end the tokens of all browsers and programs, except the one that this request has."""
 
 
 class MergeRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -315,6 +317,6 @@ class MergeRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     into: str = ""
     """The id of the other cluster, or its first characters. It may be empty if there is only one other cluster."""
     code: str = ""
-    """An invitation of the other cluster, needed if either cluster is locked. It admits the nodes that are online."""
+    """An invitation of the other cluster. It admits the nodes that are online."""
     access_version: int | None = None
     """The value from `GET /cluster`. The merge is refused if the list of nodes has changed since."""

@@ -30,6 +30,8 @@ NODE_UNDRAIN = "/nodes/{id}/undrain"
 WORKERS = "/workers"
 WORKER = "/workers/{id}"
 CLUSTER = "/cluster"
+CLUSTER_ALLOW = "/cluster/allow"
+CLUSTER_CONFIRM = "/cluster/confirm"
 CLUSTER_HOME = "/cluster/home"
 CLUSTER_INVITATIONS = "/cluster/invitations"
 CLUSTER_JOIN = "/cluster/join"
@@ -41,6 +43,8 @@ CLUSTER_PASSWORD = "/cluster/password"
 ACCESS = "/access"
 LOGIN = "/login"
 LOGIN_LINKS = "/login/links"
+LOGIN_TICKETS = "/login/tickets"
+LOGOUT = "/logout"
 TOKENS = "/tokens"
 TOKEN = "/tokens/{name}"
 SHARED = "/share/{token}/{name}"
@@ -134,17 +138,11 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 STALE = "X-AriaCluster-Stale"
 """The response header that is `true` if the data may be outdated, because no leader has confirmed the node's state."""
 
-EXPOSED_SECRET = "X-AriaCluster-Exposed-Secret"
-"""The response header that is `true` if the request has stored a cookie, login or token where strangers can get it.
-
-That is so in an open cluster that other machines can join.
-"""
-
 CLIENT = "X-AriaCluster-Client"
 """The request header in which a client names itself, such as `web` or `cli@laptop`. The history shows the name."""
 
 WEB_LOGIN_LINK = "/owner"
-"""The path of the web app's page that logs a browser in with a link from `LOGIN_LINKS`."""
+"""The path of the web app's page that logs a browser in with a link from `LOGIN_LINKS`, or a ticket."""
 
 OWNER_TOKEN = "X-AriaCluster-Owner"
 """The request header that proves that a request comes from the node's own user on its machine.
@@ -152,6 +150,9 @@ OWNER_TOKEN = "X-AriaCluster-Owner"
 See `client.local_nodes`. A program that acts for others sends the same token as `Authorization: Bearer`, which doesn't permit
 links to this machine.
 """
+
+LOCAL_USER = "X-AriaCluster-Local-User"
+"""The header in which a node gives its web app a credential for a visitor who is the node's own user on its machine."""
 
 OUTGOING = "X-AriaCluster-Outgoing"
 """The header with which a node marks its requests for downloads and notifications, if they could pass for a user's.
