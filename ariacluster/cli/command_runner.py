@@ -7,7 +7,6 @@ import threading
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from functools import cache
 
 import typer
 
@@ -17,7 +16,6 @@ from ariacluster.client.address import URL_VARIABLE, configured_token, configure
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, summarize
 from ariacluster.host import processes, signals
-from ariacluster.messages import to_text
 
 
 def run_command(work: Callable[[], Awaitable[int | None]], output: Output, *, debug: bool = False) -> int:
@@ -108,10 +106,8 @@ async def connect(url_option: str | None, output: Output, *, sends_password: boo
     """
     token = configured_token(os.environ)
     url = await _find_url(url_option, output, sends_secret=sends_password or bool(token))
-    # A long list takes several requests, and one warning is enough.
-    warn_once = cache(lambda: output.say(to_text("auth.exposed_secret"), style="yellow"))
     name = f"cli@{socket.gethostname()}"
-    async with NodeClient(url, client=name, token=token, as_owner=True, on_exposed_secret=warn_once) as client:
+    async with NodeClient(url, client=name, token=token, as_owner=True) as client:
         yield client
 
 
