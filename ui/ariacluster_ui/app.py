@@ -19,6 +19,7 @@ from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.host.heap import trim_heap
 from ariacluster.protocol.address_quotas import Quota
 from ariacluster_ui import assets, file_proxy, pages, visitor_limits
+from ariacluster_ui.actions.confirm_nodes import confirm_nodes
 from ariacluster_ui.actions.join_dialog import open_join_dialog
 from ariacluster_ui.actions.submit_downloads import AddDialog
 from ariacluster_ui.host_and_origin_check import AccessPolicy, ProxyCheck, SecurityMiddleware
@@ -30,6 +31,7 @@ from ariacluster_ui.login_forms import LoginForms
 from ariacluster_ui.pages.nodes import wait_for_nodes
 from ariacluster_ui.pages.task_list import add_preview
 from ariacluster_ui.store import Store
+from ariacluster_ui.tickets import keep_ticket
 from ariacluster_ui.uploads import Uploads, too_large
 
 log = structlog.get_logger()
@@ -92,6 +94,7 @@ class WebApp:
         await add_preview(layout, prefix)
         await wait_for_nodes(layout)
         layout.build()
+        keep_ticket(layout)
         AddDialog(layout, self.uploads)
         with ui.element("div").classes("ac-page").props("id=ac-content"):
             pages.Pages(layout)
@@ -123,6 +126,7 @@ class WebApp:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.store.run())
             group.create_task(self.store.follow_speeds())
+            group.create_task(self.store.follow_codes())
             group.create_task(self.store.follow_waiting())
             group.create_task(self.publisher.run())
             group.create_task(prune_clients())
@@ -222,6 +226,7 @@ def check_nicegui() -> None:
 def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     """Register routes, middleware and background tasks with NiceGUI. Pass `build_page` of the result to `ui.run`."""
     webapp = WebApp(store)
+    store.on_unconfirmed_nodes = functools.partial(confirm_nodes, store)
     webapp.add_routes()
     assets.register()
     file_proxy.add_routes(store)

@@ -10,6 +10,8 @@ from ariacluster_ui.assets import VueComponent
 class AppFrame(VueComponent, script="layout/app_frame"):
     """The parts around every page: the navigation, the notice about a lost connection, and the toasts.
 
+    The prop `hasLogin` says whether the browser can log out. The message `ticket` lets the page move to another node.
+
     Events:
         add: The user wants to add downloads.
         visible: The tab has become visible (true) or hidden (false).
@@ -41,7 +43,15 @@ class EmptyState(VueComponent, script="controls/empty_state"):
 class FirstSteps(VueComponent, script="dashboard/first_steps"):
     """Cards that tell a new user what to do first, shown while the cluster has no downloads.
 
-    It emits `add` to add downloads and `invite` to add a node. The prop `destination` is the same as in `KeyFigures`.
+    It emits `add` to add downloads, `invite` to add a node, and `phone` like `AccessSettings`.
+    The prop `destination` is the same as in `KeyFigures`.
+    """
+
+
+class Newcomers(VueComponent, script="dashboard/newcomers"):
+    """Cards with the nodes and browsers that wait to be allowed in, and with the code of a node that works alone.
+
+    It emits `allow` with an entered code. The props `busy` and `error` and the message `code_allowed` are the answer.
     """
 
 
@@ -163,18 +173,23 @@ class ConnectProgram(VueComponent, script="settings/connect_program"):
 
     Events:
         load: The component needs the values. The answer is `client_setup`.
+        opened: The user has opened the section.
         seeding: The user wants to change how long the clients' torrents seed.
         token: The user wants to create a token. The argument is a suggestion for its name.
     """
 
 
 class AccessSettings(VueComponent, script="settings/access"):
-    """The section of the settings with the cluster's password, the `tokens` of programs, and the remembered `logins`.
+    """The settings' section with the password, the `tokens` of browsers and programs, and the `logins` of servers.
+
+    The prop `hasLogin` is the same as in `AppFrame`.
 
     Events:
         load: The component needs the props `tokens` and `logins`.
         create: The user wants to create a token.
-        revoke: The user wants to revoke the token with the given name.
+        revoke: The user wants to revoke the token in the given row.
+        code: The user wants to enter a newcomer's code.
+        phone: The user wants to add a phone. The argument is the web app's address in this browser.
         unlock: The user wants to remove the password.
         renew, retry, forget: The user wants to do this with the remembered login of the given server.
     """

@@ -3,9 +3,12 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any
 
+import segno
 from nicegui import ui
 
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.url_parser import split
+from ariacluster.protocol.allowed_networks import LOOPBACK, contains
 from ariacluster.protocol.task_resources import LiveFile
 from ariacluster_ui.assets import VueComponent
 from ariacluster_ui.i18n import translate
@@ -63,9 +66,16 @@ def button_field(name: str, label: str, help: str) -> Field:
     return {"name": name, "type": "button", "label": label, "help": help}
 
 
-def link_field(name: str, url: str, qr_code: str) -> Field:
-    """Return a link with a button that copies it. `qr_code` is an image of the link as a data URI, or empty."""
+def link_field(name: str, url: str) -> Field:
+    """Return a link with a button that copies it. It has a QR code if another machine can open it."""
+    qr_code = "" if is_loopback(url) else segno.make(url, micro=False).svg_data_uri(scale=5, border=2)
     return {"name": name, "type": "link", "value": url, "image": qr_code}
+
+
+def is_loopback(url: str) -> bool:
+    """Return whether a URL leads to the machine on which it is opened."""
+    host = split(url).host
+    return host == "localhost" or contains(LOOPBACK, host)
 
 
 def copy_field(name: str, label: str, text: str, *, help: str = "") -> Field:
@@ -85,12 +95,15 @@ def open_dialog(
     fields: Iterable[Field] = (),
     cancel: str = "",
     danger: bool = False,
+    careful: bool = False,
     warnings: Iterable[str] = (),
+    progress: str = "",
 ) -> Dialog:
     """Open a dialog in the tab whose event is being handled.
 
     `action` is the label of the main button, and `cancel` that of the other. Without `action`, there is only a Close button.
-    `danger` marks the main button as destructive.
+    `danger` marks the main button as destructive. With it or with `careful`, a careless Enter cancels.
+    `progress` is a sentence that is shown while `submit` runs.
 
     `submit` gets the values of the fields. If it raises an `AriaClusterError`, the dialog stays open and shows the error.
     """
@@ -106,13 +119,15 @@ def open_dialog(
             action=action,
             cancelLabel=cancel,
             danger=danger,
+            careful=careful,
             warnings=list(warnings),
+            progress=progress,
             error="",
             errorField=None,
         )
 
     async def confirm(event: Any) -> None:
-        dialog.props["busy"] = True
+        dialog.props.update(busy=True, error="")
         try:
             if action and submit is not None:
                 await submit(event.args or {})

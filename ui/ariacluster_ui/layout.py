@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from nicegui import background_tasks, ui
+from nicegui import background_tasks
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden
 from ariacluster.domain.settings import SlowMode
@@ -22,23 +22,8 @@ from ariacluster_ui.store import Store
 Undo = Callable[[], Awaitable[object]]
 """The handler of the Undo button of a toast."""
 
-WARNING_S = 20
-"""How long a toast stays if it asks the user to decide something."""
-
 HINT_S = 20
 """How long a toast with a hint stays: long enough to read it and to copy its command."""
-
-
-def warn_of_exposed_secret() -> None:
-    """Warn in the current tab that anybody who reaches the open cluster can read the secret just entered. Offer the lock."""
-    toast = {
-        "id": "exposed-secret",
-        "text": t("account.exposed_secret"),
-        "seconds": WARNING_S,
-        "link": {"path": "/lock", "label": t("account.lock")},
-    }
-    if not ui.context.client.is_deleted:
-        ui.context.client.run_javascript(f"ariacluster.showToast({to_javascript(toast)})")
 
 
 class Layout:
@@ -58,9 +43,14 @@ class Layout:
         """Whether the store keeps any tasks up to date for the current page."""
         self._open_join_dialog = open_join_dialog
 
+    @property
+    def has_login(self) -> bool:
+        """Whether the browser has logged in, and so can log out. The local user and a program's token need no login."""
+        return self.tab.credential in self.client.request.cookies.values()
+
     def build(self) -> None:
         """Add the navigation and the area for toasts to the tab, and connect their events."""
-        frame = AppFrame()
+        frame = AppFrame(hasLogin=self.has_login)
         frame.on("add", lambda _: self.open_add_dialog())
         frame.on("visible", self._set_visible)
         frame.on("undo", self._run_undo)

@@ -55,7 +55,7 @@ class Tab:
         self.visitor = visitor_limits.visitor.get()
         """The IP address of the browser."""
         self.credential = credential.get()
-        """The session or token with which the tab was opened. It is empty for an ordinary visitor of an open cluster."""
+        """The session or token with which the tab was opened."""
         self.visible = True
         self.topics: frozenset[str] = frozenset()
         """The topics that the current page has subscribed to."""
@@ -239,6 +239,7 @@ class Publisher:
             "stale": store.stale,
             "url": store.url,
             "waiting": cluster.waiting(store.waiting) if store.waiting and not store.connected else None,
+            "codes": cluster.codes(store.codes) if store.codes else None,
         }
         if store.status is not None:
             summary |= cluster.summary(store.status, store.nodes)

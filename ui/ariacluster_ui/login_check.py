@@ -5,9 +5,9 @@ so this module has to protect only what all tabs share: the state of the cluster
 """
 
 import asyncio
-from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
+from typing import Literal
 from urllib.parse import quote, urlencode
 
 from starlette.requests import HTTPConnection
@@ -17,8 +17,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden, Unauthorized
 from ariacluster.protocol.host_check import is_https
-from ariacluster.protocol.lock import AccessResource
-from ariacluster.protocol.routes import WEB_LOGIN_LINK
+from ariacluster.protocol.routes import LOCAL_USER, WEB_LOGIN_LINK
 from ariacluster_ui import assets
 from ariacluster_ui.i18n import translate
 from ariacluster_ui.live_updates import Publisher
@@ -27,9 +26,13 @@ from ariacluster_ui.store import Store, credential
 
 LOGIN, LOGOUT, PASSWORD, LOCK = "/login", "/logout", "/password", "/lock"
 
+LOGIN_CODE = "/login/code"
+"""The path at which the login page asks whether its code has been allowed."""
+
 PUBLIC = frozenset(
     {
         ("POST", LOGIN),
+        ("POST", LOGIN_CODE),
         ("POST", LOGOUT),
         ("POST", WEB_LOGIN_LINK),
         ("GET", WEB_LOGIN_LINK),
@@ -46,13 +49,10 @@ PUBLIC = frozenset(
 """Method and path of the requests that need no login."""
 
 SECURE_PREFIX = "__Secure-"
-"""The prefix of the login cookie's name over HTTPS.
+"""The prefix of a cookie's name over HTTPS.
 
 HTTPS needs a separate cookie, because a page without HTTPS can neither read nor replace a `Secure` one (RFC 6265bis).
 """
-
-MAX_LOGGED_OUT = 10_000
-"""The most logged-out sessions that the web app remembers and refuses. Beyond that, it forgets the oldest."""
 
 
 class Logins:
@@ -63,38 +63,31 @@ class Logins:
         self._publisher = publisher
         self._requests: dict[asyncio.Timeout, str] = {}
         """The credential of each open request, by the timeout with which that request can be cut off."""
-        self._logged_out: deque[str] = deque(maxlen=MAX_LOGGED_OUT)
         self._rechecks = 0
         """The number of calls of `recheck`. By it, `check` notices that a login may have ended while it waited."""
-        self.cookie_name = ""
-        """The name of the login cookie, without `SECURE_PREFIX`. It is empty until the first `check`."""
-        self.is_locked = False
-        """Whether the cluster required a password at the last `check`."""
+        self._cluster_name = ""
+        """The name of the node's cluster. It is empty until the first `check`."""
+        self.has_password = False
+        """Whether the cluster had a password at the last `check`."""
         self.has_cluster = True
-        """Whether the node belonged to a cluster at the last `check`.
-
-        A node with a join secret is locked while it waits for its cluster, but has no password yet.
-        """
+        """Whether the node belonged to a cluster at the last `check`. Without one, only a link can log a browser in."""
         store.on_access_change = self.recheck
 
     async def check(self, request: HTTPConnection) -> str:
-        """Ask the node about the request's credential, and return it if it is valid.
-
-        In an open cluster, every request passes, and the result is empty unless the visitor is an owner.
+        """Ask the node about the request's credential, and return it if it is an admin's.
 
         Raises `Unauthorized`, `Forbidden` for a token of a smaller scope, and other errors if the node doesn't answer.
         """
         while True:
             rechecks, given = self._rechecks, self._credential_of(request)
             access = await self._store.access(given)
-            self.cookie_name, self.is_locked = _cookie_name(access), access.locked
+            self._cluster_name, self.has_password = access.cluster_name, access.locked
             self.has_cluster = bool(access.cluster_id)
             # The answer is outdated if a login has ended while we waited, or if we have read another cluster's cookie.
             if (rechecks, given) == (self._rechecks, self._credential_of(request)):
                 break
-        if not access.locked:
-            return given if access.owner else ""
-        if not access.scope:
+        # Without a credential, the node's answer is about the web app itself, which is a program of the node's user.
+        if not given or not access.scope:
             raise Unauthorized("account.required")
         if access.scope != "admin":
             raise Forbidden("account.required")
@@ -125,54 +118,47 @@ class Logins:
         self._rechecks += 1
         for given in self._in_use():
             try:
-                is_valid = _is_still_valid(given, await self._store.access(given))
+                is_valid = (await self._store.access(given)).scope == "admin"
             except AriaClusterError:
                 is_valid = False
             if not is_valid:
-                self._end(given)
+                self.end(given)
 
-    async def log_out(self, request: HTTPConnection) -> None:
-        """End the tabs and requests of the request's session, and refuse that session from now on.
+    def cookie_name(self, kind: Literal["login", "code"], *, secure: bool) -> str:
+        """Return the name of the cookie with a browser's session or code. `secure` selects the one for HTTPS.
 
-        The web app has to remember this itself, because nodes keep no list of sessions.
+        Cookies ignore ports, so the name keeps the web apps of two clusters on one machine apart. Unlike the cluster's id, its
+        name stays the same after a recovery or a join.
         """
-        # Remember only real sessions. Otherwise made-up cookies could push them out of `_logged_out`.
-        known = self._in_use()
-        with suppress(AriaClusterError):
-            known.add(await self.check(request))
-        session = self._session_of(request)
-        if session and session in known:
-            self._logged_out.append(session)
-            self._end(session)
+        return f"{SECURE_PREFIX if secure else ''}ariacluster_{kind}_{quote(self._cluster_name, safe='')}"
 
-    def cookie_name_for(self, request: HTTPConnection) -> str:
-        """Return the name of the login cookie for the request's scheme, HTTP or HTTPS.
+    def cookie_of(self, request: HTTPConnection, kind: Literal["login", "code"]) -> str:
+        """Return the unchecked value of the cookie for the request's scheme, HTTP or HTTPS.
 
         A browser may also send the cookie of the other scheme. We ignore it, because a new login would not replace it.
         """
-        return (SECURE_PREFIX if is_https(request.scope["scheme"], request.headers) else "") + self.cookie_name
+        return request.cookies.get(self.cookie_name(kind, secure=uses_https(request)), "")
 
-    def _in_use(self) -> set[str]:
-        """Return the credentials of all open requests and tabs."""
-        return {*self._requests.values(), *(tab.credential for tab in self._publisher.tabs.values())}
-
-    def _session_of(self, request: HTTPConnection) -> str:
-        """Return the unchecked value of the request's cookie."""
-        return request.cookies.get(self.cookie_name_for(request), "")
-
-    def _credential_of(self, request: HTTPConnection) -> str:
-        """Return the request's unchecked cookie, or else its bearer token. The result is empty if it has been logged out."""
-        scheme, _, token = request.headers.get("Authorization", "").partition(" ")
-        given = self._session_of(request) or (token if scheme.lower() == "bearer" else "")
-        return "" if given in self._logged_out else given
-
-    def _end(self, given: str) -> None:
+    def end(self, given: str) -> None:
         """Delete the tabs, and cancel the open requests, that use this credential."""
         for tab in [tab for tab in self._publisher.tabs.values() if tab.credential == given]:
             tab.delete()
         for request in [request for request, used in self._requests.items() if used == given]:
             del self._requests[request]
             request.reschedule(0)
+
+    def _in_use(self) -> set[str]:
+        """Return the credentials of all open requests and tabs."""
+        return {*self._requests.values(), *(tab.credential for tab in self._publisher.tabs.values())}
+
+    def _credential_of(self, request: HTTPConnection) -> str:
+        """Return the request's unchecked credential: that of the local user, or else the cookie, or else the bearer token.
+
+        The local user's comes first, so that an outdated cookie can't lock that user out.
+        """
+        scheme, _, token = request.headers.get("Authorization", "").partition(" ")
+        bearer_token = token if scheme.lower() == "bearer" else ""
+        return request.headers.get(LOCAL_USER) or self.cookie_of(request, "login") or bearer_token
 
 
 class LoginMiddleware:
@@ -220,22 +206,9 @@ class LoginMiddleware:
             await _refusal(request, Unauthorized("account.required"))(scope, receive, send)
 
 
-def _is_still_valid(given: str, access: AccessResource) -> bool:
-    """Return whether the tabs with this credential may stay open. `access` is the node's answer about the credential."""
-    if access.locked:
-        return access.scope == "admin"
-    return access.owner or not given
-
-
-def _cookie_name(access: AccessResource) -> str:
-    """Return the name of the login cookie. It contains the id of the cluster or node for which the cookie is valid.
-
-    Cookies ignore ports, so two web apps on one machine would otherwise overwrite each other's. A login is valid in the whole
-    cluster, but an owner's proof only at one node, which may not have a cluster yet.
-    """
-    if access.locked and access.cluster_id:
-        return f"ariacluster_login_{quote(access.cluster_id, safe='')}"
-    return f"ariacluster_owner_{quote(access.node.id, safe='')}"
+def uses_https(request: HTTPConnection) -> bool:
+    """Return whether the browser has sent the request over HTTPS, to the node or to a reverse proxy."""
+    return is_https(request.scope["scheme"], request.headers)
 
 
 def _refusal(request: HTTPConnection, error: AriaClusterError) -> ASGIApp:

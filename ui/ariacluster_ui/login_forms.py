@@ -1,14 +1,15 @@
-"""The forms that log in and out, change the password, and lock the cluster. They are plain HTML, for password managers."""
+"""The pages that log a browser in and out, and that set the password. They are plain HTML, for password managers."""
 
 import re
 from collections.abc import Awaitable
 from contextlib import suppress
 from datetime import UTC, datetime
+from typing import Literal
 from urllib.parse import parse_qsl
 
 from nicegui import app
 from starlette.requests import ClientDisconnect, Request
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import JSONResponse, RedirectResponse, Response
 
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import (
@@ -19,31 +20,33 @@ from ariacluster.domain.errors import (
     Unauthorized,
     UnknownOutcome,
 )
-from ariacluster.protocol.host_check import is_https
+from ariacluster.protocol.codes import new_code, parse_code
 from ariacluster.protocol.lock import AccessChangeResource, SessionResource
 from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_ui.i18n import t, translate
-from ariacluster_ui.login_check import LOCK, LOGIN, LOGOUT, PASSWORD, SECURE_PREFIX, Logins
+from ariacluster_ui.login_check import LOCK, LOGIN, LOGIN_CODE, LOGOUT, PASSWORD, Logins, uses_https
 from ariacluster_ui.plain_pages import render
-from ariacluster_ui.store import Store, credential
+from ariacluster_ui.store import Store
 
 MAX_FORM_BYTES = 64 * 1024
 """The largest body of a form. It is this large because the page to return to may have a long magnet link in its query."""
 
 SETTINGS = "/settings"
 
-WANTS_LOCK = "ariacluster_wants_lock"
-"""The name of a cookie that remembers that a visitor wanted to lock the cluster, but was not yet known as an owner.
-
-The link of `ariacluster ui` opens in another tab. With this cookie, it leads to the lock form instead of the dashboard.
-"""
-
-WANTS_LOCK_S = 15 * 60
-"""The lifetime of the cookie `WANTS_LOCK`."""
+BROWSERS = {
+    "Edg": "edge",
+    "OPR/": "opera",
+    "Firefox/": "firefox",
+    "FxiOS/": "firefox",
+    "Chrome/": "chrome",
+    "CriOS/": "chrome",
+    "Safari/": "safari",
+}
+"""The name of each browser, by its mark in `User-Agent`. The order matters, because most also have the marks of later ones."""
 
 
 class LoginForms:
-    """The request handlers of the login, logout, password and lock forms.
+    """The request handlers of the login page, of links and tickets, of logging out, and of the password forms.
 
     NiceGUI adds the prefix of a reverse proxy to their redirects.
     """
@@ -57,61 +60,117 @@ class LoginForms:
         handlers = {LOGIN: self._login, WEB_LOGIN_LINK: self._open_link, PASSWORD: self._password, LOCK: self._lock}
         for path, handler in handlers.items():
             app.add_api_route(path, handler, methods=["GET", "POST"])
+        app.add_api_route(LOGIN_CODE, self._try_code, methods=["POST"])
         app.add_api_route(LOGOUT, self._logout, methods=["POST"])
 
     async def _login(self, request: Request) -> Response:
-        """Show the login form, or check the posted password and redirect to the page that the visitor wanted."""
+        """Show the login page, or check the posted password and redirect to the page that the visitor wanted."""
         target = own_path(request.query_params.get("next", ""))
         try:
             form = await _read_form(request)
             target = own_path(form.get("next", target))
-            with suppress(Unauthorized, Forbidden):
-                # A visitor who is logged in skips the form. A second login would replace the cookie, and logging out
-                # would then leave the tabs of the first login open.
-                await self._logins.check(request)
+            # A visitor who is logged in skips the form. A second login would replace the cookie, and logging out would
+            # then leave the tabs of the first login open.
+            if await self._is_logged_in(request):
                 return RedirectResponse(target, 303)
-            if not self._logins.has_cluster:
-                return render(request, "no_cluster", node=self._store.node_name)
-            if request.method == "POST":
-                session = await self._store.login(form.get("password", ""))
-                return await self._with_cookie(request, session, RedirectResponse(target, 303))
+        except PayloadTooLarge as error:
+            return self._login_page(request, target, error)
+        except AriaClusterError:
+            return render(request, "no_node", 503)
+        if request.method == "GET" or self._way_in() != "password":
+            return self._login_page(request, target)
+        try:
+            login = await self._store.login(form.get("password", ""), _browser_of(request))
         except AriaClusterError as error:
-            return render(request, "login", error.status, target=target, error=translate(error.message))
-        return render(request, "login", target=target)
+            return self._login_page(request, target, error)
+        return self._with_login(request, login, RedirectResponse(target, 303))
+
+    def _login_page(self, request: Request, target: str, error: AriaClusterError | None = None) -> Response:
+        """Return the login page with the browser's code, which is a new one unless the browser has one already."""
+        code = self._code_of(request) or new_code()
+        status, reason = (error.status, translate(error.message)) if error else (200, "")
+        way, node = self._way_in(), self._store.node_name
+        page = render(request, "login", status, way=way, code=code, target=target, node=node, error=reason)
+        return self._with_code(request, code, page)
+
+    async def _try_code(self, request: Request) -> Response:
+        """Log the browser in if an admin has allowed its code.
+
+        The answer has `way`, which is null once the browser is logged in, and otherwise the `code` to show.
+        """
+        try:
+            if await self._is_logged_in(request):
+                return JSONResponse({"way": None})
+            code = self._code_of(request)
+            if code and self._logins.has_cluster:
+                with suppress(Unauthorized):
+                    login = await self._store.login_with_code(code, _browser_of(request))
+                    return self._with_login(request, login, JSONResponse({"way": None}))
+        except AriaClusterError as error:
+            return Response(status_code=error.status)
+        if code:
+            return JSONResponse({"way": self._way_in(), "code": code})
+        code = new_code()
+        return self._with_code(request, code, JSONResponse({"way": self._way_in(), "code": code}))
 
     async def _open_link(self, request: Request) -> Response:
-        """Log a visitor in with the one-time link that `ariacluster ui` prints.
+        """Log a visitor in with a one-time link, or with the ticket of a page whose node has failed.
 
-        The link's code is in the URL's fragment, which browsers don't send. So GET returns a page that posts the code.
+        Both are in the URL's fragment, which browsers don't send. So GET returns a page that posts them.
         """
         if request.method == "GET":
             return render(request, "link")
         try:
-            session = await self._store.login_with_link((await _read_form(request)).get("code", ""))
+            form = await _read_form(request)
+            if "ticket" in form:
+                return await self._use_ticket(request, form["ticket"], own_path(form.get("next", "")))
+            was_logged_in = await self._is_logged_in(request)
+            login = await self._store.login_with_link(form.get("code", ""), _browser_of(request))
         except AriaClusterError as error:
             return render(request, "link", error.status, error=translate(error.message))
-        # End any earlier session now. Its cookie is replaced, so a later logout would leave its tabs open.
-        await self._logins.log_out(request)
-        response = RedirectResponse("/?owner", 303)
-        if WANTS_LOCK in request.cookies:
-            response = RedirectResponse(LOCK, 303)
-            response.delete_cookie(WANTS_LOCK, httponly=True)
-        return await self._with_cookie(request, session, response)
+        if was_logged_in:
+            # End the earlier session now. Its cookie is replaced, so a later logout would leave its tabs open.
+            await self._end_session(request)
+        return self._with_login(request, login, RedirectResponse("/", 303))
 
-    async def _logout(self, request: Request) -> Response:
-        """End the visitor's session, and delete its cookie."""
-        await self._logins.log_out(request)
-        if not (name := self._logins.cookie_name):
-            return Response(status_code=503)
-        response = Response(status_code=204)
-        response.delete_cookie(name, httponly=True)
-        if _is_https(request):
-            response.delete_cookie(SECURE_PREFIX + name, httponly=True, secure=True)
+    async def _use_ticket(self, request: Request, ticket: str, target: str) -> Response:
+        """Redirect to `target`, with a new cookie if the browser needs one. Without it, `target` leads to the login page."""
+        response = RedirectResponse(target, 303)
+        with suppress(AriaClusterError):
+            if not await self._is_logged_in(request):
+                login = await self._store.login_with_ticket(ticket, _browser_of(request))
+                self._with_login(request, login, response)
         return response
 
+    async def _logout(self, request: Request) -> Response:
+        """End the visitor's session on all nodes, and delete its cookie. If a node may still accept it, return a `warning`."""
+        try:
+            await self._is_logged_in(request)  # This learns the name of the cookie.
+        except AriaClusterError:
+            return Response(status_code=503)
+        warning = await self._end_session(request)
+        # Delete the cookie even if the session lasts, because the user may be leaving somebody else's machine.
+        response = JSONResponse({"warning": warning}) if warning else Response(status_code=204)
+        for secure in {False, uses_https(request)}:
+            response.delete_cookie(self._logins.cookie_name("login", secure=secure), httponly=True, secure=secure)
+        return response
+
+    async def _end_session(self, request: Request) -> str:
+        """End the session in the request's cookie with its tabs. Return a warning unless all nodes refuse it from now on."""
+        if not (session := self._logins.cookie_of(request, "login")):
+            return ""
+        try:
+            return await _warning_of(self._store.client_of(session).logout())
+        except Unauthorized:  # It has ended already.
+            return ""
+        except AriaClusterError as error:
+            return t("account.logout_incomplete", reason=translate(error.message))
+        finally:
+            self._logins.end(session)
+
     async def _password(self, request: Request) -> Response:
-        """Show or process the form that changes the password of a locked cluster."""
-        if not self._logins.is_locked:
+        """Show or process the form that changes the password."""
+        if not self._logins.has_password:
             return RedirectResponse(LOCK, 303)
         if request.method == "GET":
             return render(request, "password")
@@ -124,69 +183,78 @@ class LoginForms:
             return render(request, "password", error.status, error=translate(error.message))
 
     async def _lock(self, request: Request) -> Response:
-        """Show or process the form that locks an open cluster with a password. Only an owner gets that form."""
-        if self._logins.is_locked:
+        """Show or process the form that sets the first password."""
+        if self._logins.has_password:
             return RedirectResponse(SETTINGS, 303)
-        if not credential.get():
-            return self._owner_page(request, 200 if request.method == "GET" else 403)
         try:
-            return await self._lock_as_owner(request, await _read_form(request))
-        except Unauthorized:  # Somebody else has locked the cluster meanwhile.
+            return await self._set_first_password(request, await _read_form(request))
+        except Unauthorized:  # Somebody else has set a password meanwhile.
             return RedirectResponse(LOGIN, 303)
         except AriaClusterError as error:
             return render(request, "lock", error.status, error=translate(error.message))
 
-    def _owner_page(self, request: Request, status: int) -> Response:
-        """Return the page that tells a visitor how to prove that they own a node, which locking requires."""
-        error = t("owner.not_yet") if "continued" in request.query_params else ""
-        response = render(request, "owner", status, node=self._store.node_name, error=error)
-        response.set_cookie(WANTS_LOCK, "1", max_age=WANTS_LOCK_S, httponly=True, samesite="lax")
-        return response
-
-    async def _lock_as_owner(self, request: Request, form: dict[str, str]) -> Response:
-        """Lock the cluster if the form was posted with its confirmation. Otherwise, show what locking would do."""
-        owner, status, reason = self._store.client, 200, ""
+    async def _set_first_password(self, request: Request, form: dict[str, str]) -> Response:
+        """Set the password if the form was posted with its confirmation. Otherwise, show who keeps access."""
+        client, status, reason = self._store.client, 200, ""
         if request.method == "POST" and "confirm" in form:
             try:
                 password = _new_password(form)
-                return await self._set_password(request, password, owner.lock(password, form["confirm"]))
+                return await self._set_password(request, password, client.lock(password, form["confirm"]))
             except AriaClusterError as error:
                 status, reason = error.status, translate(error.message)
-        return render(request, "lock", status, plan=await owner.lock_plan(), is_https=_is_https(request), error=reason)
+        plan = await client.lock_plan()
+        return render(request, "lock", status, plan=plan, is_https=uses_https(request), error=reason)
 
     async def _set_password(self, request: Request, password: str, change: Awaitable[AccessChangeResource]) -> Response:
         """Await the request `change` that sets the password, end the older logins, and log the visitor in again.
 
         Raises the request's error. If the password was saved, but not all nodes have confirmed it, the page shows a warning.
         """
-        try:
-            offline = (await change).offline
-            warning = t("account.offline_nodes", nodes=", ".join(offline)) if offline else ""
-        except UnknownOutcome as error:
-            if cause_of(error.message) is not Cause.LOCK_UNCONFIRMED:
-                raise
-            warning = translate(error.message)
+        warning = await _warning_of(change)
         await self._logins.recheck()
         settings_page = RedirectResponse(f"{SETTINGS}?saved=password", 303)
         response = render(request, "saved", warning=warning) if warning else settings_page
         # The password is set, so a failed login must not bring the form back with an error.
         with suppress(AriaClusterError):
-            await self._with_cookie(request, await self._store.login(password), response)
+            self._with_login(request, await self._store.login(password, _browser_of(request)), response)
         return response
 
-    async def _with_cookie(self, request: Request, login: SessionResource, response: Response) -> Response:
-        """Return the response with the cookie of a new session."""
-        with suppress(AriaClusterError):
-            await self._logins.check(
-                request
-            )  # This updates the cookie's name, which changes when the cluster is locked.
-        secure = _is_https(request)
-        name = self._logins.cookie_name_for(request)
-        # The cookie with an owner's proof gets no expiry. The proof is so short-lived that a wrong clock would end it at once.
-        max_age = None
-        if self._logins.is_locked and self._logins.has_cluster:
-            max_age = int((login.expires_at - datetime.now(UTC)).total_seconds())
+    async def _is_logged_in(self, request: Request) -> bool:
+        """Return whether the request has an admin's credential. Raises an `AriaClusterError` if the node doesn't answer."""
+        try:
+            await self._logins.check(request)
+        except Unauthorized, Forbidden:
+            return False
+        return True
+
+    def _way_in(self) -> Literal["link", "password", "code"]:
+        """Return the way to log in that the login page offers first."""
+        if not self._logins.has_cluster:
+            return "link"
+        return "password" if self._logins.has_password else "code"
+
+    def _code_of(self, request: Request) -> str:
+        """Return the code in the request's cookie; empty if it has no valid one."""
+        try:
+            return parse_code(self._logins.cookie_of(request, "code"))
+        except InvalidInput:
+            return ""
+
+    def _with_code(self, request: Request, code: str, response: Response) -> Response:
+        """Return the response with the cookie that keeps the browser's code across reloads."""
+        secure = uses_https(request)
+        name = self._logins.cookie_name("code", secure=secure)
+        response.set_cookie(name, code, httponly=True, samesite="strict", secure=secure)
+        return response
+
+    def _with_login(self, request: Request, login: SessionResource, response: Response) -> Response:
+        """Return the response with the cookie of a new session. It deletes the browser's code, which others may have seen."""
+        secure = uses_https(request)
+        name = self._logins.cookie_name("login", secure=secure)
+        max_age = int((login.expires_at - datetime.now(UTC)).total_seconds())
         response.set_cookie(name, login.session, max_age=max_age, httponly=True, samesite="lax", secure=secure)
+        if self._logins.cookie_of(request, "code"):
+            response.delete_cookie(self._logins.cookie_name("code", secure=secure), httponly=True, secure=secure)
         return response
 
 
@@ -198,8 +266,24 @@ def own_path(target: str) -> str:
     return target if re.fullmatch(r"/(?![/\\])[!-~]*", target) else "/"
 
 
-def _is_https(request: Request) -> bool:
-    return is_https(request.scope["scheme"], request.headers)
+def _browser_of(request: Request) -> str:
+    """Return the name of the visitor's browser for the list of logins, such as `firefox`."""
+    user_agent = request.headers.get("User-Agent", "")
+    return next((name for mark, name in BROWSERS.items() if mark in user_agent), "browser")
+
+
+async def _warning_of(change: Awaitable[AccessChangeResource]) -> str:
+    """Await a request that changes access, and return a warning about the nodes that don't enforce it yet, if any.
+
+    Raises the request's error if the change may not have been saved.
+    """
+    try:
+        offline = (await change).offline
+    except UnknownOutcome as error:
+        if cause_of(error.message) is not Cause.LOCK_UNCONFIRMED:
+            raise
+        return translate(error.message)
+    return t("account.offline_nodes", nodes=", ".join(offline)) if offline else ""
 
 
 def _new_password(form: dict[str, str]) -> str:

@@ -85,12 +85,11 @@ def run(options: Options, on_ready: Callable[[], None] = _tell_node_ready) -> No
     os.environ["NICEGUI_STORAGE_PATH"] = str(options.storage)
     from ariacluster_ui.app import serve
     from ariacluster_ui.host_and_origin_check import AccessPolicy
-    from ariacluster_ui.layout import warn_of_exposed_secret
     from ariacluster_ui.store import Store
 
     listener, secret = local_sockets.listen_privately(str(options.socket_path), BACKLOG)
     policy = AccessPolicy(options.allowed_hosts, loopback=options.loopback)
-    store = Store(options.url, token=options.token, on_exposed_secret=warn_of_exposed_secret)
+    store = Store(options.url, token=options.token)
     serve(store, policy, listener, secret, on_ready)
 
 

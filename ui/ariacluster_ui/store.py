@@ -19,6 +19,7 @@ from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.protocol import events
 from ariacluster.protocol.address_quotas import ConcurrencyLimit, Quota
 from ariacluster.protocol.cluster_resources import HistoryEntry, NodeResource, SpeedHistoryResource, StatusResource
+from ariacluster.protocol.codes import WaitingResource
 from ariacluster.protocol.lock import AccessChangeResource, AccessResource, SessionResource
 from ariacluster.protocol.routes import MAX_WATCHED, TASKS_BATCH, TASKS_BULK, TASKS_IMPORT
 from ariacluster.protocol.task_resources import TaskResource
@@ -34,7 +35,7 @@ HISTORY_LENGTH = 200
 """How many of the latest history entries the store keeps. The activity page asks the node for older ones."""
 
 HISTORY_TIMEOUT_S = 5.0
-"""How long the store waits for the node when it reads the history, the speeds or the status."""
+"""How long the store waits for the node when it reads the history, the speeds, the codes or the status."""
 
 ACCESS_TIMEOUT_S = 10.0
 """How long the check of a credential may take, including the wait for earlier checks."""
@@ -57,13 +58,16 @@ After this time, `LatestTasks` believes the events even if their timestamps are 
 SPEEDS_INTERVAL_S = 2.0
 """How often the store reads the recent speeds for the charts."""
 
+CODES_INTERVAL_S = 2.0
+"""How often the store asks who waits to be allowed in. The node sends no event about that."""
+
 WAITING_INTERVAL_S = 1.0
 """How often the store reads the status of a node that has no cluster yet."""
 
 credential: ContextVar[str] = ContextVar("credential", default="")
 """The session or token of the visitor whose request or event is being handled. Tasks and timers that it starts inherit it.
 
-The node has confirmed that this credential may administer the cluster. In an open cluster, only owners have one.
+The node has confirmed that this credential may administer the cluster.
 """
 
 
@@ -87,8 +91,6 @@ class Store:
         url: The address of the node's API.
         token: The node's owner token. The store uses it only to read the state that all tabs share, and to tell the node
             who a visitor is. No visitor's action is ever sent with it.
-        on_exposed_secret: Called while a visitor's event is handled, after the visitor has stored a cookie, login or token
-            in a cluster that has no password.
     """
 
     def __init__(
@@ -96,7 +98,6 @@ class Store:
         url: str,
         *,
         token: str = "",
-        on_exposed_secret: Callable[[], None] | None = None,
         open_stream: StreamFactory | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -104,7 +105,7 @@ class Store:
         self._request_quota = Quota(*visitor_limits.NODE_REQUESTS)
         self._batch_limit = ConcurrencyLimit(visitor_limits.MAX_CONCURRENT_BATCHES)
         self._visitor_client = NodeClient(
-            url, client="web", quota=self._count_request, on_exposed_secret=on_exposed_secret
+            url, client="web", quota=self._count_request, confirm_nodes=self._confirm_nodes
         )
         self._token = token
         # The client of each visitor is cached, because a client retries for longer once it has reached its node.
@@ -123,6 +124,11 @@ class Store:
 
         `Logins` sets it after construction, because `Logins` itself needs the store to ask the node.
         """
+        self.on_unconfirmed_nodes: Callable[[], Awaitable[bool]] | None = None
+        """Asks the visitor whose request has the cluster's first secret whether all nodes are theirs; see `NodeClient`.
+
+        `create_app` sets it after construction, because the question needs the store to ask the node.
+        """
         self.node_name = ""
         """The node's name. The first call of `access` sets it, even if the node has no cluster and therefore no `status`."""
         self.connected = False
@@ -134,6 +140,8 @@ class Store:
         self.status: StatusResource | None = None
         self.waiting: StatusResource | None = None
         """The node's status while it has no cluster yet, and otherwise None. Such a node sends no events."""
+        self.codes: WaitingResource | None = None
+        """The newcomers that wait to be allowed in, and the node's own code. None while the node doesn't answer."""
         self.stale = False
         """Whether the node's copy of the state may be outdated, because no leader has confirmed it."""
         self.nodes: dict[str, NodeResource] = {}
@@ -199,11 +207,18 @@ class Store:
     @property
     def client(self) -> NodeClient:
         """The client for a visitor's actions. It sends that visitor's `credential`, never the web app's own token."""
-        return self._client_for(credential.get(), visitor_limits.visitor.get())
+        return self.client_of(credential.get())
+
+    def client_of(self, given: str) -> NodeClient:
+        """Return a client that sends this credential, or none if it is empty, on behalf of the current visitor."""
+        return self._client_for(given, visitor_limits.visitor.get())
 
     def _new_client(self, token: str, address: str) -> NodeClient:
         """Return a client that sends this credential, and has the node's history name the visitor's address."""
         return self._visitor_client.with_token(token, visitor_header(address, self._token) if address else None)
+
+    async def _confirm_nodes(self) -> bool:
+        return self.on_unconfirmed_nodes is not None and await self.on_unconfirmed_nodes()
 
     async def access(self, given: str) -> AccessResource:
         """Ask the node for the rights of a credential. Raises an `AriaClusterError` if the node doesn't answer."""
@@ -221,19 +236,30 @@ class Store:
         self.node_name = access.node.name
         return access
 
-    async def login(self, password: str) -> SessionResource:
+    async def login(self, password: str, browser: str) -> SessionResource:
         """Log in with the cluster's password, and return the new session. Raises like `NodeClient.login`.
 
-        The node counts a wrong password against the visitor's address, and not against the web app's.
+        The node counts a wrong password against the visitor's address, and not against the web app's. It names the session
+        after `browser` and that address.
         """
         visitor = visitor_limits.visitor.get()
         async with self._login_limit.slot_for(visitor):
-            return await self._own_client.login(password, visitor=visitor)
+            return await self.client_of(self._token).login(password, visitor=visitor, client=browser)
 
-    async def login_with_link(self, code: str) -> SessionResource:
-        """Exchange the one-time code in a link of `ariacluster ui` for a session. Raises `Unauthorized`."""
+    async def login_with_link(self, code: str, browser: str) -> SessionResource:
+        """Exchange the secret of a one-time link for a session. Raises `Unauthorized`."""
         async with self._login_limit.slot_for(visitor_limits.visitor.get()):
-            return await self._visitor_client.login_with_link(code)
+            return await self.client_of("").login_with_link(code, client=browser)
+
+    async def login_with_code(self, code: str, browser: str) -> SessionResource:
+        """Exchange the code that the login page shows for a session. Raises `Unauthorized` until an admin has allowed it."""
+        async with self._login_limit.slot_for(visitor_limits.visitor.get()):
+            return await self.client_of("").login_with_code(code, client=browser)
+
+    async def login_with_ticket(self, ticket: str, browser: str) -> SessionResource:
+        """Exchange a ticket of another node for a session. Raises `Unauthorized`."""
+        async with self._login_limit.slot_for(visitor_limits.visitor.get()):
+            return await self.client_of("").login_with_ticket(ticket, client=browser)
 
     async def change_password(self, password: str, old_password: str) -> AccessChangeResource:
         """Change the cluster's password. Raises like `login`, and a wrong `old_password` counts as a failed login."""
@@ -241,7 +267,7 @@ class Store:
         async with self._login_limit.slot_for(visitor):
             # We need the owner token to name the visitor. The visitor gains no rights by that: the request needs the old
             # password, which is enough to log in anyway.
-            client = self._own_client.with_token(self._token, visitor_header(visitor, self._token))
+            client = self.client_of(self._token)
             return await client.change_password(password, old_password=old_password, visitor=visitor)
 
     @property
@@ -265,6 +291,21 @@ class Store:
                 async with asyncio.timeout(HISTORY_TIMEOUT_S):
                     self.speeds = await self._own_client.speeds()
             await asyncio.sleep(SPEEDS_INTERVAL_S)
+
+    async def follow_codes(self) -> None:
+        """Keep `codes` up to date until cancelled."""
+        await self._clients_ready.wait()
+        while True:
+            await self.load_codes()
+            await asyncio.sleep(CODES_INTERVAL_S)
+
+    async def load_codes(self) -> None:
+        """Read `codes` from the node now."""
+        try:
+            async with asyncio.timeout(HISTORY_TIMEOUT_S):
+                self.codes = await self._own_client.waiting()
+        except AriaClusterError, TimeoutError:
+            self.codes = None
 
     async def follow_waiting(self) -> None:
         """Poll the status of a node that has no cluster yet into `waiting`, until the node's first events arrive."""
@@ -316,7 +357,7 @@ class Store:
                 return True
             case events.History() if frame.entry.kind in ACCESS_EVENTS:
                 return True
-            case events.Summary() if self.status is None or _access_state(frame.status) != _access_state(self.status):
+            case events.Summary() if self.status is None or access_state(frame.status) != access_state(self.status):
                 return True
         seconds_since_check = self._clock() - self._access_checked_at
         has_clock_gone_back = seconds_since_check < 0
@@ -371,8 +412,8 @@ class Store:
         self.history.extend(reversed(entries))
 
 
-def _access_state(status: StatusResource) -> tuple[str, str, int]:
-    """Return the parts of a status whose change can make logins invalid."""
+def access_state(status: StatusResource) -> tuple[str, str, int]:
+    """Return the parts of a status whose change can make logins and tickets invalid."""
     return status.cluster.id, status.cluster.mode, status.cluster.access_version
 
 

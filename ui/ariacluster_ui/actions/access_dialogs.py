@@ -1,12 +1,12 @@
-"""Dialogs about access: tokens, remembered logins, unlocking the cluster, and actions that need the owner."""
+"""Dialogs about access: the tokens of browsers and programs, remembered logins, and removing the password."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, get_args
 
-from nicegui import ui
-
-from ariacluster.protocol.lock import Scope
+from ariacluster.protocol.lock import AccessChangeResource, Scope
 from ariacluster.protocol.requests import ServerLogin, SettingsPatch
+from ariacluster_ui.actions.allow_dialogs import open_code_dialog, open_phone_dialog
+from ariacluster_ui.actions.confirm_nodes import confirm_nodes
 from ariacluster_ui.actions.login_dialogs import ask_to_renew
 from ariacluster_ui.components import AccessSettings
 from ariacluster_ui.form_dialog import copy_field, open_dialog, radio_field, text_field
@@ -14,22 +14,21 @@ from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.logins import login_rows
 
-SCOPES = get_args(Scope)
-
-OWNER_COMMAND = "ariacluster ui"
-"""The command that prints a link with which a node's owner logs in."""
+SCOPES: tuple[Scope, ...] = get_args(Scope)
 
 
 class AccessActions:
-    """Handles the buttons of the settings' access section: it manages tokens and remembered logins, and unlocks the cluster."""
+    """Handles the buttons of the settings' access section: it manages tokens, remembered logins and the password."""
 
     def __init__(self, layout: Layout, settings: AccessSettings) -> None:
         self._layout = layout
         self._settings = settings
         settings.on("load", self._load)
         settings.on("create", lambda: open_token_dialog(layout, self._load_tokens))
-        settings.on("revoke", lambda event: self._revoke_token(str(event.args)))
-        settings.on("unlock", self._unlock)
+        settings.on("revoke", lambda event: self._revoke_token(event.args))
+        settings.on("code", lambda: open_code_dialog(layout))
+        settings.on("phone", lambda event: open_phone_dialog(layout, str(event.args)))
+        settings.on("unlock", self._remove_password)
         settings.on("renew", lambda event: ask_to_renew(layout, str(event.args), self._load_logins))
         settings.on("retry", lambda event: self._retry_login(str(event.args)))
         settings.on("forget", lambda event: self._forget_login(str(event.args)))
@@ -61,51 +60,44 @@ class AccessActions:
     async def _load_tokens(self) -> None:
         with self._layout.showing_errors():
             self._settings.props["tokens"] = [
-                {"name": token.name, "scope": token.scope, "created": token.created_at.timestamp()}
+                {
+                    "name": token.name,
+                    "scope": token.scope,
+                    "kind": token.kind,
+                    "is_current": token.is_current,
+                    "created": token.created_at.timestamp(),
+                }
                 for token in await self._layout.store.client.tokens()
             ]
 
-    def _revoke_token(self, name: str) -> None:
+    def _revoke_token(self, token: dict[str, Any]) -> None:
+        """Ask whether to revoke the token in this row of the list."""
+        name, is_login = str(token.get("name")), token.get("kind") == "login"
+
         async def submit(_: object) -> None:
             change = await self._layout.store.client.revoke_token(name)
             await self._load_tokens()
-            done = t("token_list.revoked", name=name)
-            if change.offline:
-                open_dialog(done, warnings=[t("account.offline_nodes", nodes=", ".join(change.offline))])
-            else:
-                self._layout.toast(done)
+            self._report(change, t("browsers.revoked" if is_login else "token_list.revoked", name=name))
 
-        heading, text = t("token_list.revoke_name", name=name), t("token_list.revoke_text")
-        open_dialog(heading, text, action=t("token_list.revoke"), submit=submit, danger=True)
+        text = t("browsers.revoke_text" if is_login else "token_list.revoke_text")
+        action = t("browsers.revoke" if is_login else "token_list.revoke")
+        open_dialog(t("token_list.revoke_name", name=name), text, action=action, submit=submit, danger=True)
 
-    async def _unlock(self) -> None:
+    def _remove_password(self) -> None:
         async def submit(_: object) -> None:
-            await self._layout.store.client.unlock()
+            self._report(await self._layout.store.client.unlock(), t("account.password_removed"))
 
         heading, text = t("account.unlock_title"), t("account.unlock_text")
-        # Unlocking ends this tab's login, so only the question can name the logins to change.
-        with self._layout.showing_errors():
-            servers = list((await self._layout.store.client.settings()).logins)
-            warnings = [t("login.unlock_warning", n=len(servers), servers=servers)] if servers else []
-            open_dialog(heading, text, action=t("account.unlock"), submit=submit, danger=True, warnings=warnings)
+        open_dialog(heading, text, action=t("account.unlock"), submit=submit, danger=True)
 
-
-def require_owner(layout: Layout) -> bool:
-    """Return whether this tab may do what only an owner may. If not, open a dialog that explains how to log in as one.
-
-    In a locked cluster, every tab has logged in, which is enough. The node checks each action itself.
-    """
-    if layout.tab.credential:
-        return True
-
-    async def reload(_: object) -> None:
-        """Reload this tab, so that it sends the cookie that the owner's link has set in another tab."""
-        ui.navigate.reload()
-
-    text = t("owner.text", node=layout.store.node_name)
-    fields = [copy_field("command", t("add_machine.copy"), OWNER_COMMAND)]
-    open_dialog(t("owner.title"), text, fields=fields, action=t("account.continue"), submit=reload)
-    return False
+    def _report(self, change: AccessChangeResource, done: str) -> None:
+        """Tell the user that a change is `done`, and name the nodes that don't enforce it yet."""
+        if self._layout.client.is_deleted:  # The change has ended this tab's own login.
+            return
+        if change.offline:
+            open_dialog(done, warnings=[t("account.offline_nodes", nodes=", ".join(change.offline))])
+        else:
+            self._layout.toast(done)
 
 
 def open_token_dialog(layout: Layout, on_created: Callable[[], Awaitable[None]], suggested_name: str = "") -> None:
@@ -113,7 +105,8 @@ def open_token_dialog(layout: Layout, on_created: Callable[[], Awaitable[None]],
 
     async def submit(values: dict[str, Any]) -> None:
         name = str(values.get("name", "")).strip()
-        scope: Scope = "admin" if values.get("scope") == "admin" else "downloads"
+        scope: Scope = values["scope"] if values.get("scope") in SCOPES else "downloads"
+        await confirm_nodes(layout.store)
         created = await layout.store.client.create_token(name, scope)
         await on_created()
         open_dialog(

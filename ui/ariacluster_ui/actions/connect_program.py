@@ -4,11 +4,13 @@ from typing import Any
 
 import msgspec
 
+from ariacluster.domain.errors import UnconfirmedNodes
 from ariacluster.protocol.requests import SeedingRequest
 from ariacluster_ui.actions.access_dialogs import open_token_dialog
+from ariacluster_ui.actions.confirm_nodes import confirm_nodes
 from ariacluster_ui.components import ConnectProgram
 from ariacluster_ui.form_dialog import open_dialog, text_field
-from ariacluster_ui.i18n import t
+from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.nodes import always_on_setup
 from ariacluster_ui.presenters.task_limits import SEEDING_LIMITS, limit_text, parse_limits
@@ -23,6 +25,14 @@ def add_connect_program(layout: Layout) -> None:
             setup = always_on_setup(await layout.store.client.client_setup(), layout.store.nodes.values())
             limits.update({name: limit_text(name, setup.seeding) for name in SEEDING_LIMITS})
             layout.send({"type": "client_setup", "setup": msgspec.to_builtins(setup), "limits": limits})
+
+    async def ask_about_nodes() -> None:
+        """Ask now, because a program can't ask when it sends its first cookie or password."""
+        with layout.showing_errors():
+            try:
+                await confirm_nodes(layout.store)
+            except UnconfirmedNodes as advice:
+                open_dialog(t("account.members"), translate(advice.message))
 
     async def save_seeding(values: dict[str, Any]) -> None:
         numbers = {name: float(text) for name, text in parse_limits(values, {}).items() if text}
@@ -40,5 +50,6 @@ def add_connect_program(layout: Layout) -> None:
 
     page = ConnectProgram()
     page.on("load", load)
+    page.on("opened", ask_about_nodes)
     page.on("seeding", edit_seeding)
     page.on("token", lambda event: open_token_dialog(layout, load, str(event.args)))

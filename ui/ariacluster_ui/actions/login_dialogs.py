@@ -28,7 +28,7 @@ def ask_for_task(layout: Layout, task: TaskResource, on_change: Callable[[], Awa
         is_remembered = can_remember and values.get("remember")
         if is_remembered:
             await _remember(layout, server, login)
-        # A download that may be a stranger's, or that has a wrong login of its own, doesn't get the remembered one.
+        # A download that has a wrong login of its own doesn't get the remembered one.
         if not is_remembered or (await client.task(task.id)).status == "failed":
             request = TrustRequest(hosts=hosts, user=login.user, password=login.password, headers=login.headers)
             await client.trust(task.id, request)
@@ -39,7 +39,7 @@ def ask_for_task(layout: Layout, task: TaskResource, on_change: Callable[[], Awa
     if others := ", ".join(task.hosts_to_trust):
         fields.insert(0, text_field("hosts", t("task.trust.hosts"), others, help=t("task.trust.help")))
     if can_remember:
-        fields.append(_remember_field(layout, server, is_checked=bool(task.awaited_login)))
+        fields.append(_remember_field(server, is_checked=bool(task.awaited_login)))
     hosts = sorted({split(url).host for url in task.urls} - {""}) or [task.name]
     text = t("task.trust.text" if others else "task.log_in.text", servers=hosts)
     action = t("task.do.trust" if task.login_host else "task.do.retry")
@@ -61,7 +61,7 @@ def ask_for_folder(
             await _remember(layout, server, login)
         on_entered(None if values.get("remember") else login)
 
-    fields = [*_login_fields(), _remember_field(layout, server, is_checked=renews)]
+    fields = [*_login_fields(), _remember_field(server, is_checked=renews)]
     text = t("logins.sent_to", server=server)
     open_dialog(t("task.do.log_in"), text, action=t("account.continue"), submit=submit, fields=fields)
 
@@ -85,12 +85,8 @@ def _login_fields() -> list[Field]:
     ]
 
 
-def _remember_field(layout: Layout, server: str, *, is_checked: bool) -> Field:
-    """Return the checkbox that remembers the login. It needs only a lock, because every tab of a locked cluster is `admin`."""
-    status = layout.store.status
-    is_locked = status is not None and status.cluster.mode == "locked"
-    label, help = t("logins.remember", server=server), t("logins.consequence" if is_locked else "logins.needs_lock")
-    return checkbox_field("remember", label, is_checked and is_locked, help=help, disabled=not is_locked)
+def _remember_field(server: str, *, is_checked: bool) -> Field:
+    return checkbox_field("remember", t("logins.remember", server=server), is_checked, help=t("logins.consequence"))
 
 
 def _parse_login(values: dict[str, Any]) -> ServerLogin:

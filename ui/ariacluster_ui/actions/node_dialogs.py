@@ -11,7 +11,7 @@ from ariacluster.domain.settings import MAX_SLOTS
 from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import NodePatch
-from ariacluster_ui.actions.access_dialogs import require_owner
+from ariacluster_ui.actions.allow_dialogs import allow, code_field
 from ariacluster_ui.actions.task_dialogs import format_tags, parse_tags
 from ariacluster_ui.form_dialog import checkbox_field, copy_field, open_dialog, radio_field, text_field
 from ariacluster_ui.i18n import t, translate
@@ -46,16 +46,23 @@ class NodeActions:
                 await self.remove(node.id)
 
     async def invite(self) -> None:
-        """Open a dialog with the commands that add another machine to this cluster."""
+        """Open a dialog with the commands that add another machine to this cluster, and a field for its code."""
         with self._layout.showing_errors():
             invitation = await self._layout.store.client.invite()
             fields = [
                 copy_field("install", t("add_machine.copy"), invitation.install_command, help=t("add_machine.new")),
                 copy_field("join", t("add_machine.copy_join"), invitation.command, help=t("add_machine.running")),
+                code_field(t("add_machine.code")),
             ]
-            status = self._layout.store.status
-            warnings = [] if status and status.cluster.mode == "open" else [t("add_machine.secret")]
-            open_dialog(t("add_machine.title"), fields=fields, warnings=warnings)
+            open_dialog(
+                t("add_machine.title"),
+                fields=fields,
+                warnings=[t("add_machine.secret")],
+                action=t("newcomers.allow"),
+                cancel=t("close"),
+                submit=lambda values: allow(self._layout, values.get("code")),
+                progress=t("newcomers.progress"),
+            )
 
     async def drain(self, node: NodeResource) -> None:
         """Ask how long the node's running downloads may still take, and then drain it, so that it gets no new ones."""
@@ -111,12 +118,10 @@ class NodeActions:
     async def remove(self, node_id: str) -> None:
         """Open the dialog that removes a node. It shows what is lost with the node, and may ask where files go from now on.
 
-        If the cluster has no majority without the node, confirming recovers the cluster first, which only an owner may do.
+        If the cluster has no majority without the node, confirming recovers the cluster first.
         """
         with self._layout.showing_errors():
-            plan = await self._layout.store.client.removal(node_id)
-            if plan.recovery is None or require_owner(self._layout):
-                self._open_removal(plan)
+            self._open_removal(await self._layout.store.client.removal(node_id))
 
     def _open_removal(self, plan: RemovalResource) -> None:
         client, name, recovery = self._layout.store.client, plan.node.name, plan.recovery
@@ -124,7 +129,7 @@ class NodeActions:
         async def submit(values: dict[str, Any]) -> None:
             nonlocal recovery
             if recovery:
-                await client.recover(recovery.confirm)
+                await client.recover(recovery.confirm, end_tokens=bool(values.get("end_tokens")))
                 recovery = None  # If the removal fails, the next click repeats only that.
             deliver_to = str(values["deliver_to"]) if plan.needs_target else None
             force = bool(values.get("force")) or plan.recovery is not None
@@ -138,6 +143,9 @@ class NodeActions:
             fields.append(radio_field("deliver_to", t("remove.question"), options[0][0], options))
         if plan.online:
             fields.append(checkbox_field("force", t("remove.force")))
+        if recovery and recovery.tokens:
+            tokens = t("remove.tokens", tokens=recovery.tokens)
+            fields.append(checkbox_field("end_tokens", t("remove.end_tokens"), help=tokens))
         recovery_text = " ".join(map(translate, plan.recovery_effects))
         open_dialog(
             t("remove.title", node=name),

@@ -1,10 +1,9 @@
-"""The dialog in which an owner or `admin` accepts the new key of an SFTP server."""
+"""The dialog in which the user accepts the new key of an SFTP server."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ariacluster.protocol.task_resources import ServerKey
-from ariacluster_ui.actions.access_dialogs import require_owner
 from ariacluster_ui.form_dialog import open_dialog
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
@@ -19,8 +18,6 @@ def ask_to_accept_key(layout: Layout, key: ServerKey, then: Callable[[], Awaitab
         await then()
 
     with layout.client.content:
-        if not require_owner(layout):
-            return
         open_dialog(
             t("server_key.title"),
             t("server_key.text", server=key.server, fingerprint=key.fingerprint),

@@ -5,7 +5,6 @@ from functools import partial
 from typing import Any
 
 import msgspec
-import segno
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.causes import refused_key_in
@@ -13,8 +12,6 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, InvalidTra
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.task_spec import PRIORITIES
 from ariacluster.domain.task_validation import MAX_OPTION_CHARS
-from ariacluster.domain.url_parser import split
-from ariacluster.protocol.allowed_networks import LOOPBACK, contains
 from ariacluster.protocol.groups import SyncRequest
 from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch
 from ariacluster.protocol.task_resources import LiveResource, ServerKey, TaskResource
@@ -29,6 +26,7 @@ from ariacluster_ui.form_dialog import (
     button_field,
     checkbox_field,
     files_field,
+    is_loopback,
     link_field,
     open_dialog,
     radio_field,
@@ -216,13 +214,8 @@ class TaskDialogs(TaskActions):
                 return
             lifetime = str(values.get("lifetime"))
             link = await client.share(task.id, ShareRequest(file=file, expires_in=LINK_LIFETIMES[lifetime]))
-            host = split(link.url).host
-            if host == "localhost" or contains(LOOPBACK, host):
-                qr_code, advice = "", t("task.share.loopback")
-            else:
-                qr_code = segno.make(link.url, micro=False).svg_data_uri(scale=5, border=2)
-                advice = t("task.share.scan")
-            fields = [link_field("link", link.url, qr_code)]
+            advice = t("task.share.loopback" if is_loopback(link.url) else "task.share.scan")
+            fields = [link_field("link", link.url)]
             heading, text = t("task.share.ready"), f"{t(f'task.share.until.{lifetime}')} {advice}"
             with self._layout.client.content:
                 open_dialog(heading, text, fields=fields)

@@ -7,6 +7,7 @@ from nicegui import ui
 
 from ariacluster.domain.task import ATTENTION
 from ariacluster.protocol.requests import TaskFilter
+from ariacluster_ui.actions.allow_dialogs import add_newcomers, open_phone_dialog
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks, TaskActions
 from ariacluster_ui.actions.node_dialogs import NodeActions
 from ariacluster_ui.components import (
@@ -32,6 +33,7 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 def build(layout: Layout) -> None:
     """Add the dashboard's cards to the tab, and connect their events."""
     layout.start_page(t("nav.dashboard"), NODE_STATS, FLOWS, FASTEST, HISTORY, speed=False, attention=False)
+    add_newcomers(layout)
     NeedsAttention().on("retry", lambda: _retry_all(layout))
     with ui.element("div").classes("ac-dashboard"):
         figures = KeyFigures(destination=None)
@@ -43,6 +45,7 @@ def build(layout: Layout) -> None:
         SpeedChart()
     steps.on("add", lambda: layout.open_add_dialog())
     steps.on("invite", NodeActions(layout).invite)
+    steps.on("phone", lambda event: open_phone_dialog(layout, str(event.args)))
     Statistics().on("load", lambda: _send_statistics(layout))
 
     async def load_destination() -> None:

@@ -25,7 +25,7 @@ def build(layout: Layout) -> None:
     client = layout.store.client
     form = SettingsForm(values=None, strategies=STRATEGIES, error="", errorField=None, slowModeUntil=0, saveCount=0)
     with form.add_slot("access"):
-        AccessActions(layout, AccessSettings(tokens=[], logins=[]))
+        AccessActions(layout, AccessSettings(tokens=[], logins=[], hasLogin=layout.has_login))
     with form.add_slot("programs"):
         add_connect_program(layout)
     shown = ClusterSettings()

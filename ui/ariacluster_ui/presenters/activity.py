@@ -55,7 +55,7 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "settings_changed": ("settings", "plain"),
     "cluster_imported": ("merge", "ok"),
     "cluster_merged": ("merge", "ok"),
-    "cluster_locked": ("lock", "ok"),
+    "cluster_locked": ("shield", "ok"),
     "cluster_unlocked": ("lock-open", "warn"),
     "password_changed": ("lock", "ok"),
     "token_created": ("lock", "ok"),

@@ -8,6 +8,7 @@ from typing import Any
 from ariacluster.domain.causes import Cause, cause_of, quoted_cause
 from ariacluster.messages import Values, message, message_or_text
 from ariacluster.protocol.cluster_resources import INTERNET, FlowResource, NodeResource, StatusResource
+from ariacluster.protocol.codes import WaitingResource
 from ariacluster_ui.presenters.logins import refusal_in
 
 WAITING = ("pending", "queued")
@@ -21,6 +22,9 @@ MISSING_TARGETS = {Cause.NO_DEFAULT_TARGET: "deliver_to", Cause.NO_RULE_TARGET: 
 
 JOIN_PROBLEMS = (Cause.NOT_JOINED, Cause.REMOVED, Cause.REMOVED_FROM_LOCKED, Cause.NEEDS_INVITATION, Cause.WRONG_SECRET)
 """The problems that get a Join button: there is another cluster, or this node was removed from its own."""
+
+MAX_NEWCOMERS = 5
+"""The most newcomers that the dashboard names. Anybody on the network can add to that list."""
 
 _COMMAND = re.compile(r"`((?:ariacluster|New-NetFirewallRule) [\w .:=,'-]+|sudo (?:ufw|firewall-cmd) [\w ,/=&-]+)`")
 """Matches a command in the text of a problem that the banner offers to copy."""
@@ -79,6 +83,19 @@ def flow_rows(flows: Iterable[FlowResource]) -> dict[str, dict[str, Any]]:
 def waiting(status: StatusResource) -> dict[str, Any]:
     """Return the name of a node that has no cluster yet, and its `reasons` as messages."""
     return {"node": status.node.name, "reasons": [problem["text"] for problem in problems(status, {})]}
+
+
+def codes(resource: WaitingResource) -> dict[str, Any] | None:
+    """Return who waits to be allowed in, and the code with which this node can join its `hosts`; None if there is neither."""
+    own_code = resource.code if resource.hosts else ""
+    if not (resource.newcomers or own_code):
+        return None
+    return {
+        "newcomers": [f"{newcomer.name} ({newcomer.address})" for newcomer in resource.newcomers[:MAX_NEWCOMERS]],
+        "count": len(resource.newcomers),
+        "own_code": own_code,
+        "hosts": resource.hosts[:MAX_NEWCOMERS],
+    }
 
 
 def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[dict[str, Any]]:

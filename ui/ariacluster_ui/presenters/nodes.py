@@ -134,6 +134,5 @@ def always_on_setup(setup: ClientSetupResource, nodes: Iterable[NodeResource]) -
         https=bool(node.https_url),
         local_only=contains(LOOPBACK, node.address),
         sleeps=False,
-        # A token works on every node. But only the other node itself knows whether it has an RPC secret.
-        secret="token" if setup.secret == "token" else "unknown",
+        secret="token",  # A token works on every node, whereas an RPC secret belongs to one.
     )

@@ -15,10 +15,12 @@ let held = []; // the pushes that have not been applied yet
 for (const name of ["pointermove", "pointerdown", "keydown", "wheel"])
   addEventListener(name, () => (lastInput = performance.now()), { passive: true, capture: true });
 
-// Whether the cluster has started or stopped downloading, or its problems have changed, as in a failover's countdown.
-function isNewSummary({ down, problems }) {
+// Whether the cluster has started or stopped downloading, somebody waits to be allowed in, or the problems have changed,
+// as in a failover's countdown.
+function isNewSummary({ down, codes, problems }) {
   const shown = updates.state.summary;
-  return Boolean(down) !== Boolean(shown.down) || JSON.stringify(problems) !== JSON.stringify(shown.problems);
+  if (Boolean(down) !== Boolean(shown.down)) return true;
+  return JSON.stringify([codes, problems]) !== JSON.stringify([shown.codes, shown.problems]);
 }
 
 // Whether the message has more than progress, and so must be shown at once.

@@ -10,7 +10,17 @@ export { copyText } from "ariacluster/browser/clipboard.js";
 export { chooseLanguage, chosenLanguage, language, languages, t, translate } from "ariacluster/i18n.js";
 export { Icon } from "ariacluster/controls/icon.js";
 export { Menu } from "ariacluster/controls/menu.js";
-export { fileUrl, lastView, navigate, prefix, queryParams, route, setQuery, url } from "ariacluster/browser/url.js";
+export {
+  fileUrl,
+  lastView,
+  navigate,
+  ownUrl,
+  prefix,
+  queryParams,
+  route,
+  setQuery,
+  url,
+} from "ariacluster/browser/url.js";
 export { canNotify, completedInBackground, notifies, setNotifies } from "ariacluster/browser/notifications.js";
 export {
   COLORS,

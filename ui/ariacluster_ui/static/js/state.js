@@ -29,6 +29,7 @@ export const state = reactive({
   backgroundSpeed: null, // the download speed while the tab is hidden and gets no summary; otherwise null
   socketConnected: true, // whether the WebSocket to the web app's server is open
   disconnectedAt: 0,
+  ticket: "", // the secret with which this page logs in at another node if its own fails (ariacluster_ui/tickets.py)
   theme: window.AC_THEME || "auto",
   dark: false,
   phone: false,
@@ -69,6 +70,9 @@ const handlers = {
     const keptIds = new Set(kept.map((row) => row.id));
     state.fastest = [...kept, ...message.rows.filter((row) => !keptIds.has(row.id))];
     updateTaskSpeeds();
+  },
+  ticket(message) {
+    state.ticket = message.ticket;
   },
   history(message) {
     const newest = state.history[0]?.seq ?? 0;
@@ -235,10 +239,13 @@ export function watchSocket() {
 
 // -- login
 
+let isLoggingOut = false;
+
 // Reload the page if the response says that the login has ended.
-// The server then shows the login form, which leads back here.
+// The server then shows the login page, which leads back here.
 function reloadIfLoggedOut(response) {
-  if (response.status === 401) location.reload();
+  // The socket closes before `logOut` has its answer. A reload would lose that answer, which deletes the cookie.
+  if (response.status === 401 && !isLoggingOut) location.reload();
 }
 
 // Ask the server over HTTP whether the login has ended, because a WebSocket doesn't tell why it was closed or refused.
@@ -248,9 +255,19 @@ function checkLogin(reason) {
 }
 
 export async function logOut() {
+  isLoggingOut = true;
   const response = await fetch(url("/logout"), { method: "POST" }).catch(() => null);
-  if (response?.ok) location.reload();
-  else showToast({ text: t("account.logout_failed"), tone: "error" });
+  if (!response?.ok) {
+    isLoggingOut = false;
+    showToast({ text: t("account.logout_failed"), tone: "error" });
+    return;
+  }
+  try {
+    // The login page shows this warning.
+    if (response.status !== 204) sessionStorage.setItem("ac-logout-warning", (await response.json()).warning);
+  } finally {
+    location.reload();
+  }
 }
 
 // -- toasts
@@ -261,7 +278,6 @@ let toastCount = 0;
 //   text, tone, seconds: The message, its color ("plain", "ok" or "error"), and how long it stays.
 //   id: A toast replaces an earlier one with the same id.
 //   action: The label of an Undo button.
-//   link: {path, label} of a button that opens another page.
 export function showToast(options) {
   toastCount += 1;
   const toast = { tone: "plain", id: `toast-${toastCount}`, seconds: options.action ? 8 : 5, ...options };

@@ -6,6 +6,9 @@ import { reactive } from "vue";
 export const prefix = new URL(import.meta.url).pathname.replace(/\/static\/\w+\/all\.js$/, "");
 export const url = (path) => prefix + path;
 
+// The address at which this browser has the web app.
+export const ownUrl = () => location.origin + prefix;
+
 // The URL of a download's file, numbered from 1, or of a zip archive of all its files.
 export const fileUrl = (task, index) => url(`/ui/files/${task}${index ? `/${index}` : ".zip"}`);
 

@@ -18,6 +18,9 @@ export default {
     action: String,
     cancelLabel: String,
     danger: Boolean,
+    careful: Boolean,
+    progress: String, // shown while the dialog is `busy` or `waiting`
+    waiting: Boolean,
     error: String,
     errorField: String,
     busy: Boolean,
@@ -41,8 +44,8 @@ export default {
     const first = this.$refs.dialog.querySelector(
       "input:not([type=radio], [type=checkbox]), select, input:checked, .ac-copy-field button",
     );
-    // A destructive dialog starts on Cancel, so that a careless Enter deletes nothing.
-    const button = this.danger ? this.$refs.cancel : this.$refs.confirm;
+    // Such a dialog starts on Cancel, so that a careless Enter deletes and confirms nothing.
+    const button = this.danger || this.careful ? this.$refs.cancel : this.$refs.confirm;
     (first || button).focus();
     first?.select?.();
   },

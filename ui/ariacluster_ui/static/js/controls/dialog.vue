@@ -74,6 +74,9 @@
             <small v-if="field.help">{{ field.help }}</small>
           </label>
         </template>
+        <p v-if="progress && (busy || waiting)" class="ac-progress-note" role="status">
+          <i class="ac-dot ac-dot-warn"></i>{{ progress }}
+        </p>
         <p v-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert" />{{ error }}</p>
       </div>
       <footer>

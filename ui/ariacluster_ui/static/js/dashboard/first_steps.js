@@ -1,15 +1,13 @@
 // Cards that tell a new user what to do first, shown while the cluster has no downloads.
-// The password comes first, because locking the cluster resets the settings that ordinary visitors have made before.
-import { Icon, state, t, url } from "ariacluster";
+import { Icon, ownUrl, state, t, url } from "ariacluster";
 import template from "ariacluster/dashboard/first_steps.vue";
 
 export default {
   components: { Icon },
   props: { destination: Object },
-  emits: ["add", "invite"],
+  emits: ["add", "invite", "phone"],
   computed: {
     isShown: () => state.summary.tasks_total === 0,
-    isOpen: () => state.summary.mode === "open",
     whereFilesGo({ destination }) {
       if (!destination) return "";
       if (destination.scattered) return t("first_steps.files_scattered");
@@ -20,9 +18,7 @@ export default {
   methods: {
     t,
     url,
-    // The form is not a NiceGUI page, so it needs a full page load.
-    // NiceGUI would intercept a plain link, and not find it.
-    openLockForm: () => location.assign(url("/lock")),
+    ownUrl,
   },
   template,
 };

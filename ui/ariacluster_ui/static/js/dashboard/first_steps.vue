@@ -1,10 +1,5 @@
 <template>
   <section v-if="isShown" class="ac-first-steps" :aria-label="t('first_steps.title')">
-    <div v-if="isOpen" class="ac-card">
-      <h2><Icon name="lock-open" />{{ t('first_steps.password') }}</h2>
-      <p>{{ t('settings.open') }}</p>
-      <button type="button" class="ac-button" @click="openLockForm">{{ t('first_steps.password') }}</button>
-    </div>
     <div class="ac-card">
       <h2><Icon name="download" />{{ t('first_steps.download') }}</h2>
       <p>{{ t('first_steps.download_text') }}</p>
@@ -19,6 +14,11 @@
       <h2><Icon name="server" />{{ t('add_machine.title') }}</h2>
       <p>{{ t('first_steps.node_text') }}</p>
       <button type="button" class="ac-button" @click="$emit('invite')">{{ t('add_machine.title') }}</button>
+    </div>
+    <div class="ac-card">
+      <h2><Icon name="smartphone" />{{ t('add_phone.title') }}</h2>
+      <p>{{ t('first_steps.phone_text') }}</p>
+      <button type="button" class="ac-button" @click="$emit('phone', ownUrl())">{{ t('add_phone.title') }}</button>
     </div>
     <p>
       <a :href="url('/settings?focus=programs')">{{ t('first_steps.program') }}</a>

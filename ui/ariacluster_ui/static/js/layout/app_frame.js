@@ -8,9 +8,7 @@ import {
   logOut,
   navigate,
   onMessage,
-  queryParams,
   route,
-  setQuery,
   setTheme,
   showToast,
   state,
@@ -35,6 +33,7 @@ const SEQUENCE_TIMEOUT_MS = 1500; // how long after "g" the second key of a shor
 
 export default {
   components: { ConnectionMessage, Icon, ShortcutsHelp },
+  props: { hasLogin: Boolean },
   emits: ["add", "visible", "undo", "slow"],
   data: () => ({ state, format, pages: PAGES, goPressed: false }),
   computed: {
@@ -53,10 +52,6 @@ export default {
     setTheme();
     document.dir = t("language.direction");
     onMessage("slow_mode", (choice) => showToast({ text: slowModeText(choice) }));
-    if (queryParams().has("owner")) {
-      showToast({ text: t("owner.welcome"), tone: "ok" });
-      setQuery({ owner: null });
-    }
     addEventListener("keydown", this.onKey);
     document.addEventListener("visibilitychange", this.reportVisibility);
     if (document.hidden) this.reportVisibility();
@@ -71,7 +66,6 @@ export default {
     logOut,
     clusterTone,
     dismissToast,
-    openLink: (toast) => location.assign(url(toast.link.path)),
     reportVisibility() {
       this.$emit("visible", !document.hidden);
     },

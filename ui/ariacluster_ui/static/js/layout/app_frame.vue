@@ -34,7 +34,7 @@
           <small v-if="summary.slow_mode && summary.speed_limit">{{ format.speed(summary.speed_limit) }}</small>
         </button>
         <button
-          v-if="summary.mode === 'locked'"
+          v-if="hasLogin"
           class="ac-nav"
           type="button"
           :title="t('account.log_out')"
@@ -87,7 +87,6 @@
           <Icon v-if="toast.tone === 'error'" name="circle-alert" />
           <Icon v-else-if="toast.tone === 'ok'" name="check" />
           <span>{{ toast.text }}</span>
-          <button v-if="toast.link" type="button" @click="openLink(toast)">{{ toast.link.label }}</button>
           <button v-if="toast.action" type="button" @click="undo(toast)">{{ toast.action }}</button>
           <button v-else type="button" class="ac-toast-x" :aria-label="t('close')" @click="dismissToast(toast.id)">
             <Icon name="x" />

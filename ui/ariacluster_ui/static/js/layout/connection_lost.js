@@ -10,6 +10,7 @@ const SEARCH_INTERVAL_MS = 4000;
 const PROBE_TIMEOUT_MS = 2500;
 const NOTICE_S = 20; // The toast about the switch stays this long, because the user may have looked away.
 const MAX_OFFERED = 3;
+const LOGIN_LINK = "/owner"; // `WEB_LOGIN_LINK` in ariacluster/protocol/routes.py
 
 // Return whether a server answers at all. Browsers don't let a page read the response of another host, and don't let
 // an HTTPS page ask an HTTP one.
@@ -19,7 +20,14 @@ const answers = (address) =>
     () => false,
   );
 
-const pageOn = (node) => webAppUrl(node, route.path + route.search, state.summary.node?.id);
+// Return the URL that logs this browser in at another node, and then opens the current page there.
+// The ticket is in the fragment, which browsers send to no server, so it gets into no log.
+function pageOn(node) {
+  const page = new URL(webAppUrl(node, route.path + route.search, state.summary.node?.id));
+  if (!state.ticket) return page.href;
+  const login = new URLSearchParams({ ticket: state.ticket, next: page.pathname + page.search + page.hash });
+  return `${page.origin}${LOGIN_LINK}#${login}`;
+}
 
 // Tell a user who comes from a failed node why the address has changed.
 function explainSwitch() {

@@ -97,7 +97,7 @@
     </div>
     <div v-if="summary.waiting" class="ac-card ac-empty">
       <Icon name="hourglass" />
-      <b>{{ t('owner.no_cluster', { node: summary.waiting.node }) }}</b>
+      <b>{{ t('account.no_cluster', { node: summary.waiting.node }) }}</b>
       <p v-for="reason in summary.waiting.reasons" :key="reason">{{ translate(reason) }}</p>
       <button type="button" class="ac-button ac-primary" @click="$emit('join')">
         <Icon name="merge" />{{ t('join_dialog.title') }}

@@ -1,33 +1,42 @@
 <template>
   <div class="ac-settings">
-    <section v-if="mode === 'open'" class="ac-card ac-section">
-      <div class="ac-section-head">
-        <Icon name="lock-open" />
-        <h2>{{ t('account.title') }}</h2>
-        <p>{{ t('settings.open') }}</p>
-      </div>
-      <div class="ac-access-actions">
-        <button type="button" class="ac-button" @click="openForm('/lock')">
-          <Icon name="lock" />{{ t('first_steps.password') }}
-        </button>
-      </div>
-    </section>
-    <template v-else-if="mode">
+    <template v-if="mode">
       <section class="ac-card ac-section">
         <div class="ac-section-head">
           <Icon name="lock" />
           <h2>{{ t('account.title') }}</h2>
-          <p>{{ t('settings.locked') }}</p>
+          <p>{{ t(mode === 'locked' ? 'settings.locked' : 'settings.private') }}</p>
         </div>
         <div class="ac-access-actions">
-          <button type="button" class="ac-button" @click="openForm('/password')">
-            <Icon name="pencil" />{{ t('account.change_password') }}
+          <button type="button" class="ac-button" @click="$emit('code')">
+            <Icon name="log-in" />{{ t('newcomers.enter') }}
           </button>
-          <button type="button" class="ac-button" @click="logOut">
+          <template v-if="mode === 'locked'">
+            <button type="button" class="ac-button" @click="openForm('/password')">
+              <Icon name="pencil" />{{ t('account.change_password') }}
+            </button>
+            <button type="button" class="ac-button ac-danger" @click="$emit('unlock')">
+              <Icon name="lock-open" />{{ t('account.unlock') }}
+            </button>
+          </template>
+          <button v-else type="button" class="ac-button" @click="openForm('/lock')">
+            <Icon name="lock" />{{ t('account.lock') }}
+          </button>
+        </div>
+      </section>
+      <section class="ac-card ac-section">
+        <div class="ac-section-head">
+          <Icon name="monitor" />
+          <h2>{{ t('browsers.title') }}</h2>
+          <p>{{ t('browsers.text') }}</p>
+        </div>
+        <div class="ac-access-actions">
+          <TokenList :tokens="browsers" :label="t('browsers.title')" @revoke="$emit('revoke', $event)" />
+          <button type="button" class="ac-button" @click="$emit('phone', ownUrl())">
+            <Icon name="smartphone" />{{ t('add_phone.title') }}
+          </button>
+          <button v-if="hasLogin" type="button" class="ac-button" @click="logOut">
             <Icon name="log-out" />{{ t('account.log_out') }}
-          </button>
-          <button type="button" class="ac-button ac-danger" @click="$emit('unlock')">
-            <Icon name="lock-open" />{{ t('account.unlock') }}
           </button>
         </div>
       </section>
@@ -38,26 +47,7 @@
           <p>{{ t('token_list.text') }}</p>
         </div>
         <div class="ac-access-actions">
-          <ul v-if="tokens.length" class="ac-entries" :aria-label="t('token_list.title')">
-            <li v-for="token in tokens" :key="token.name">
-              <span>
-                <b><bdi>{{ token.name }}</bdi></b>
-                <small class="ac-muted">{{ dateTime(token.created) }}</small>
-              </span>
-              <span :class="['ac-pill', token.scope === 'admin' ? 'ac-tone-warn' : 'ac-tone-accent']">
-                {{ t('token_list.scope.' + token.scope) }}
-              </span>
-              <button
-                type="button"
-                class="ac-icon-button"
-                :title="t('token_list.revoke')"
-                :aria-label="t('token_list.revoke_name', { name: token.name })"
-                @click="$emit('revoke', token.name)"
-              >
-                <Icon name="trash-2" />
-              </button>
-            </li>
-          </ul>
+          <TokenList :tokens="programs" :label="t('token_list.title')" @revoke="$emit('revoke', $event)" />
           <button type="button" class="ac-button" @click="$emit('create')">
             <Icon name="plus" />{{ t('token_list.create') }}
           </button>

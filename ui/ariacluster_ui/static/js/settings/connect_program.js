@@ -52,7 +52,7 @@ function ggufRows({ host, api_port: port, https, node, local_only: isLocalOnly }
 
 export default {
   components: { Icon, ValueList },
-  emits: ["load", "seeding", "token"],
+  emits: ["load", "opened", "seeding", "token"],
   data: () => ({ setup: null, limits: {}, programs: PROGRAMS, bookmarklet: BOOKMARKLET, canNotify }),
   created() {
     this.subscriptions = [onMessage("client_setup", this.show), onMessage("settings_saved", this.load)];
@@ -72,20 +72,23 @@ export default {
     loadsModels: ({ program }) => MODEL_PROGRAMS.includes(program),
     needsPublicMirror({ program, setup }) {
       const sendsNoToken = program === "llama" || program === "ollama";
-      return sendsNoToken && setup.secret === "token" && !setup.public_mirror;
+      const isOnlyLocalUser = setup.local_only && this.trustsLocalUser;
+      return sendsNoToken && !setup.public_mirror && !isOnlyLocalUser;
     },
+    trustsLocalUser: () => state.summary.mode !== "locked",
     connection() {
       const { host, port, api_port: apiPort, https, secret: kind } = this.setup;
       const urlHost = isIpv6(host) ? `[${host}]` : host;
       const address = (scheme, path, at = port) => `${scheme}${https ? "s" : ""}://${urlHost}:${at}${path}`;
       const adminHelp = this.program === "ariang" ? t("connect.admin_token") : "";
-      const secret =
-        kind === "token"
-          ? { ...choice("secret"), token: true, help: adminHelp }
-          : choice("secret", t(`connect.secret.${kind}`, { node: this.setup.node.name }));
+      const rpcSecretHelp = kind === "rpc_secret" && !this.loadsModels ? t("connect.rpc_secret") : "";
+      const secret = { ...choice("secret"), token: true, help: `${adminHelp} ${rpcSecretHelp}`.trim() };
       const jsonRpc = row("json_url", address("http", "/jsonrpc"));
-      const hub = [row("hub_endpoint", setVariable("HF_ENDPOINT", address("http", "/hf", apiPort)))];
-      if (kind === "token") hub.push(row("hub_token", setVariable("HF_TOKEN", ""), t("connect.hub_token")), secret);
+      const hub = [
+        row("hub_endpoint", setVariable("HF_ENDPOINT", address("http", "/hf", apiPort))),
+        row("hub_token", setVariable("HF_TOKEN", ""), t("connect.hub_token")),
+        secret,
+      ];
       return {
         sonarr: [
           row("host", host),
@@ -114,6 +117,13 @@ export default {
       if (isOtherNode) return "";
       const host = location.hostname.replace(/[[\]]/g, "");
       return [setup.host, "localhost", "127.0.0.1", "::1"].includes(host) ? "" : host;
+    },
+    // What a program of the node's own user on its machine needs; empty if it is the same as for any other program.
+    localHelp({ setup, program, loadsModels, trustsLocalUser }) {
+      const needsRpcSecret = setup.secret === "rpc_secret" && !loadsModels;
+      if (!trustsLocalUser || needsRpcSecret) return "";
+      const help = t("connect.localhost", { node: setup.node.name });
+      return program === "hub" ? `${help} ${t("connect.own_token")}` : help;
     },
     readsFiles: ({ program }) => program === "sonarr" || program === "other",
     filesIntro({ program, readsFiles }) {
@@ -154,7 +164,9 @@ export default {
       const isFirst = !this.setup;
       Object.assign(this, { setup, limits });
       await this.$nextTick();
-      if (isFirst) this.$el.scrollIntoView({ block: "start" });
+      if (!isFirst) return;
+      this.$el.scrollIntoView({ block: "start" });
+      this.$emit("opened", null);
     },
     addMagnets() {
       navigator.registerProtocolHandler("magnet", `${location.origin}${url("/?add=%s")}`);

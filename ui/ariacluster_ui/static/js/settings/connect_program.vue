@@ -61,13 +61,8 @@
             </button>
           </p>
           <ValueList :rows="connection" @token="$emit('token', program === 'other' ? '' : program)" />
-          <small v-if="program === 'hub' && setup.secret !== 'token'" class="ac-muted">
-            {{ t('connect.own_token') }}
-          </small>
+          <small v-if="localHelp" class="ac-muted">{{ localHelp }}</small>
           <small v-if="otherHost" class="ac-muted">{{ t('connect.other_host', { host: otherHost }) }}</small>
-          <small v-if="program === 'ariang' && ['none', 'unknown'].includes(setup.secret)" class="ac-muted">
-            {{ t('connect.ariang_origin') }}
-          </small>
         </div>
       </section>
       <section v-if="!loadsModels" class="ac-card ac-section" :aria-label="t('connect.files')">

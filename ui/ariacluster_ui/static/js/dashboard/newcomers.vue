@@ -1,0 +1,41 @@
+<template>
+  <div v-if="showsField || codes.own_code" class="ac-newcomers">
+    <section v-if="codes.own_code" class="ac-card ac-attention ac-tone-accent" :aria-label="t('newcomers.own_title')">
+      <div>
+        <span class="ac-icon-tile"><Icon name="merge" /></span>
+        <span>
+          <b>{{ t('newcomers.own_title') }}</b>
+          <small>{{ t('newcomers.own_text', { nodes: codes.hosts.join(', ') }) }}</small>
+        </span>
+      </div>
+      <Copyable :text="'ariacluster allow ' + codes.own_code" />
+    </section>
+    <section v-if="showsField" class="ac-card ac-attention ac-tone-accent" :aria-label="t('newcomers.enter')">
+      <div>
+        <span class="ac-icon-tile"><Icon name="log-in" /></span>
+        <span>
+          <b>{{ heading }}{{ names && ': ' }}<bdi>{{ names }}</bdi></b>
+          <small>{{ t('newcomers.help') }}</small>
+        </span>
+      </div>
+      <form @submit.prevent="$emit('allow', code)">
+        <input
+          v-model="code"
+          class="ac-input"
+          name="code"
+          :aria-label="t('newcomers.code')"
+          :placeholder="t('newcomers.code_format')"
+          :readonly="busy"
+          autocomplete="off"
+          spellcheck="false"
+          required
+        >
+        <button type="submit" class="ac-button ac-primary" :disabled="busy">{{ t('newcomers.allow') }}</button>
+      </form>
+      <p v-if="busy" class="ac-progress-note" role="status">
+        <i class="ac-dot ac-dot-warn"></i>{{ t('newcomers.progress') }}
+      </p>
+      <p v-else-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert" />{{ error }}</p>
+    </section>
+  </div>
+</template>
