@@ -59,7 +59,7 @@ async def test_programs_connect_and_find_their_files(tmp_path: Path, session: ai
         async with webapp(tmp_path, f"http://{node.address}") as (url, _), visiting(browser, url) as tab:
             page = await tab.open("/settings?focus=programs")
             await expect(page.locator(".ac-warning")).to_contain_text(["its own machine", "on different nodes"])
-            await expect(page.get_by_text("Enter the --rpc-secret")).to_be_visible()
+            await expect(page.get_by_text("The --rpc-secret with which")).to_be_visible()
             assert await tab.violations() == []
             await page.get_by_role("button", name="Change setting").click()
             await expect(page.get_by_label("Save to")).to_be_focused()
@@ -103,7 +103,8 @@ async def test_programs_connect_and_find_their_files(tmp_path: Path, session: ai
             model = f"{node.address}/ORG/NAME:Q4_K_M"
             assert await copy(page, "Download command") == f"ollama pull --insecure {model}"
             assert await copy(page, "Short name") == f"ollama cp {model} NAME"
-            await expect(page.get_by_text("This cluster is locked")).to_have_count(0)
+            await expect(page.get_by_text("can’t send a token. To use")).to_have_count(0)
+            await expect(page.get_by_text("needs no token if you enter localhost")).to_be_visible()
             tab.clean()
         _, setup = await node.call("PUT", "/clients/seeding", {"minutes": 60})
         assert setup["seeding"] == {"seed-ratio": "0.0", "seed-time": "60.0"}
@@ -134,9 +135,10 @@ async def test_locked_cluster_with_https_offers_a_token(tmp_path: Path, session:
             address = await copy(page, "JSON-RPC address")
 
             await page.get_by_role("button", name="Ollama").click()
+            await expect(page.get_by_text("needs no token")).to_have_count(0)
             server = urlsplit(address).netloc
             assert await copy(page, "Download command") == f"ollama pull {server}/ORG/NAME:Q4_K_M"
-            warning = page.get_by_text("This cluster is locked")
+            warning = page.get_by_text("can’t send a token. To use")
             await warning.get_by_role("button", name="Change setting").click()
             await expect(page.get_by_label("Serve public models without a token")).to_be_focused()
             await page.keyboard.press("Space")

@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, expect
 
-from tests.browser.test_login import open_link
 from tests.integration.files.steps import ask, download, task_when
 from tests.support import nodes
 from tests.support.browser import chromium, visiting
@@ -26,6 +25,7 @@ async def test_banner_leads_to_recovery_and_removal(tmp_path: Path) -> None:
         nas = await cluster.leader()
         [laptop] = [node for node in cluster.nodes if node is not nas]
         await ask(nas, "PATCH", "/settings", {"deliver_to": nas.name})
+        await ask(nas, "POST", "/tokens", {"name": "sonarr"})
         lost = await download(nas, web.url("/bytes/10/holiday.mkv"))
         await task_when(laptop, lost, lambda task: task["status"] == "completed", "the laptop knows the download")
         endless = await ask(
@@ -38,15 +38,14 @@ async def test_banner_leads_to_recovery_and_removal(tmp_path: Path) -> None:
             await expect(page.locator(".ac-download-note")).to_contain_text(f"{nas.name} can’t be reached")
             dialog = page.get_by_role("dialog")
             await choose_removal(page, nas)
-            await expect(dialog).to_contain_text("This needs the owner")
-
-            await open_link(page, laptop)
-            await choose_removal(page, nas)
             await expect(dialog).to_contain_text("has the only copy of holiday.mkv")
             await expect(dialog).to_contain_text("has to be recovered first")
             await dialog.get_by_role("radio", name="Leave them where they are downloaded").check()
+            await expect(dialog).to_contain_text("These have access: sonarr")
+            await dialog.get_by_label("End the access of all other").check()
             await dialog.get_by_role("button", name="Recover and remove").click()
             row = page.locator("[data-task]", has_text="holiday.mkv")
             await expect(row.locator(".ac-td-node")).to_have_text(nas.name)
         assert [node["name"] for node in await ask(laptop, "GET", "/nodes")] == [laptop.name]
+        assert await ask(laptop, "GET", "/tokens") == []
         assert (await ask(laptop, "GET", "/settings"))["deliver_to"] is None

@@ -28,7 +28,7 @@ async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
                 await tab.goto(watched.url, wait_until="commit")
             steps = page.get_by_role("region", name="First steps")
             await expect(steps).to_contain_text("Each file stays on the node")
-            await expect(steps.get_by_role("button", name="Set a password")).to_be_visible()
+            await expect(steps.get_by_role("button", name="Add a phone")).to_be_visible()
             await expect(page.locator(".ac-legend")).to_have_text(other.name)
             await expect(page.locator(".ac-chart-empty")).to_have_count(0)
             assert await watched.violations() == []

@@ -1,4 +1,4 @@
-"""The web app asks for the login of a download server, and a locked cluster remembers it."""
+"""The web app asks for the login of a download server, and the cluster remembers it."""
 
 import re
 from base64 import b64encode
@@ -11,7 +11,7 @@ from playwright.async_api import Page, expect
 
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.requests import TaskCreate
-from tests.browser.test_login import FIRST, click, log_in, node
+from tests.browser.test_login import click, node
 from tests.support.browser import Watched, chromium, visiting
 from tests.support.nodes import Node
 from tests.support.servers.scripted import Request, Response, file, scripted
@@ -59,27 +59,15 @@ async def enter(page: Page, password: str) -> None:
     await expect(page.get_by_label("User name")).to_have_count(0)
 
 
-async def offers_to_remember(page: Page) -> bool:
-    """Open the login dialog. Close it again if its checkbox is disabled, as it may be for a second after the lock."""
-    await click(page, "Enter login")
-    checkbox = page.get_by_label("Remember for all downloads")
-    if await checkbox.is_enabled():
-        return True
-    await page.keyboard.press("Escape")
-    await expect(checkbox).to_have_count(0)
-    return False
-
-
 async def arrives(path: Path) -> None:
     await until(path.exists, f"{path.name} has arrived")
 
 
 async def add_folder_with_a_login_of_its_own(tab: Watched, node: Node, archive: Archive) -> None:
-    """An open cluster can't remember logins."""
     page = await tab.open("/downloads?add=")
     await page.locator("textarea[name=text]").fill(f"{archive.url}/photos/")
     await click(page, "Enter login")
-    await expect(page.get_by_label("Remember for all downloads")).to_be_disabled()
+    await expect(page.get_by_label("Remember for all downloads")).not_to_be_checked()
     await enter(page, "first")
     await expect(page.get_by_role("checkbox", name="a.bin")).to_be_checked()
     await page.locator("dialog button[type=submit]").click()
@@ -90,17 +78,14 @@ async def test_login_is_entered_remembered_renewed_retried_and_forgotten(
     tab: Watched, node: Node, archive: Archive
 ) -> None:
     await add_folder_with_a_login_of_its_own(tab, node, archive)
-    await tab.page.goto("about:blank")  # The lock would end its connection with an error.
     page, listed = tab.page, tab.page.get_by_role("list", name="Remembered logins")
     async with NodeClient(f"http://{node.address}", as_owner=True) as owner:
 
         async def add(name: str) -> str:
             return (await owner.submit(TaskCreate(url=f"{archive.url}/{name}"))).id
 
-        await owner.lock(FIRST, (await owner.lock_plan()).confirm)
-        await page.goto(f"{tab.url}/downloads/{await add('one.bin')}")
-        await log_in(page, FIRST)
-        await until(lambda: offers_to_remember(page), "the web app has learned of the lock")
+        await tab.open(f"/downloads/{await add('one.bin')}")
+        await click(page, "Enter login")
         await page.get_by_label("Remember for all downloads").check()
         assert await tab.violations() == []
         await enter(page, "first")
@@ -139,9 +124,6 @@ async def test_login_is_entered_remembered_renewed_retried_and_forgotten(
         await enter(page, "third")
         await arrives(node.downloads / "four.bin")
 
-        await click(page, "Unlock the cluster")
-        await expect(page.get_by_role("dialog")).to_contain_text(archive.url)
-        await click(page, "Cancel")
         await click(page, f"Forget the login for {archive.url}")
         await click(page, "Forget login")
         await expect(listed).to_have_count(0)

@@ -29,6 +29,9 @@ FLAGS = [
 ]  # fmt: skip
 """Some of them stop Chromium from contacting the Internet in the background."""
 
+LAN_NAME = "nas.local"
+"""A host name that the browser resolves to this machine. The node doesn't take such a visitor for its local user."""
+
 NO_OPTIMIZER = "--js-flags=--max-opt=1"
 """The pages of a test live too briefly to gain from optimized code."""
 
@@ -48,6 +51,11 @@ Theme = Literal["light", "dark"]
 def guard_ms() -> float:
     """Return the guard against hangs in the unit of Playwright."""
     return 1000 * guard()
+
+
+def as_stranger(port: int) -> str:
+    """Return a URL of the web app at this port, at which the browser needs a login like one on another machine."""
+    return f"http://{LAN_NAME}:{port}"
 
 
 class Watched:
@@ -109,8 +117,9 @@ async def chromium(*flags: str) -> AsyncIterator[Browser]:
     program = shutil.which("chromium-headless-shell") or find_chromium()
     if "PYTEST_CURRENT_TEST" in os.environ:  # Benchmarks measure the browser as users have it.
         flags = (*flags, NO_OPTIMIZER)
+    resolver = f"--host-resolver-rules=MAP {LAN_NAME} 127.0.0.1"
     async with async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=program, args=[*FLAGS, *flags])
+        browser = await playwright.chromium.launch(executable_path=program, args=[*FLAGS, resolver, *flags])
         try:
             yield browser
         finally:

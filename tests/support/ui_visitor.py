@@ -27,9 +27,9 @@ from nicegui.testing import User
 from nicegui.testing.general import nicegui_reset_globals, prepare_simulation
 from starlette.routing import Mount
 
+from ariacluster.protocol.routes import LOCAL_USER
 from ariacluster_ui import app, pages
 from ariacluster_ui.host_and_origin_check import AccessPolicy
-from ariacluster_ui.layout import warn_of_exposed_secret
 from ariacluster_ui.store import Store
 from tests.support.fakes.busy_site import BusySite
 from tests.support.waiting import until
@@ -143,16 +143,19 @@ class Visitor:
 
 @asynccontextmanager
 async def visit(cluster: BusySite) -> AsyncIterator[Visitor]:
-    """Run the web app for `cluster` in this process."""
+    """Run the web app for `cluster` in this process. The visitor is the local user."""
     with _simulation():
-        token = cluster.api.node.services.owner_token
-        store = Store(cluster.url, token=token, on_exposed_secret=warn_of_exposed_secret)
+        services = cluster.api.node.services
+        store = Store(cluster.url, token=services.owner_token)
+        headers = {LOCAL_USER: services.authenticator.local_token}
         build_page = app.create_app(store, AccessPolicy(["test"])).build_page
         prepare_simulation()
         ui.run(build_page)
         async with (
             core.app.router.lifespan_context(core.app),
-            httpx2.AsyncClient(transport=httpx2.ASGITransport(core.app), base_url="http://test") as client,
+            httpx2.AsyncClient(
+                transport=httpx2.ASGITransport(core.app), base_url="http://test", headers=headers
+            ) as client,
         ):
             yield Visitor(User(client), store)
 

@@ -114,7 +114,7 @@ async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
             await until(lambda: logs[-1]["event"].startswith("web app stopped"), "it exits")
             await running.aclose()
             assert await page(port) == (503, "Can’t reach the node.\n"), (
-                "without a node, nobody can tell whether the cluster is locked"
+                "without a node, nobody can tell who the visitor is"
             )
     assert await asyncio.to_thread(os.listdir) == ["storage"], "it writes nothing to the working folder"
 

@@ -1,19 +1,23 @@
-"""The web app of a locked node: every route needs a login, and open tabs and transfers end with it."""
+"""The web app of a node with a password, and without: every route needs a login, and open tabs and transfers end with it."""
 
 import asyncio
+import json
 import re
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
 
 import aiohttp
 import pytest
 import pytest_asyncio
+from multidict import CIMultiDictProxy
 from yarl import URL
 
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Unauthorized
+from ariacluster.protocol.codes import new_code
 from ariacluster.protocol.requests import TaskCreate
+from ariacluster.protocol.routes import LOCAL_USER
 from ariacluster_ui import assets
 from ariacluster_ui.store import Store
 from tests.support import ports
@@ -28,12 +32,15 @@ PASSWORD = "correct hörse & battery+"
 SOCKET = "/_nicegui_ws/socket.io/?EIO=4&transport="
 BROWSER = {"Accept": "text/html"}
 
+PROXIED = {"X-Forwarded-For": "198.51.100.7"}
+"""With this header, a request of this process is a stranger's, and not the local user's."""
+
 PUBLIC = {
-    "GET /healthz", "GET /login", "POST /logout", "GET /owner", "POST /owner", "GET /favicon.ico", "GET /manifest.webmanifest",
-    f"GET {assets.STYLE_URL}",
+    "GET /healthz", "GET /login", "POST /login/code", "POST /logout", "GET /owner", "POST /owner", "GET /favicon.ico",
+    "GET /manifest.webmanifest", f"GET {assets.STYLE_URL}",
 }  # fmt: skip
 
-Headers = Mapping[str, str]
+Headers = dict[str, str]
 
 KNOWN_GUESSER = "127.0.0.9"
 """An address that has logged in, and so doesn't share its delay with the new addresses of other tests."""
@@ -41,7 +48,7 @@ KNOWN_GUESSER = "127.0.0.9"
 
 class Answer(NamedTuple):
     status: int
-    headers: Headers
+    headers: CIMultiDictProxy[str]
     text: str
 
 
@@ -70,6 +77,14 @@ class Site(NamedTuple):
         await self.owner.lock(PASSWORD, (await self.owner.lock_plan()).confirm)
 
     @asynccontextmanager
+    async def without_password(self) -> AsyncIterator[None]:
+        await self.owner.unlock()
+        try:
+            yield
+        finally:
+            await self.lock()
+
+    @asynccontextmanager
     async def tab(self, headers: Headers) -> AsyncIterator[Any]:
         """Open a page, and yield its WebSocket once it gets updates."""
         page = await self.call("GET /", headers)
@@ -84,6 +99,11 @@ class Site(NamedTuple):
 
 def cookie_of(answer: Answer) -> Headers:
     return {"Cookie": answer.headers["Set-Cookie"].partition(";")[0]}
+
+
+def code_on(page: Answer) -> str:
+    [code] = set(re.findall("data-code>(.*?)<", page.text))
+    return str(code)
 
 
 def bearer(token: str) -> Headers:
@@ -135,6 +155,66 @@ async def large_file(site: Site) -> str:
     return f"/ui/files/{task.id}/1"
 
 
+async def assert_refused(site: Site, paths: list[str], headers: Headers, status: int) -> None:
+    """Check that only the `PUBLIC` requests work with these headers, and that they reveal nothing."""
+    requests = [f"{method} {path}" for path in paths for method in ("GET", "POST")] + ["HEAD /", "PUT /login"]
+    requests.remove("POST /login")  # these guesses would delay the other tests
+    for request in requests:
+        answer = await site.call(request, headers)
+        assert "private-name" not in answer.text
+        if request not in PUBLIC:
+            assert answer.status == status, (request, headers)
+            assert answer.headers["Cache-Control"] == "no-store", request
+    for path in paths:
+        with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+            await site.http.ws_connect(site.url + path, headers=headers)
+
+
+async def test_stranger_gets_nothing_from_any_route_without_a_password(site: Site, paths: list[str]) -> None:
+    async with site.without_password():
+        assert "private-name" in (await site.call("GET /ui/state", {"Cookie": "ariacluster_login_test-login=old"})).text
+        for headers in (PROXIED, PROXIED | {LOCAL_USER: "1"}, {"Host": "192.0.2.1"}):
+            await assert_refused(site, paths, headers, 401)
+        await assert_refused(
+            site, paths, bearer((await site.owner.create_token("reader", "read")).token) | PROXIED, 403
+        )
+
+
+async def test_code_lasts_until_it_is_allowed_and_logs_in_once(site: Site) -> None:
+    async with site.without_password():
+        headers = PROXIED | {"User-Agent": "Gecko/20100101 Firefox/140.0"}
+        page = await site.call("GET /login", headers)
+        assert {"HttpOnly", "SameSite=strict"} <= set(page.headers["Set-Cookie"].split("; "))
+        code, waiting = code_on(page), headers | cookie_of(page)
+        assert code_on(await site.call("GET /login", waiting)) == code
+        assert json.loads((await site.call("POST /login/code", waiting)).text) == {"way": "code", "code": code}
+        assert (await site.call("GET /ui/state", waiting)).status == 401
+
+        assert (await site.owner.allow(code)).name == "firefox"
+        allowed = await site.call("POST /login/code", waiting)
+        assert (await site.call("GET /ui/state", PROXIED | cookie_of(allowed))).status == 200
+        assert "Max-Age=0" in allowed.headers.getall("Set-Cookie")[1]
+        assert "Set-Cookie" not in (await site.call("POST /login/code", waiting)).headers
+        assert "firefox@127.0.0.1" in [token.name for token in await site.owner.tokens()]
+
+
+async def test_invalid_code_in_the_cookie_is_replaced(site: Site) -> None:
+    page = await site.call("GET /login", {"Cookie": "ariacluster_code_test-login=<b>"})
+    assert len(code_on(page)) == len(new_code())
+
+
+async def test_ticket_continues_to_its_page_and_an_invalid_one_gives_nothing(site: Site) -> None:
+    login, target = await site.log_in(), "/nodes?a=1#language=de"
+    async with NodeClient(site.owner.url, token=login["Cookie"].partition("=")[2]) as page:
+        ticket = (await page.create_ticket()).ticket
+    for headers, given in ((login, ticket), ({}, "invalid"), ({}, "x" * 2000)):
+        answer = await site.call("POST /owner", headers, ticket=given, next=target)
+        assert (answer.headers["Location"], "Set-Cookie" in answer.headers) == (target, False)
+    answer = await site.call("POST /owner", ticket=ticket, next="//evil.example")
+    assert (answer.headers["Location"], cookie_of(answer)) == ("/", login)
+    assert "Set-Cookie" not in (await site.call("POST /owner", ticket=ticket)).headers
+
+
 async def test_every_route_needs_a_login_or_an_admin_token(site: Site, paths: list[str]) -> None:
     outdated = await site.log_in()
     await site.owner.change_password(PASSWORD, old_password=None)
@@ -143,19 +223,10 @@ async def test_every_route_needs_a_login_or_an_admin_token(site: Site, paths: li
     revoked = await site.owner.create_token("revoked", "admin")
     await site.owner.revoke_token("revoked")
     downloads = bearer((await site.owner.create_token("downloads")).token)
-    requests = [f"{method} {path}" for path in paths for method in ("GET", "POST")] + ["HEAD /", "PUT /login"]
-    requests.remove("POST /login")  # these guesses would delay the other tests
 
-    for headers in ({}, outdated, logged_out, bearer(revoked.token), downloads):
-        answers = {request: await site.call(request, headers) for request in requests}
-        for request, answer in answers.items():
-            assert "private-name" not in answer.text
-            if request not in PUBLIC:
-                assert answer.status == (403 if headers is downloads else 401), (request, headers)
-                assert answer.headers["Cache-Control"] == "no-store", request
-        for path in paths:
-            with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
-                await site.http.ws_connect(site.url + path, headers=headers)
+    for headers in ({}, outdated, logged_out, bearer(revoked.token)):
+        await assert_refused(site, paths, headers, 401)
+    await assert_refused(site, paths, downloads, 403)
 
     for headers in (await site.log_in(), bearer((await site.owner.create_token("admin", "admin")).token)):
         for path in paths:
@@ -227,7 +298,7 @@ async def test_cookie_is_protected_and_named_after_the_cluster(site: Site) -> No
         cookie, *attributes = answer.headers["Set-Cookie"].split("; ")
         assert {"HttpOnly", "SameSite=lax"} <= set(attributes)
         assert ("Secure" in attributes) == (scheme == "https")
-        assert (await site.owner.cluster()).id in cookie.partition("=")[0]
+        assert (await site.owner.cluster()).name in cookie.partition("=")[0]
         assert (await site.call("POST /logout", {"Cookie": cookie, "Origin": "http://127.0.0.1:9"})).status == 403
         name = cookie.partition("=")[0]
         other = name.removeprefix("__Secure-") if scheme == "https" else f"__Secure-{name}"
@@ -235,18 +306,16 @@ async def test_cookie_is_protected_and_named_after_the_cluster(site: Site) -> No
         assert (await site.call("GET /ui/state", headers)).status == 200
 
 
-async def test_visitor_cannot_lock_or_set_a_password_without_proof(site: Site) -> None:
+async def test_visitor_cannot_set_a_password_without_proof(site: Site) -> None:
     new = {"password": "taken over", "repeated": "taken over"}
     assert (await site.call("POST /password", await site.log_in(), **new)).status in (401, 403)
     await site.log_in()
-    await site.owner.unlock()
-    confirm = (await site.owner.lock_plan()).confirm
-    name = f"ariacluster_owner_{(await site.owner.access()).node.id}"
-    for headers in ({}, bearer("0" * 32), {"Cookie": f"{name}={'0' * 32}"}, {"X-Forwarded-For": "127.0.0.1"}):
-        assert (await site.call("POST /lock", headers, confirm=confirm, **new)).status == 403
-    await site.call("POST /password", **new)
-    assert not (await site.owner.access()).locked
-    await site.lock()
+    async with site.without_password():
+        confirm = (await site.owner.lock_plan()).confirm
+        for headers in ({}, bearer("0" * 32), {"Cookie": f"ariacluster_login_test-login={'0' * 32}"}):
+            assert (await site.call("POST /lock", headers | PROXIED, confirm=confirm, **new)).status == 401
+        await site.call("POST /password", **new)
+        assert not (await site.owner.access()).locked
 
 
 async def test_link_logs_in_once_and_only_from_its_own_page(site: Site) -> None:
@@ -261,13 +330,12 @@ async def test_link_logs_in_once_and_only_from_its_own_page(site: Site) -> None:
     assert (await site.call("GET /ui/state", login)).status == 200
 
 
-async def test_cookie_that_has_locked_the_cluster_is_useless_afterwards(site: Site) -> None:
+async def test_cookie_that_has_set_the_password_is_useless_afterwards(site: Site) -> None:
     await site.owner.unlock()
-    overheard = cookie_of(await site.call("POST /owner", code=await site.link_code()))
+    overheard = PROXIED | cookie_of(await site.call("POST /owner", PROXIED, code=await site.link_code()))
     form = {"confirm": (await site.owner.lock_plan()).confirm, "password": PASSWORD, "repeated": PASSWORD}
     assert (await site.call("POST /lock", {**overheard, "Origin": "http://evil.example"}, **form)).status == 403
     login = cookie_of(await site.call("POST /lock", overheard, **form))
     assert (await site.call("GET /ui/state", login)).status == 200
-    proof, login_name = overheard["Cookie"].partition("=")[2], login["Cookie"].partition("=")[0]
-    for headers in (overheard, bearer(proof), {"Cookie": f"{login_name}={proof}"}):
+    for headers in (overheard, bearer(overheard["Cookie"].partition("=")[2])):
         assert (await site.call("GET /ui/state", headers)).status == 401

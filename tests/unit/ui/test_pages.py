@@ -13,7 +13,6 @@ from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_ui import app, layout
-from ariacluster_ui.actions import join_dialog
 from ariacluster_ui.components import (
     Activity,
     AppFrame,
@@ -76,17 +75,6 @@ async def test_only_the_owner_makes_a_network_home(visitor: Visitor, monkeypatch
     await visitor.emit(PageHeader, "home")
     await visitor.toast("on the laptop itself")
     set_home.assert_awaited_once()
-
-
-async def test_visitor_cannot_join_even_past_the_dialog(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:
-    await visitor.open("/nodes")
-    await visitor.emit(NodeCards, "join")
-    assert (await visitor.shown(Dialog)).props["heading"] == "This needs the owner"
-    await visitor.emit(Dialog, "cancel")
-    monkeypatch.setattr(join_dialog, "require_owner", lambda _: True)
-    await visitor.emit(PageHeader, "join")
-    await visitor.emit(Dialog, "confirm", {"target": "192.0.2.1"})
-    assert "owner" in await until(lambda: visitor.one(Dialog).props["error"], "the node refuses")
 
 
 async def test_page_is_sent_after_a_stall(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:

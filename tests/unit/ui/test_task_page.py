@@ -10,8 +10,6 @@ from ariacluster.messages import message
 from ariacluster.protocol.error_documents import Problem
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.task_resources import BatchItem, LiveFile, LiveResource, TaskResource
-from ariacluster_node.lock.authentication import Principal
-from ariacluster_ui.actions import server_key_dialog
 from ariacluster_ui.actions.submit_downloads import parse_options
 from ariacluster_ui.actions.task_dialogs import parse_changes, parse_tags
 from ariacluster_ui.components import AddDownloads, AppFrame, EmptyState, PageHeader, TaskDetail
@@ -200,11 +198,7 @@ class TestPage:
             await visitor.pushes(2)
             assert not any('"status":"downloading"' in code for code in visitor.scripts if '"type":"task"' in code)
 
-    async def test_dialog_accepts_the_key_that_it_shows(
-        self, cluster: BusySite, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        monkeypatch.setattr(server_key_dialog, "require_owner", lambda _: True)
-        monkeypatch.setattr(Principal, "require_trust", lambda _: None)
+    async def test_dialog_accepts_the_key_that_it_shows(self, cluster: BusySite, visitor: Visitor) -> None:
         task_id, fingerprint = (await cluster.download("file")).id, "SHA256:" + "k" * 43
         await cluster.site.fail(
             task_id, message("failure.server_key_changed", server="sftp://nas:22", fingerprint=fingerprint, type="RSA")
