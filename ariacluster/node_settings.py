@@ -56,6 +56,9 @@ PATHS = ("dir", "data", "aria2c", "ca_certificate", "tls_cert", "tls_key", "pass
 
 DEFAULT_DIR = "~/Downloads/aria-cluster"
 
+MAX_PAIRING_TIME_S = 30 * 86_400
+"""The longest pairing time. It is limited because a neighbor's new node can join during that time, too."""
+
 ADDRESS_SEPARATOR = "+"
 """Stands between several addresses in an invitation. A comma would split the value of `ARIACLUSTER_JOIN`."""
 
@@ -111,13 +114,34 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         list[str],
         describe("Addresses (HOST or HOST:PORT) of nodes to join when mDNS can't find them, or an invitation."),
     ] = []
-    password: Annotated[str, describe("Lock the cluster with this password if it is new or open.")] = ""
-    password_file: Annotated[str, describe("File with a password that locks the cluster if it is new or open.")] = ""
+    password: Annotated[str, describe("Password for the cluster, if it has none yet.")] = ""
+    password_file: Annotated[str, describe("File with a password for the cluster, if it has none yet.")] = ""
     join_secret: Annotated[
         str, describe("Long random secret with which nodes join each other without an invitation.")
     ] = ""
     join_secret_file: Annotated[
         str, describe("File with a long random secret with which nodes join each other without an invitation.")
+    ] = ""
+    pairing_time: Annotated[
+        float,
+        msgspec.Meta(ge=0, le=MAX_PAIRING_TIME_S),
+        describe(
+            "New nodes on one LAN join each other for this many seconds, or until the first download. 0: every node needs its "
+            "code."
+        ),
+    ] = 10_800.0
+    owner: Annotated[
+        str,
+        describe(
+            "Another user of this machine (name or id) who needs no token on localhost, like the node's own. Not on Windows."
+        ),
+    ] = ""
+    published_on: Annotated[
+        str,
+        describe(
+            "For a container: the host's address on which its ports are published. With 127.0.0.1, the host's users need no "
+            "token."
+        ),
     ] = ""
     allow_host: Annotated[
         list[str],
@@ -141,9 +165,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ] = []
     allow_local: Annotated[
         bool,
-        describe(
-            "Let downloads use servers on this machine (localhost), although anybody on the network can add downloads."
-        ),
+        describe("Let all downloads use servers on this machine (localhost), even those added on other machines."),
     ] = False
     mdns: Annotated[bool, describe("Find other nodes with mDNS.")] = True
     tags: Annotated[dict[str, str], describe("Tags of this node (KEY = VALUE). A download can require tags.")] = {}
@@ -236,9 +258,15 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def only_joins(self) -> bool:
         """Whether this node only joins existing clusters, and never creates one.
 
-        That includes a node with a join secret but no password: a cluster that it created would be unlocked by mistake.
+        That includes a node with a join secret but no password, unless it has no way to find a cluster.
         """
-        return bool(self.join or (self.join_secret and not self.password))
+        return bool(self.join or (self.join_secret and not self.password and self.mdns))
+
+    @property
+    def is_published_on_loopback(self) -> bool:
+        """Whether only the host of this container can reach its published ports, according to `published_on`."""
+        address = _parse_ip(self.published_on)
+        return address is not None and address.is_loopback
 
     @property
     def data_folder(self) -> Path:
@@ -428,8 +456,6 @@ def _find_error(settings: Settings, file: Path) -> _Mistake | None:
         return _Mistake("dir", reason)
     if reason := _unusable_hf_cache(settings):
         return _Mistake("hf_cache", reason)
-    if settings.only_joins and not (settings.join or settings.mdns):
-        return _Mistake("join_secret", "Add a password to create a locked cluster, or --join to find one.")
     if settings.name and not is_name(settings.name):
         return _Mistake("name", NAME_ADVICE)
     if settings.proxy and not is_proxy(settings.proxy):
@@ -469,10 +495,20 @@ def _find_access_error(settings: Settings) -> _Mistake | None:
                 check(value)
         except (ConfigError, InvalidInput) as error:
             return _Mistake(key, error.detail)
+    if settings.published_on and _parse_ip(settings.published_on) is None:
+        return _Mistake("published_on", "Write an IP address, such as 127.0.0.1 or 0.0.0.0.")
     for origin in settings.allow_origin:
         if not parse_origin(origin):
             return _Mistake("allow_origin", f"{origin!r} is not an origin. Write SCHEME://HOST[:PORT], without a path.")
     return None
+
+
+def _parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Return the IP address in the text, or None. An IPv6 address may have brackets, as in Docker's published ports."""
+    try:
+        return ipaddress.ip_address(text.removeprefix("[").removesuffix("]"))
+    except ValueError:
+        return None
 
 
 def _unusable_hf_cache(settings: Settings) -> str:
@@ -486,7 +522,7 @@ def _unusable_hf_cache(settings: Settings) -> str:
 def _unsafe_download_folder(settings: Settings, file: Path) -> str:
     """Return why the download folder is unsafe, or an empty string if it is safe.
 
-    Anybody on the network can choose the name of a download, so the folder must not contain files that matter.
+    Servers and programs with a token can choose the name of a download, so the folder must not contain files that matter.
     """
     folder = settings.download_folder.resolve()
     if Path.home().resolve().is_relative_to(folder):

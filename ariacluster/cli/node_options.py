@@ -43,6 +43,9 @@ SECTIONS: dict[str, dict[str, str | None]] = {
     "Access": {
         "password_file": "FILE",
         "join_secret_file": "FILE",
+        "pairing_time": "SECONDS",
+        "owner": "USER",
+        "published_on": "ADDRESS",
         "rpc_secret": "SECRET",
         "allow_host": "NAME",
         "allow_origin": "ORIGIN",

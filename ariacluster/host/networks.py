@@ -21,6 +21,7 @@ __all__ = [
     "Adapter",
     "Address",
     "adapters",
+    "default_gateways",
     "is_tunnel_address",
     "routers",
     "scope_of",
@@ -48,6 +49,14 @@ def routers(among: Sequence[Adapter]) -> dict[str, str]:
         if not route.mac:
             _ask_for_mac(route.router, route.adapter)
     return {name: route.mac for name, route in widest.items()}
+
+
+def default_gateways() -> set[str]:
+    """Return the IPv4 addresses of the default routers; none if the routes can't be read."""
+    try:
+        return {route.router for route in routes(tuple(adapters())) if route.prefix_length == 0}
+    except OSError:
+        return set()
 
 
 def _ask_for_mac(router: str, adapter: str) -> None:

@@ -1,5 +1,6 @@
 """The network interfaces and routers of the machine that runs the test."""
 
+import ipaddress
 import re
 import socket
 
@@ -40,6 +41,12 @@ def test_default_route_leads_to_a_router_on_a_lan(outward: Adapter) -> None:
     assert re.fullmatch(r"([0-9a-f]{2}(:[0-9a-f]{2}){5})?", networks.routers([outward])[outward.name])
 
 
+def test_default_gateway_is_known(outward: Adapter) -> None:
+    gateways = set(map(ipaddress.ip_address, networks.default_gateways()))
+    assert gateways
+    assert gateways.isdisjoint(own.ip for own in outward.addresses)
+
+
 def test_router_that_cannot_be_read_is_unknown_and_not_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     def unreadable(_adapters: object) -> None:
         raise PermissionError
@@ -47,6 +54,7 @@ def test_router_that_cannot_be_read_is_unknown_and_not_missing(monkeypatch: pyte
     monkeypatch.setattr(networks, "routes", unreadable)
     card, bridge = Adapter("card", 1, (), is_lan=True), Adapter("bridge", 2, (), is_lan=True, is_bridged=True)
     assert networks.routers([card, bridge]) == {"card": ""}
+    assert networks.default_gateways() == set()
 
 
 def test_system_understands_the_scope_of_an_adapter() -> None:
