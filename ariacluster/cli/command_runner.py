@@ -7,13 +7,18 @@ import threading
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from typing import NamedTuple
 
 import typer
 
+from ariacluster.cli.code_login import CodeLogin
 from ariacluster.cli.exit_codes import ExitCode, exit_now
+from ariacluster.cli.node_confirmation import ask_after_refusal
 from ariacluster.cli.output import Output, exit_code
+from ariacluster.client import saved_logins
 from ariacluster.client.address import URL_VARIABLE, configured_token, configured_url, is_node, local_url
 from ariacluster.client.client import NodeClient
+from ariacluster.client.saved_logins import SavedLogin
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, summarize
 from ariacluster.host import processes, signals
 
@@ -98,42 +103,70 @@ def _report_to() -> str:
     return " to the maintainers of Aria Cluster"
 
 
+class _Target(NamedTuple):
+    """The node that a command uses."""
+
+    url: str
+    login: SavedLogin | None
+    """The saved login whose session this node may get."""
+    is_discovered: bool = False
+
+
 @asynccontextmanager
-async def connect(url_option: str | None, output: Output, *, sends_password: bool = False) -> AsyncIterator[NodeClient]:
+async def connect(
+    url_option: str | None, output: Output, *, sends_password: bool = False, asks: bool = True
+) -> AsyncIterator[NodeClient]:
     """Connect to the node given by `--url`, the environment or discovery.
 
-    Anybody can answer mDNS, so a node that is found that way gets neither a token nor a password.
+    If the node refuses the client, and the user has set no token, the client logs in with a code. With `asks`, it asks the user
+    to confirm the nodes if a request needs that.
     """
     token = configured_token(os.environ)
-    url = await _find_url(url_option, output, sends_secret=sends_password or bool(token))
-    name = f"cli@{socket.gethostname()}"
-    async with NodeClient(url, client=name, token=token, as_owner=True) as client:
+    target = await _find_node(url_option, output, sends_token=bool(token), sends_password=sends_password)
+    code_login = CodeLogin(target.url, output, is_discovered=target.is_discovered)
+    client: NodeClient = NodeClient(
+        target.url,
+        client=f"cli@{socket.gethostname()}",
+        token=token,
+        as_owner=True,
+        confirm_nodes=(lambda: ask_after_refusal(output, client)) if asks else None,
+        log_in=lambda: code_login.log_in(client),
+    )
+    async with client:
+        if target.login and not token:
+            await code_login.resume(client, target.login)
+        if target.is_discovered and not client.token:
+            await client.status()  # Its refusal starts the login, before a stranger's node can see a link or a cookie.
         yield client
 
 
-async def _find_url(url_option: str | None, output: Output, *, sends_secret: bool) -> str:
-    """Return the URL of the node to use: the configured one, else the one on this machine, else one found by mDNS.
+async def _find_node(url_option: str | None, output: Output, *, sends_token: bool, sends_password: bool) -> _Target:
+    """Return the node to use: the configured one, else the one on this machine, else one found by mDNS.
 
-    With `sends_secret`, finding a node by mDNS raises `InvalidInput`, because anybody could pose as that node.
+    Anybody can answer mDNS. A node that is found that way never gets the user's token, and a password only if it has proved a
+    code. Otherwise, this raises `InvalidInput`.
     """
     try:
         if url := configured_url(url_option, os.environ):
-            return url
+            return _Target(url, saved_logins.find(url))
         local = local_url()
         if await is_node(local):
-            return local
-        from ariacluster.cli.discovery import choose, listen
+            return _Target(local, saved_logins.find(local))
+        from ariacluster.cli.discovery import choose, listen, saved_login_for
 
-        nodes = choose(await listen())
+        found = await listen()
+        # A login also tells which of several clusters is the user's.
+        nodes = choose([node for node in found if saved_login_for(node)] or found)
     except InvalidInput as error:
         raise typer.BadParameter(error.detail, param_hint=error.field) from None
     for node in nodes:
         if await is_node(node.url):
-            if sends_secret:
+            login = saved_login_for(node)
+            if sends_token or (sends_password and not login):
                 raise InvalidInput(
                     f"No node runs on this machine. Anybody could pose as {node.name}, so it gets no token or password "
                     f"unless you name it. If this is your node's address, set {URL_VARIABLE}={node.url}"
                 )
             output.note(f"No node on this machine. Using {node.name} at {node.url}.", style="dim")
-            return node.url
-    return local  # No node was found. The request to this URL will fail with advice for the user.
+            return _Target(node.url, login, is_discovered=True)
+    return _Target(local, None)  # No node was found. The request to this URL will fail with advice for the user.

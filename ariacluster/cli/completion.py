@@ -11,8 +11,8 @@ from urllib.parse import urlencode, urlsplit
 
 import typer
 
-from ariacluster.client import local_nodes
-from ariacluster.client.address import bearer_header, configured_token, locate
+from ariacluster.client import local_nodes, saved_logins
+from ariacluster.client.address import LOCAL, bearer_header, configured_token, configured_url, local_url
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import TRANSITIONS, UNFINISHED_STATES, TaskState
 from ariacluster.protocol import routes
@@ -74,7 +74,7 @@ def complete_tags(ctx: typer.Context) -> Completions:
 
 
 def complete_tokens(ctx: typer.Context) -> Completions:
-    """Offer the names of the API tokens, each with its scope."""
+    """Offer the names of the tokens and logins, each with its scope."""
     return _safe((token["name"], token["scope"]) for token in CompletionSource(ctx).tokens())
 
 
@@ -117,7 +117,7 @@ class CompletionSource:
 
         def request() -> None:
             with suppress(OSError, ValueError, InvalidInput):
-                answers.append(_get(locate(self._url, os.environ), path))
+                answers.append(_ask(self._url, path))
 
         # DNS has no timeout of its own; a daemon thread that hangs in it ends with the program.
         thread = threading.Thread(target=request, daemon=True)
@@ -126,11 +126,31 @@ class CompletionSource:
         return answers[0] if answers else None
 
 
-def _get(url: str, path: str) -> Any:
+def _ask(url_option: str | None, path: str) -> Any:
+    """Return the JSON at `path` of the configured node, else of the one on this machine, else of one with a saved login."""
+    named = configured_url(url_option, os.environ)
+    url = named or local_url()
+    if token := configured_token(os.environ):
+        return _get(url, path, token)
+    own_url, owner_token = local_nodes.owner_access(url)
+    try:
+        return _get(own_url, path, owner_token or saved_logins.session_for(url))
+    except ConnectionRefusedError:
+        if named or url != LOCAL:
+            raise
+    # mDNS would take too long. On another network, a stranger's node may have the saved address, so the cluster is compared.
+    for login in saved_logins.sessions():
+        for member in dict.fromkeys([login.url, *login.members]):
+            with suppress(OSError):
+                access = _get(member, routes.ACCESS, "")
+                if isinstance(access, dict) and access.get("cluster_id") == login.cluster_id:
+                    return _get(member, path, login.session)
+    return None
+
+
+def _get(url: str, path: str, token: str) -> Any:
     import http.client  # This import is slow, and most commands load this module without completing anything.
 
-    if not (token := configured_token(os.environ)):
-        url, token = local_nodes.owner_access(url)
     parts = urlsplit(url)
     secure = parts.scheme == "https"
     kind = http.client.HTTPSConnection if secure else http.client.HTTPConnection

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 
 import msgspec
 
+from ariacluster.client import saved_logins
+from ariacluster.client.saved_logins import SavedLogin
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.installed_programs import node_module_command
 
@@ -55,6 +57,15 @@ async def listen() -> list[DiscoveredNode]:
             process.kill()
         await process.wait()
     return nodes
+
+
+def saved_login_for(node: DiscoveredNode) -> SavedLogin | None:
+    """Return the login whose session may be sent to this node, if any.
+
+    The cluster's id must match, too: on another network, a stranger's node may have the address of the user's own.
+    """
+    login = saved_logins.find(node.url)
+    return login if login and login.cluster_id == node.cluster_id else None
 
 
 def choose(nodes: Sequence[DiscoveredNode]) -> list[DiscoveredNode]:

@@ -71,15 +71,16 @@ SECTIONS = {
     },
     "Nodes and cluster": {
         "up": Entry("up_doctor", "Start a node on this machine."),
+        "allow": Entry("allow", "Let in a node, browser or command line that shows a code."),
         "join": Entry("join", "Join the cluster of another node."),
-        "ui": Entry("ui", "Open the web app as the owner, with a link that works once."),
+        "ui": Entry("ui", "Open the web app, with a link that logs you in once."),
         "status": Entry("status", "Show the nodes, what they do, and any problems."),
         "events": Entry("events", "Show the history of the cluster, and new events."),
         "doctor": Entry("up_doctor", "Find problems with this machine and its network."),
         "node": Entry("node", "Show, tag, limit, drain and remove nodes."),
         "settings": Entry("settings", "Show or change settings, such as the speed limit."),
         "cluster": Entry("cluster", "Set a password, invite a node, or recover the cluster."),
-        "token": Entry("token", "Create and revoke the tokens of a locked cluster."),
+        "token": Entry("token", "Create tokens for programs, and end their access or a login."),
         "service": Entry("service", "Keep a node running in the background."),
     },
 }
@@ -87,7 +88,7 @@ SECTIONS = {
 
 FIRST_PAGE = frozenset(
     {"add", "ls", "show", "get", "pause", "resume", "retry", "edit", "rm", "sync"}
-    | {"up", "status", "node", "settings", "cluster"}
+    | {"up", "allow", "status", "node", "settings", "cluster"}
 )
 """The commands that `--help` lists."""
 

@@ -2,9 +2,10 @@
 
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import cached_property
-from typing import Any, TextIO
+from typing import Any, Protocol, TextIO
 
 import msgspec
 from rich.console import Console
@@ -22,9 +23,17 @@ PIPE_WIDTH = 10_000
 """Cells per line when printing to a pipe or file, so that nothing is cut."""
 
 TOKEN_ADVICE = (
-    "Put it in ARIACLUSTER_TOKEN, and the node's address in ARIACLUSTER_URL. On a node's machine you need neither: run "
-    "the command as the user who runs the node, or with sudo for the system service."
+    "Put the token in ARIACLUSTER_TOKEN, and the node's address in ARIACLUSTER_URL. Or run the command again without "
+    "ARIACLUSTER_TOKEN: it then shows a code, unless the node is your own on this machine."
 )
+
+
+class Animation(Protocol):
+    """A spinner or a progress bar, which redraws its line until it is stopped."""
+
+    def start(self) -> None: ...
+
+    def stop(self) -> None: ...
 
 
 def exit_code(error: AriaClusterError) -> int:
@@ -46,6 +55,8 @@ class Output:
 
         An error about a field can then name the option that the user has typed.
         """
+        self.animation: Animation | None = None
+        """The spinner or progress bar that is on the screen while a request runs."""
 
     @property
     def for_people(self) -> bool:
@@ -71,6 +82,27 @@ class Output:
     def width(self) -> int:
         """The width of `out` in terminal cells. A pipe or file has `PIPE_WIDTH`."""
         return self.console.width
+
+    @contextmanager
+    def spinner(self, text: str) -> Iterator[None]:
+        """Show a spinner on a terminal for the length of the block."""
+        if not self.live:
+            yield
+            return
+        with self.err_console.status(text, spinner="line") as self.animation:
+            try:
+                yield
+            finally:
+                self.animation = None
+
+    @contextmanager
+    def without_animation(self) -> Iterator[None]:
+        """Stop the `animation` for the length of the block, because it would draw over a question."""
+        if self.animation:
+            self.animation.stop()
+        yield
+        if self.animation:
+            self.animation.start()
 
     def lines(self, lines: Iterable[Text]) -> None:
         """Print lines that already fit `width`."""

@@ -4,11 +4,11 @@ import asyncio
 import sys
 import time
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import nullcontext
 
 import typer
 from rich.text import Text
 
+from ariacluster.cli.code_login import require_access
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import ask_secret, confirm_or_exit
 from ariacluster.cli.safe_text import plain
@@ -16,7 +16,7 @@ from ariacluster.cli.task_selection import Selection, select
 from ariacluster.cli.views.task_view import list_names
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.causes import Cause, cause_of, causes_in
-from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, InvalidInput, Unauthorized
+from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, InvalidInput
 from ariacluster.domain.task import TaskState
 from ariacluster.domain.url_parser import server_of, split
 from ariacluster.host.terminal import is_terminal, quote
@@ -77,7 +77,7 @@ async def select_for_login(output: Output, client: NodeClient, selection: Select
         return await _select_at_server(output, client, server, yes)
     question = "Give the login to {}?"
     targets = await select(output, client, selection, applies=lambda task: task.lacks_login, question=question, yes=yes)
-    if not selection.names:  # Anybody can add a download from their own server that the user's filter then matches.
+    if not selection.names:  # Another user or program can add a download from its own server that the filter matches.
         tasks = (await client.tasks_by_id(targets)).values()
         check_one_server({server for task in tasks for server in task.servers}, "Name the downloads instead.")
     return targets
@@ -93,14 +93,14 @@ async def _select_at_server(output: Output, client: NodeClient, server: str, yes
         raise Conflict(
             f"No download from {server} needs a login now. To keep one for later downloads, add `--remember`."
         )
-    # Anybody may have added one of them, and would get its file.
+    # Another user or program may have added one of them, and would get its file.
     confirm_or_exit(output, [], f"Give the login to {list_names(tasks)}?", yes)
     return {task.id: task.name for task in tasks}
 
 
 async def give_login(client: NodeClient, request: TrustRequest, task_id: str, *, is_remembered: bool) -> TaskResource:
     """Give a download the login as its own, unless it gets the remembered one anyway. Return the download."""
-    # A download that may be a stranger's, or that has a wrong login of its own, doesn't get the remembered one.
+    # A download that has a wrong login of its own doesn't get the remembered one.
     # Such a single download has failed. A folder may be complete, and need the login for its next sync.
     task = await client.task(task_id)
     if is_remembered and task.status != TaskState.FAILED and task.group is None:
@@ -110,12 +110,7 @@ async def give_login(client: NodeClient, request: TrustRequest, task_id: str, *,
 
 async def check_may_remember(client: NodeClient) -> None:
     """Raise the error with which the node would refuse to remember a login, so that nobody types a password in vain."""
-    access = await client.access()
-    if not access.locked:
-        raise InvalidInput("login.needs_lock")
-    if access.scope is None:
-        raise Unauthorized("auth.token_needed")
-    if access.scope != "admin":
+    if (await require_access(client)).scope != "admin":
         raise Forbidden("auth.admin_needed")
 
 
@@ -153,7 +148,7 @@ async def await_verdict(
     done = to_text(message("login.retried" if is_retry else "login.saved", server=server))
     before = {task.id: task for task in waiting[:MAX_WATCHED]}
     deadline = time.monotonic() + VERDICT_TIMEOUT_S
-    with output.err_console.status("Trying the login …", spinner="line") if output.live else nullcontext():
+    with output.spinner("Trying the login …"):
         while True:
             tasks = (await client.tasks_by_id(before)).values()
             if refused := await refusals(client, server):
@@ -210,5 +205,5 @@ def folder_advice(link: str, error: AriaClusterError) -> str:
     or_header = ", or with `--header`" if server.startswith("http") else ""
     return (
         f"Add the link again as {server.replace('://', '://USER:PASSWORD@')}/…{or_header}. "
-        f"A locked cluster can remember the login instead: `ariacluster login {quote(server)} --user NAME --remember`."
+        f"The cluster can remember the login instead: `ariacluster login {quote(server)} --user NAME --remember`."
     )

@@ -24,8 +24,8 @@ from ariacluster.cli.views.cluster_view import (
     task_count_lines,
 )
 from ariacluster.cli.views.event_view import event_line
-from ariacluster.client.client import NodeClient, node_urls
-from ariacluster.client.events import Disconnected, EventStream, check_refusal
+from ariacluster.client.client import NodeClient
+from ariacluster.client.events import Disconnected, check_refusal, follow_cluster
 from ariacluster.domain.event_kinds import FAILOVER_KINDS
 from ariacluster.messages import to_text
 from ariacluster.protocol.cluster_resources import HistoryEntry, NodeResource, StatusResource
@@ -108,13 +108,8 @@ async def load_dashboard(client: NodeClient) -> DashboardState:
 
 async def keep_updated(state: DashboardState, client: NodeClient, changed: asyncio.Event) -> None:
     """Apply the cluster's events to `state` and set `changed` after each, until canceled. Raises `Unauthorized`."""
-    async with EventStream(
-        node_urls(client.url, list(state.nodes.values())),
-        topics=("summary", "nodes", "history"),
-        top=MAX_DOWNLOADS,
-        token=client.token,
-        as_owner=True,
-    ) as stream:
+    topics = ("summary", "nodes", "history")
+    async with follow_cluster(client, state.nodes.values(), topics=topics, top=MAX_DOWNLOADS) as stream:
         async for frame in stream:
             state.apply(await check_refusal(client, frame))
             changed.set()

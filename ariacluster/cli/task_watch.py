@@ -11,6 +11,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from ariacluster.client.client import NodeClient, node_urls
+from ariacluster.client.failover import Failover
 from ariacluster.domain.causes import Cause, cause_of, waits_after_suspect_answer
 from ariacluster.domain.errors import AriaClusterError, Unauthorized
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState, Trouble
@@ -117,6 +118,8 @@ class Watch:
         targets: Mapping[str, str] | None = None,
     ) -> None:
         self._client = client
+        self.failover = Failover(client)
+        """The credentials for the other nodes. `follow` enters this context."""
         self._targets = dict(targets or {})
         """The `deliver_to` that this user has requested, by task id.
 
@@ -137,7 +140,7 @@ class Watch:
         self.gone: set[str] = set()
         """The ids of the followed tasks that were removed from the list."""
         self.is_refused = False
-        """Whether the watched node is down, and another node has refused this client's owner token since then."""
+        """Whether the watched node is down, and another node has refused this client since then."""
 
     @property
     def unfinished(self) -> list[TaskResource]:
@@ -227,6 +230,7 @@ class Watch:
                 raise
         else:
             self._urls.extend(node_urls(self._client.url, self._nodes))
+            await self.failover.prepare(self._urls)
 
     async def _runs_alone(self, tasks: list[TaskResource]) -> bool:
         """Return whether the node is in standalone mode and works on one of the tasks, so that no other node knows more."""
@@ -242,19 +246,33 @@ class Watch:
             return
         url = self._urls[1]
         with suppress(AriaClusterError):
-            async with NodeClient(url, deadline=REQUEST_TIMEOUT_S, token=self._client.token, as_owner=True) as other:
-                await other.nodes()
-            if not other.is_stale:
+            if await self._is_current(url):
                 self.use_next_node()
                 return
         self._urls.remove(url)
         self._urls.append(url)
 
+    async def _is_current(self, url: str) -> bool:
+        """Return whether the node at `url` is in contact with its leader. Log in there if it refuses this client."""
+        try:
+            async with self.failover.client_for(url, REQUEST_TIMEOUT_S) as other:
+                await other.nodes()
+        except Unauthorized:
+            return await self.failover.log_in(url) and await self._is_current(url)
+        return not other.is_stale
+
+    async def log_in_after(self, error: AriaClusterError) -> bool:
+        """Log in at a fallback node that has refused this client, and return whether watching can go on there."""
+        if not (isinstance(error, Unauthorized) and await self.failover.log_in(self._client.url)):
+            return False
+        self.failover.switch_to(self._client.url)
+        return True
+
     def may_pass(self, error: AriaClusterError) -> bool:
         """Return whether watching should go on after this error.
 
-        It should after a server error, which may be temporary, and after a refusal by a fallback node, which doesn't accept the
-        owner token.
+        It should after a server error, which may be temporary, and after a refusal by a fallback node, because the first
+        node may return.
         """
         return error.status >= 500 or (isinstance(error, Unauthorized) and self._client.url != self._first_url)
 
@@ -262,7 +280,7 @@ class Watch:
         """Send further requests to the next node of the cluster, if the nodes are known."""
         if self._urls:
             self._urls.rotate(-1)
-            self._client.switch_to(self._urls[0])
+            self.failover.switch_to(self._urls[0])
 
     def is_done(self, task: TaskResource) -> bool:
         """Return whether the command can stop waiting for this task."""
@@ -287,6 +305,11 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
     for `MAX_OUTAGE_S`, and 4xx errors at once.
     """
     client.deadline = REQUEST_TIMEOUT_S
+    async with watch.failover:
+        await _poll(watch, view)
+
+
+async def _poll(watch: Watch, view: View) -> None:
     last_response = time.monotonic()
     problem = ""
     with view:
@@ -299,6 +322,8 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
                     await asyncio.wait({refresh}, timeout=REDRAW_INTERVAL_S)
                 changed, removed = refresh.result()
             except AriaClusterError as error:
+                if await watch.log_in_after(error):
+                    continue
                 if not watch.may_pass(error) or not watch.tasks or time.monotonic() - last_response > MAX_OUTAGE_S:
                     raise
                 # A refusal stays on the screen while further nodes are tried, because it is the only error that the user can

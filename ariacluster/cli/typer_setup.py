@@ -61,6 +61,8 @@ class Invocation:
         self.format: OutputFormat | None = None
         self.url_option: str | None = None
         self.debug = False
+        self.has_read_stdin = False
+        """Whether stdin was the list of links, and so holds no answer to a question."""
         self.afterwards: Callable[[], None] | None = None
         """Runs when the command has succeeded, and its event loop has closed."""
 
@@ -81,7 +83,7 @@ class Invocation:
         """Connect to the node given by `--url`, the environment or discovery; see `command_runner.connect`."""
         from ariacluster.cli.command_runner import connect
 
-        return connect(self.url_option, self.output, sends_password=sends_password)
+        return connect(self.url_option, self.output, sends_password=sends_password, asks=not self.has_read_stdin)
 
 
 class CommandWithSections(TyperCommand):

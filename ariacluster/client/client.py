@@ -122,6 +122,7 @@ class NodeClient:
         as_owner: bool = False,
         quota: RequestQuota = nullcontext,
         confirm_nodes: Callable[[], Awaitable[bool]] | None = None,
+        log_in: Callable[[], Awaitable[str]] | None = None,
     ) -> None:
         """Prepare a client. Each request opens its own connection.
 
@@ -136,10 +137,18 @@ class NodeClient:
             quota: Limits the number of concurrent requests.
             confirm_nodes: Awaited when a request fails with `UnconfirmedNodes`, to ask the user and call the method of the
                 same name. If it returns true, the request is sent again.
+            log_in: Awaited when a request is refused for lack of a token. If it returns one, the request is sent again.
         """
         self.url = url
         self._transport = Transport(
-            url, deadline, client, token=token, as_owner=as_owner, quota=quota, confirm_nodes=confirm_nodes
+            url,
+            deadline,
+            client,
+            token=token,
+            as_owner=as_owner,
+            quota=quota,
+            confirm_nodes=confirm_nodes,
+            log_in=log_in,
         )
 
     async def __aenter__(self) -> Self:
@@ -165,9 +174,11 @@ class NodeClient:
         """Whether the last response came from a node that may be behind its cluster."""
         return self._transport.is_stale
 
-    def switch_to(self, url: str) -> None:
-        """Send further requests to another node of the cluster; see `node_urls`."""
+    def switch_to(self, url: str, *, token: str | None = None) -> None:
+        """Send further requests to another node of the cluster, with another `token` if one is given; see `node_urls`."""
         self.url = self._transport.url = url
+        if token is not None:
+            self._transport.token = token
 
     @property
     def token(self) -> str:
@@ -182,6 +193,7 @@ class NodeClient:
         other = copy.copy(self)
         other._transport = copy.copy(self._transport)
         other._transport.token = token
+        other._transport.log_in = None
         other._transport.extra_headers = headers or {}
         return other
 
@@ -773,15 +785,15 @@ def _idempotency_header(key: str | None) -> dict[str, str]:
     return {routes.IDEMPOTENCY_KEY: key or os.urandom(16).hex()}
 
 
-def node_urls(url: str, nodes: Iterable[NodeResource]) -> list[str]:
-    """Return `url`, followed by the URLs of the other online nodes as fallbacks.
+def node_urls(url: str, nodes: Iterable[NodeResource], *, with_offline: bool = False) -> list[str]:
+    """Return `url`, followed by the URLs of the other nodes as fallbacks. By default, those are the online ones.
 
     HTTPS never falls back to HTTP, which would expose the token.
     """
-    online = [node for node in nodes if node.status != "offline"]
+    listed = [node for node in nodes if with_offline or node.status != "offline"]
     if url.startswith("https:"):
-        others = [node.https_url for node in online if node.https_url]
+        others = [node.https_url for node in listed if node.https_url]
     else:
-        addresses = (host_port(node.address, node.port) for node in online)
+        addresses = (host_port(node.address, node.port) for node in listed)
         others = [f"http://{address}" for address in addresses if is_address(address)]
     return list(dict.fromkeys([url, *others]))

@@ -2,8 +2,8 @@
 
 import asyncio
 import random
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from types import TracebackType
 from typing import NamedTuple, Self
 from urllib.parse import urlencode
@@ -15,12 +15,14 @@ from yarl import URL
 from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header
-from ariacluster.client.client import NodeClient
+from ariacluster.client.client import NodeClient, node_urls
+from ariacluster.client.failover import Failover
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Unauthorized
 from ariacluster.messages import message
 from ariacluster.protocol import routes
+from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.events import TOPICS, Bye, Frame, Hello, History, Watch
 from ariacluster.timing import loop_time
 
@@ -64,7 +66,7 @@ class EventStream:
         since: int | None = None,
         top: int = 0,
         token: str = "",
-        as_owner: bool = False,
+        failover: Failover | None = None,
     ) -> None:
         """Prepare the stream. It connects when the first event is requested.
 
@@ -74,11 +76,11 @@ class EventStream:
             since: The number of the history event after which to start. By default, only new events are sent.
             top: How many of the fastest downloads the node reports.
             token: A token or session.
-            as_owner: Whether to send the owner token to a node of this user on this machine, if there is no `token`.
+            failover: The credentials for each node, instead of `token`. The user's own node gets the owner token.
         """
         self._urls = list(urls)
         self._token = token
-        self._as_owner = as_owner
+        self._failover = failover
         self._topics = ",".join(topics)
         self._watch: list[str] = []
         self._top = top
@@ -122,14 +124,17 @@ class EventStream:
                     return frame
             except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
                 await self._close_connection()
+                reason = _reason(error)
+                is_refused = cause_of(reason) is Cause.TOKEN_NEEDED
+                if is_refused and self._failover and await self._failover.log_in(self.url):
+                    continue
                 self._url_index += 1
                 # Only a lasting connection resets the delay: a node may accept and close at once.
                 if loop_time() - self._connected_at > MAX_RECONNECT_DELAY_S:
                     self._attempts = 0
                 self._connected_at = float("inf")
-                reason = _reason(error)
                 # Unlike other reasons, a refused token is reported on every attempt.
-                if cause_of(reason) is Cause.TOKEN_NEEDED or not self._is_disconnected:
+                if is_refused or not self._is_disconnected:
                     self._is_disconnected = True
                     return Disconnected(reason)
 
@@ -153,8 +158,9 @@ class EventStream:
         if self.since is not None:
             query["since"] = str(self.since)
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            url, token = self.url, self._token
-            if self._as_owner and not token:
+            url = self.url
+            token = self._failover.token_for(url) if self._failover else self._token
+            if self._failover and not token:
                 url, token = await asyncio.to_thread(local_nodes.owner_access, url)
             socket = await self._session.ws_connect(
                 URL(f"{url}{routes.EVENTS}?{urlencode(query)}", encoded=True),
@@ -205,11 +211,25 @@ class EventStream:
             await socket.close()
 
 
+@asynccontextmanager
+async def follow_cluster(
+    client: NodeClient, nodes: Iterable[NodeResource], *, topics: Iterable[str], since: int | None = None, top: int = 0
+) -> AsyncIterator[EventStream]:
+    """Yield a stream with the rights of `client`, which continues at the other `nodes` if the client's own fails."""
+    urls = node_urls(client.url, nodes)
+    async with (
+        Failover(client) as failover,
+        EventStream(urls, topics=topics, since=since, top=top, failover=failover) as stream,
+    ):
+        await failover.prepare(urls)
+        yield stream
+
+
 async def check_refusal(client: NodeClient, frame: Frame | Disconnected) -> Frame | Disconnected:
     """Raise `Unauthorized` if the frame reports a refused token, and the client's own node refuses the client, too.
 
-    Otherwise return the frame to show. A refusal by a fallback node proves nothing, because an owner token is valid at one node
-    only. It is shown as a lost connection.
+    Otherwise return the frame to show. A refusal by a fallback node proves nothing, because it may not have heard of a new
+    login yet. It is shown as a lost connection.
     """
     if isinstance(frame, Disconnected) and cause_of(frame.reason) is Cause.TOKEN_NEEDED:
         with suppress(NotReached):

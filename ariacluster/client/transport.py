@@ -23,6 +23,7 @@ from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header
 from ariacluster.connection_errors import describe_failure
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import (
     AriaClusterError,
     InvalidInput,
@@ -160,6 +161,7 @@ class Transport:
         as_owner: bool = False,
         quota: RequestQuota = nullcontext,
         confirm_nodes: Callable[[], Awaitable[bool]] | None = None,
+        log_in: Callable[[], Awaitable[str]] | None = None,
     ) -> None:
         self.url = url
         self.deadline = deadline
@@ -170,6 +172,8 @@ class Transport:
         """Whether the last response came from a node that may be behind its cluster."""
         self.is_patient = False
         """Whether a request waits beyond `deadline`, for as long as the node answers other requests."""
+        self.log_in = log_in
+        """Returns a token for a request that was refused for lack of one, or else an empty string."""
         self._client_name = client
         self._as_owner = as_owner
         self._quota = quota
@@ -226,6 +230,7 @@ class Transport:
         last_error: AriaClusterError | None = None
         while True:
             error: AriaClusterError
+            had_token = bool(self.token)
             try:
                 response = await self._request(method, path, query, body, headers, budget.left)
             except ConnectFailed as problem:
@@ -244,7 +249,7 @@ class Transport:
                 if response.status < 400:
                     return response
                 error = last_error = self._error_from(response)
-                if isinstance(error, UnconfirmedNodes) and self._confirm_nodes and await self._confirm_nodes():
+                if await self._resolve_refusal(error, had_token=had_token):
                     budget = RetryBudget(self.deadline)  # The user may have taken long to answer.
                     continue
                 temporary = isinstance(error, NoLeader | NotReady | Overloaded) and not isinstance(error, NoQuorum)
@@ -253,6 +258,15 @@ class Transport:
             if delay is None:
                 raise error
             await asyncio.sleep(delay)
+
+    async def _resolve_refusal(self, error: AriaClusterError, *, had_token: bool) -> bool:
+        """Let the user remove the reason for a refusal, and return whether the request should be sent again."""
+        if isinstance(error, UnconfirmedNodes) and self._confirm_nodes:
+            return await self._confirm_nodes()
+        if self.log_in and not had_token and cause_of(error.message) is Cause.TOKEN_NEEDED:
+            self.token = await self.log_in()
+            return bool(self.token)
+        return False
 
     @asynccontextmanager
     async def stream(self, method: str, path: str, headers: Mapping[str, str]) -> AsyncIterator[Stream]:

@@ -6,8 +6,10 @@ import os
 import sys
 from collections.abc import Sequence
 
+from ariacluster.cli.code_login import require_access
+from ariacluster.cli.command_runner import connect
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.output import Output
+from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.temporary_node import (
     Failed,
     own_command,
@@ -18,6 +20,7 @@ from ariacluster.cli.temporary_node import (
 )
 from ariacluster.cli.typer_setup import LazyCommand
 from ariacluster.client import local_nodes
+from ariacluster.client.address import TOKEN_VARIABLE
 from ariacluster.client.client import NodeClient
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.errors import AriaClusterError
@@ -40,6 +43,9 @@ READY_TIMEOUT_S = 30.0
 """Seconds to wait until a new node accepts downloads. It needs a few to join a cluster, or to start working alone."""
 
 POLL_INTERVAL_S = 0.05
+
+NO_PAIRING = ("--pairing-time", "0")
+"""The options that keep a node from pairing. A neighbor's new node would otherwise see the downloads that it is started for."""
 
 
 def split_arguments(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -68,22 +74,25 @@ async def download_once(for_node: Sequence[str], for_add: Sequence[str], output:
     """Start a node, download with it, and stop it. Return the exit code."""
 
     async def download(node: RunningNode) -> int:
-        command = own_command(*await _add_arguments(node, for_add))
-        add = await asyncio.create_subprocess_exec(*command, env=os.environ | {TEMPORARY_NODE: "1"})
+        async with NodeClient(node.url, as_owner=True) as client:
+            command = own_command(*await _add_arguments(client, for_add))
+        # The user's token is for another cluster, and this node would refuse it.
+        environment = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
+        add = await asyncio.create_subprocess_exec(*command, env=environment | {TEMPORARY_NODE: "1"})
         async with stopped_afterwards(add):
             return await add.wait()
 
     output.note("Starting a node …")
-    return await with_temporary_node(for_node, download)
+    return await with_temporary_node([*NO_PAIRING, *for_node], download)
 
 
-async def wait_until_ready(node: RunningNode) -> str:
-    """Wait until the node accepts downloads, and return its id.
+async def wait_until_ready(client: NodeClient) -> str:
+    """Wait until the client's node accepts downloads, and return its id.
 
     It must be a member that has a leader or works standalone. Raises `Failed` after `READY_TIMEOUT_S`.
     """
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(READY_TIMEOUT_S), NodeClient(node.url, as_owner=True) as client:
+        async with asyncio.timeout(READY_TIMEOUT_S):
             while True:
                 with contextlib.suppress(AriaClusterError):
                     status = await client.status()
@@ -97,11 +106,21 @@ async def wait_until_ready(node: RunningNode) -> str:
     )
 
 
-async def _add_arguments(node: RunningNode, for_add: Sequence[str]) -> list[str]:
+async def _add_arguments_for_running(node: RunningNode, for_add: Sequence[str]) -> list[str]:
+    """Return the arguments of `add` for a node that runs already. It may be another user's, which asks for a code."""
+    try:
+        async with connect(node.url, Output()) as client:
+            await require_access(client)
+            return await _add_arguments(client, for_add)
+    except AriaClusterError as error:
+        raise Failed(error.detail, exit_code(error)) from None
+
+
+async def _add_arguments(client: NodeClient, for_add: Sequence[str]) -> list[str]:
     # The command names this node by its id, because two machines may have the same name.
-    node_id = await wait_until_ready(node)
+    node_id = await wait_until_ready(client)
     # The cluster may deliver all files to another machine by default. The user's own options come last, and so win.
-    return ["--url", node.url, "add", "--watch", "--node", node_id, "--deliver-to", node_id, *for_add]
+    return ["--url", client.url, "add", "--watch", "--node", node_id, "--deliver-to", node_id, *for_add]
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -114,7 +133,7 @@ def main(arguments: Sequence[str]) -> int:
         run_instead("up", *for_node)
     try:
         if not for_node and (running := local_nodes.running()):
-            run_instead(*asyncio.run(_add_arguments(running[0], for_add)))
+            run_instead(*asyncio.run(_add_arguments_for_running(running[0], for_add)))
     except Failed as error:
         sys.stderr.write(wrapped_for(sys.stderr, f"{error}\n"))
         return error.exit_code

@@ -297,6 +297,7 @@ async def add(
     text = ""
     if input_file is not None:
         text = read_list(input_file)
+        invocation.has_read_stdin = input_file == "-"
         requests += requests_from_list(text, input_file, common)
     sync_every = None if every is None else parse_interval(every)
     recursive = any((recursive, include, exclude, sync_every))
@@ -371,7 +372,8 @@ async def _add_groups(invocation: Invocation, client: NodeClient, plan: _Plan, g
     if plan.list_name is not None and requests:
         await groups.add_list(client, plan.list_name, plan.list_text, common)
         return []
-    is_discovered = client.url != locate(invocation.url_option, os.environ)
+    # A node that has proved a code is no stranger, even if mDNS has found it.
+    is_discovered = client.url != locate(invocation.url_option, os.environ) and not client.token
     await groups.prepare(client, [item.task for item in requests], is_discovered=is_discovered)
     return [
         item._replace(task=task)
@@ -587,12 +589,13 @@ class _SubmitReport:
 
     def __enter__(self) -> None:
         if self._output.live and self._total > MAX_TASKS:
-            self._bar = _bar(self._output, self._total)
+            self._bar = self._output.animation = _bar(self._output, self._total)
             self._bar.start()
 
     def __exit__(self, *_: object) -> None:
         if self._bar is not None:
             self._bar.stop()
+            self._output.animation = None
 
     def advance(self, number: int) -> None:
         if self._bar is not None:

@@ -79,7 +79,7 @@ class HubLinks:
     def _unless_for_cluster(self, token: str) -> str:
         """Return the token, or an empty string if it is a cluster's token that would go to another server.
 
-        Users of a locked cluster's hub mirror keep its token where `hf` looks for its own. No other server may get it.
+        Users of a cluster's hub mirror keep its token where `hf` looks for its own. No other server may get it.
         """
         return "" if _CLUSTER_TOKEN.fullmatch(token) and not self._names_a_cluster else token
 

@@ -502,7 +502,7 @@ async def login(
     need a login, which must all be on the same server. They continue where they stopped. The login replaces their passwords and
     secret headers, which may be somebody else's.
 
-    With `--remember`, a locked cluster keeps the login for that server. Everybody who may add downloads can then fetch from it.
+    With `--remember`, the cluster keeps the login for that server. Everybody who may add downloads can then fetch from it.
     """
     has_several_options = sum(map(bool, (user, header, hosts, remember, forget, retry, accept_key))) > 1
     if accept_key:

@@ -7,13 +7,13 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
+from ariacluster.cli.code_login import require_access
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.domain.errors import Conflict, InvalidInput, Unauthorized
 from ariacluster.host.terminal import is_terminal
-from ariacluster.messages import message, to_text
 from ariacluster.protocol.lock import AccessChangeResource, LockPlanResource, check_new_password
 from ariacluster.text_files import read_text
 
@@ -31,12 +31,13 @@ def add_to(clusters: typer.Typer) -> None:
 
 
 async def lock(invocation: Invocation, yes: YesOption = False, password_file: PasswordFileOption = None) -> None:
-    """Protect the cluster with a password.
+    """Set a password. The cluster is private without one, too.
 
-    The web app then asks for it, programs need a token, and new nodes an invitation. Downloads continue.
+    Browsers can then log in with it, and programs on a node's own machine need a token, except for this command line. All
+    logins, invitations and share links end. Downloads and settings stay.
 
-    Run it on the machine of a node, as the user who runs the node, or with sudo for the system service. On a locked
-    cluster it ends all logins, tokens, invitations and share links, for example after you have removed a stolen machine.
+    Run it again to also end all tokens, for example after you have removed a stolen machine. That works only on the machine of
+    a node, as the user who runs the node, or with sudo for the system service.
     """
     output = invocation.output
     async with invocation.client(sends_password=True) as client:
@@ -49,37 +50,32 @@ async def lock(invocation: Invocation, yes: YesOption = False, password_file: Pa
         output,
         change,
         "The cluster is locked.",
-        until_then="keeps the old password and tokens" if plan.locked else "stays open",
+        until_then="keeps the old password and tokens" if plan.locked else "works without the password",
     )
-    output.note("Programs need `ariacluster token create NAME`, and new nodes `ariacluster cluster invite`.")
+    output.note("Programs on this machine now need a token, too: `ariacluster token create NAME`.")
     output.note("Without HTTPS (`ariacluster up --tls-cert`), others on the network can read passwords and tokens.")
 
 
 async def unlock(invocation: Invocation, yes: YesOption = False) -> None:
-    """Remove the password. Everybody who can reach a node can then use and join the cluster."""
+    """Remove the password. The cluster stays private, and all tokens and logins stay valid."""
     sentences = [
-        "Everybody who can reach a node, also through a reverse proxy, will be able to read all files. "
-        "Those on its network can also join, and get the stored cookies and passwords.",
-        "The password, the tokens and the share links stop working.",
+        "On the machine of a node, the programs and browsers of its user will need no token and no login. "
+        "Other devices still need a code or a token."
     ]
     async with invocation.client() as client:
-        if servers := list((await client.settings()).logins):
-            sentences.append(to_text(message("login.unlock_warning", n=len(servers), servers=servers)))
-        confirm_or_exit(invocation.output, sentences, "Unlock the cluster?", yes)
+        confirm_or_exit(invocation.output, sentences, "Remove the password?", yes)
         change = await client.unlock()
-    show_change(invocation.output, change, "The cluster is open.", until_then="stays locked")
-    if servers := change.forgotten_logins:
-        invocation.output.note(to_text(message("login.unlocked", n=len(servers), servers=servers)), style="yellow")
+    show_change(invocation.output, change, "The password is removed.", until_then="accepts the password")
 
 
 async def password(invocation: Invocation, password_file: PasswordFileOption = None) -> None:
-    """Change the password of a locked cluster, also if you have forgotten it. All logins end; tokens and share links stay.
+    """Change the password, also if you have forgotten it. All logins end; tokens and share links stay.
 
     Run it on the machine of a node, as the user who runs the node, or with sudo for the system service. Elsewhere it
-    needs an admin token and asks for the old password.
+    asks for the old password.
     """
     async with invocation.client(sends_password=True) as client:
-        access = await client.access()
+        access = await require_access(client)
         if not access.locked:
             raise Conflict("auth.open")
         if access.scope != "admin":
@@ -103,20 +99,8 @@ def show_change(output: Output, change: AccessChangeResource, sentence: str, *, 
 
 
 def _plan_lines(plan: LockPlanResource) -> list[str]:
-    """Return the lines that tell the user what locking will end or reset, and which nodes and settings will stay."""
-    lines = [
-        "The lock is renewed: all logins, invitations and share links stop working."
-        if plan.locked
-        else "Existing share links and invitations stop working."
-    ]
-    if plan.paused_downloads:
-        lines.append(to_text(message("account.paused_downloads", n=plan.paused_downloads)))
-    if reset := [setting for setting in plan.settings if setting.reset]:
-        lines.append(
-            "These settings are reset, because they were set without an owner's rights, or on a node that was removed. "
-            "Set yours again afterwards, with `ariacluster settings NAME=VALUE` or in your aria2 client:"
-        )
-        lines += [f"  {setting.name} = {setting.value}" for setting in reset]
+    """Return the lines that tell the user what setting the password will end, and which nodes will stay."""
+    lines = ["All logins, invitations and share links stop working."]
     if plan.tokens:
         lines.append(f"These tokens stop working: {', '.join(plan.tokens)}.")
     lines.append("These nodes keep full access. Remove any that isn't yours with `ariacluster node rm --force ID`:")
@@ -124,9 +108,6 @@ def _plan_lines(plan: LockPlanResource) -> list[str]:
         f"  {member.id}  {member.address}  {member.name}{'' if member.online else '  (offline)'}"
         for member in plan.members
     ]
-    if kept := [setting for setting in plan.settings if not setting.reset]:
-        lines.append("These settings stay, because an owner of one of these nodes has set them:")
-        lines += [f"  {setting.name} = {setting.value}" for setting in kept]
     return lines
 
 

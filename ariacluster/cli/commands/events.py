@@ -11,7 +11,7 @@ from ariacluster.cli.task_options import node_option
 from ariacluster.cli.task_selection import find_task
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.cli.views.event_view import event_lines
-from ariacluster.client.client import NodeClient, node_urls
+from ariacluster.client.client import NodeClient
 from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
 from ariacluster.messages import to_text
 from ariacluster.protocol.cluster_resources import HistoryEntry
@@ -139,11 +139,10 @@ async def _newest_number(client: NodeClient, after: int) -> int:
 
 async def _follow(output: Output, client: NodeClient, newest: int, wanted: EventFilter) -> None:
     """Print each matching event after the number `newest` as it happens, until canceled."""
-    from ariacluster.client.events import Disconnected, EventStream, check_refusal
+    from ariacluster.client.events import Disconnected, check_refusal, follow_cluster
 
     problem = ""
-    urls = node_urls(client.url, await client.nodes())
-    async with EventStream(urls, topics=("history",), since=newest, token=client.token, as_owner=True) as stream:
+    async with follow_cluster(client, await client.nodes(), topics=("history",), since=newest) as stream:
         async for frame in stream:
             match await check_refusal(client, frame):
                 case Disconnected(reason) if reason != problem:

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import sys
+import time
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -10,19 +11,23 @@ import typer
 from rich.text import Text
 
 from ariacluster import node_settings
+from ariacluster.cli import code_login
 from ariacluster.cli.command_runner import connect
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.node_options import ConfigOption, as_arguments, given_settings, with_node_options
+from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.temporary_node import NodeEnded, run_instead, with_temporary_node
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client import local_nodes
 from ariacluster.client.address import LOCAL, configured_url, is_node
+from ariacluster.client.client import NodeClient
 from ariacluster.client.local_nodes import RunningNode
-from ariacluster.domain.errors import AriaClusterError, ConfigError, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, ConfigError, Conflict, InvalidInput
 from ariacluster.host import signals
 from ariacluster.line_breaks import wrapped_for
+from ariacluster.protocol.joining import JoinResource
 
 Target = Annotated[
     str,
@@ -48,9 +53,8 @@ async def join(
 ) -> int:
     """Join the cluster of another node.
 
-    Your downloads move along, and so do the other nodes of your cluster. Of two open clusters, the one that has had far
-    fewer downloads moves, or else the one with fewer nodes. On the one that stays, this prints the command to run on the
-    other. If only this machine can connect, its cluster moves.
+    This shows a code, and waits until you enter it with `ariacluster allow` on a machine of that cluster. An invitation needs
+    no code. Your downloads move along, and so do the other nodes of your cluster.
 
     If no node runs here, this starts one and keeps it running, like `ariacluster up`. It takes the same options.
     """
@@ -72,13 +76,16 @@ async def join(
     if task := asyncio.current_task():
         signals.on_hangup(task.cancel)  # Otherwise, closing the terminal would leave the temporary node running.
     try:
-        await with_temporary_node(quiet_arguments, join_with)
+        exit_code = await with_temporary_node(quiet_arguments, join_with)
     except NodeEnded as error:
         sys.stderr.write(wrapped_for(sys.stderr, f"{error}\n"))
         return error.exit_code
     except AriaClusterError:
         invocation.output.note("The node has stopped again.")
         raise
+    if exit_code != ExitCode.DONE:
+        invocation.output.note("The node has stopped again.")
+        return exit_code
     invocation.afterwards = lambda: run_instead("up", *arguments)
     return ExitCode.DONE
 
@@ -112,10 +119,13 @@ async def _join_at(url: str, invocation: Invocation, target: str, yes: bool) -> 
     """Let the node at `url` join, and print the result. Return the exit code, which is 0 only if it has joined."""
     output = invocation.output
     async with connect(url, output) as client:
-        result = await client.join(target)
+        result, confirm = await client.join(target), ""
         if result.outcome == "question":
             confirm_or_exit(output, result.sentences, "Join that cluster?", yes)
-            result = await client.join(target, confirm=result.confirm)
+            confirm = result.confirm
+            result = await client.join(target, confirm=confirm)
+        if result.outcome == "code":
+            result = await _wait_until_allowed(output, client, result, target, confirm)
     if not output.for_people:
         output.document(result)
     else:
@@ -124,3 +134,24 @@ async def _join_at(url: str, invocation: Invocation, target: str, yes: bool) -> 
         if result.command:
             output.sentence(Text(f"  {plain(result.command)}"))
     return ExitCode.DONE if result.outcome == "joined" else ExitCode.FAILED
+
+
+async def _wait_until_allowed(
+    output: Output, client: NodeClient, first: JoinResource, target: str, confirm: str
+) -> JoinResource:
+    """Show the code of the `first` result, and repeat the request until it has another outcome.
+
+    Raises `Conflict` if nobody allows the code in time.
+    """
+    for sentence in (*first.sentences, f"  {first.command}"):
+        output.say(sentence)
+    output.note("Waiting … Ctrl-C stops.", style="dim")
+    ends = time.monotonic() + code_login.MAX_WAIT_S
+    while time.monotonic() < ends:
+        await asyncio.sleep(code_login.POLL_INTERVAL_S)
+        result = await client.join(target, confirm=confirm)
+        if result.outcome == "question":
+            raise Conflict("One of the clusters has changed since you were asked. Run this command again.")
+        if result.outcome != "code":
+            return result
+    raise Conflict("Nobody has allowed the code, so this node has not joined. Run this command again.")

@@ -10,13 +10,20 @@ from rich.text import Text
 
 from ariacluster import units
 from ariacluster.cli.commands import node_removal
+from ariacluster.cli.commands.status import waiting_if_allowed
 from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import node_state
 from ariacluster.cli.task_options import NodeArgument, parse_changed_pairs
 from ariacluster.cli.typer_setup import Invocation, command, group
-from ariacluster.cli.views.cluster_view import drain_sentence, drain_warning_lines, node_details, node_table
+from ariacluster.cli.views.cluster_view import (
+    drain_sentence,
+    drain_warning_lines,
+    node_details,
+    node_table,
+    own_code_lines,
+)
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import NodePatch
@@ -63,11 +70,13 @@ async def status(
         if node is not None:
             _show(invocation, await client.node(node))
             return
-        nodes = await client.nodes()
-    if invocation.output.for_people:
-        invocation.output.lines(node_table(nodes, invocation.output.width, datetime.now(UTC)))
-    else:
-        invocation.output.document(nodes)
+        nodes, output = await client.nodes(), invocation.output
+        if not output.for_people:
+            output.document(nodes)
+            return
+        output.lines(node_table(nodes, output.width, datetime.now(UTC)))
+        if len(nodes) <= 1 and (waiting := await waiting_if_allowed(client)):
+            output.lines(own_code_lines(waiting, output.width))
 
 
 async def drain(

@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from ariacluster.cli import prompt
+from ariacluster.cli.commands.cluster import EndTokensOption, should_end_tokens
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.task_options import NodeArgument, node_on_this_machine, node_option
@@ -33,12 +34,14 @@ async def rm(
         ),
     ] = None,
     force: Annotated[bool, typer.Option("--force", help="Remove it even if it is online.")] = False,
+    end_tokens: EndTokensOption = False,
     yes: prompt.YesOption = False,
 ) -> None:
     """Remove a node, for example because its machine has died.
 
     It shows which files are lost, and asks where files go from now on. If the cluster can't work without the node, it offers
-    to recover the cluster. If you start the node again, it rejoins. If two nodes have the name, the offline one is removed.
+    to recover the cluster. All share links end. If you start the node again, it works alone until you enter its code with
+    `ariacluster allow`. If two nodes have the name, the offline one is removed.
     """
     output = invocation.output
     async with invocation.client() as client:
@@ -46,6 +49,8 @@ async def rm(
         _check_allowed(plan, force=force)
         for effect in (*plan.recovery_effects, *plan.effects):
             output.say(to_text(effect))
+        if plan.is_member:
+            output.note("Existing share links stop working, because the node knows their key.")
         if deliver_to is not None:
             deliver_to = await _resolve_target(client, plan, deliver_to)
         elif plan.needs_target:
@@ -57,7 +62,8 @@ async def rm(
         # If the responding node removes itself, the advice below must name another node on which to run the next command.
         removes_itself = plan.online and (await client.status()).node.id == plan.node.id
         if plan.recovery:
-            await client.recover(plan.recovery.confirm)
+            end_tokens = should_end_tokens(output, plan.recovery, end_tokens=end_tokens, yes=yes)
+            await client.recover(plan.recovery.confirm, end_tokens=end_tokens)
             output.note("The cluster is recovered.")
         # After a recovery, the removal is forced: a node that has just died may still count as online, but the user has
         # confirmed that it is gone.

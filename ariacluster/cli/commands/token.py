@@ -1,4 +1,4 @@
-"""`token`: the tokens with which programs use a locked cluster."""
+"""`token`: the tokens of programs, and the logins of browsers and command lines."""
 
 from typing import Annotated
 
@@ -7,20 +7,24 @@ from rich.text import Text
 
 from ariacluster.cli.commands.cluster_lock import show_change
 from ariacluster.cli.completion import complete_tokens
+from ariacluster.cli.node_confirmation import ask_beforehand
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Column, table
 from ariacluster.cli.typer_setup import Invocation, command, group
 from ariacluster.client.address import TOKEN_VARIABLE
+from ariacluster.protocol.lock import Scope
 
 
 def add_to(app: typer.Typer) -> None:
     """Register the command group `token`."""
-    examples = ["ariacluster token create sonarr", "ariacluster token create laptop --admin"]
-    tokens = group("token", "Create and revoke the tokens of a locked cluster.", examples)
+    examples = ["ariacluster token create sonarr", "ariacluster token create prometheus --read"]
+    tokens = group("token", "Create tokens for programs, and end their access or a login.", examples)
     app.add_typer(tokens)
     command(tokens, "create", examples=examples)(create)
     command(tokens, "list", examples=["ariacluster token list"])(list_tokens)
-    command(tokens, "revoke", examples=["ariacluster token revoke sonarr"])(revoke)
+    command(
+        tokens, "revoke", examples=["ariacluster token revoke sonarr", "ariacluster token revoke firefox@192.168.1.7"]
+    )(revoke)
 
 
 async def create(
@@ -31,11 +35,18 @@ async def create(
     admin: Annotated[
         bool, typer.Option("--admin", help="Also allow changes to settings, nodes, tokens and the cluster.")
     ] = False,
+    read: Annotated[
+        bool, typer.Option("--read", help="Allow only reading the lists, status, events and metrics, without files.")
+    ] = False,
 ) -> None:
     """Print a new token for a program. It allows downloads, files, events, metrics and aria2's RPC."""
+    if admin and read:
+        raise typer.BadParameter("Give either `--read` or `--admin`.", param_hint="--read")
+    scope: Scope = "admin" if admin else "read" if read else "downloads"
     output = invocation.output
     async with invocation.client() as client:
-        created = await client.create_token(name, "admin" if admin else "downloads")
+        await ask_beforehand(output, client)
+        created = await client.create_token(name, scope)
     if output.for_people:
         output.sentence(Text(plain(created.token)))
     else:
@@ -46,7 +57,7 @@ async def create(
 
 
 async def list_tokens(invocation: Invocation) -> None:
-    """List the tokens, without their secrets."""
+    """List the programs, browsers and command lines that have access."""
     output = invocation.output
     async with invocation.client() as client:
         tokens = await client.tokens()
@@ -54,19 +65,27 @@ async def list_tokens(invocation: Invocation) -> None:
         output.document(tokens)
     elif tokens:
         rows = [
-            [Text(plain(token.name)), Text(token.scope), Text(f"{token.created_at.astimezone():%Y-%m-%d %H:%M}")]
+            [
+                Text(plain(token.name)),
+                Text(f"{token.kind} (this one)" if token.is_current else token.kind),
+                Text(token.scope),
+                Text(f"{token.created_at.astimezone():%Y-%m-%d %H:%M}"),
+            ]
             for token in tokens
         ]
-        output.lines(table([Column("NAME"), Column("SCOPE"), Column("CREATED", priority=1)], rows, output.width))
+        columns = [Column("NAME"), Column("KIND"), Column("SCOPE"), Column("CREATED", priority=1)]
+        output.lines(table(columns, rows, output.width))
     else:
-        output.note("No tokens. In a locked cluster, `ariacluster token create NAME` creates one.")
+        output.note("No tokens and no logins. `ariacluster token create NAME` creates a token.")
 
 
 async def revoke(
     invocation: Invocation,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The token's name.", autocompletion=complete_tokens)],
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", help="A name from `token list`.", autocompletion=complete_tokens)
+    ],
 ) -> None:
-    """Revoke a token, and close its streams and file transfers. Its downloads continue."""
+    """Revoke a token or a login, and close its streams and file transfers. Its downloads continue."""
     async with invocation.client() as client:
         change = await client.revoke_token(name)
     show_change(invocation.output, change, f"The token {name} is revoked.", until_then="accepts the token")

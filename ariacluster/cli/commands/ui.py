@@ -1,4 +1,4 @@
-"""`ui`: print and open a one-time link that logs a browser in to the web app as the node's owner."""
+"""`ui`: print and open a one-time link that logs a browser in to the web app."""
 
 import asyncio
 import ipaddress
@@ -15,13 +15,10 @@ from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client import local_nodes
-from ariacluster.client.address import configured_token, locate
+from ariacluster.client.address import locate
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.causes import Cause, cause_of
-from ariacluster.domain.errors import Forbidden, Unauthorized
 from ariacluster.domain.member import host_port
 from ariacluster.host import terminal
-from ariacluster.protocol.lock import LoginLinkResource
 
 
 def add_to(app: typer.Typer) -> None:
@@ -30,18 +27,19 @@ def add_to(app: typer.Typer) -> None:
 
 
 async def ui(invocation: Invocation) -> None:
-    """Open the web app as the owner, with a link that works once.
+    """Open the web app, with a link that logs you in once.
 
-    An owner can lock, join and recover the cluster there. In a locked cluster, the link logs you in. Run this on the node's
-    machine, as the user who runs the node, or with sudo for the system service. Over SSH, it only prints the link.
+    The link also works on another device, which then needs no code. Over SSH, or for a node that isn't your own on this
+    machine, this only prints the link.
     """
     output = invocation.output
     node_url, owner_token = await asyncio.to_thread(local_nodes.owner_access, locate(invocation.url_option, os.environ))
-    link = await _create_link(node_url, owner_token or configured_token(os.environ))
+    async with NodeClient(node_url, token=owner_token) if owner_token else invocation.client() as client:
+        link = await client.create_login_link()
     # The link is opened only for this user's own node. Any other server, such as another user's at the default port, could
     # answer with a link of its choice.
     opener = find_opener(os.environ) if owner_token and output.for_people else None
-    bind = await asyncio.to_thread(_bind_address, node_url)
+    bind = await asyncio.to_thread(_bind_address, node_url) if owner_token else ""
     url = reachable_url(link.url, bind, os.environ, opens_here=opener is not None)
     if not output.for_people:
         output.document(msgspec.structs.replace(link, url=url))
@@ -50,20 +48,6 @@ async def ui(invocation: Invocation) -> None:
     output.note("This link works once, within five minutes. It gives full access, so keep it to yourself.")
     if opener is None or not await asyncio.to_thread(opener, url):
         _explain_address(output, url)
-
-
-async def _create_link(node_url: str, token: str) -> LoginLinkResource:
-    try:
-        async with NodeClient(node_url, token=token) as client:
-            return await client.create_login_link()
-    except (Forbidden, Unauthorized) as error:
-        if cause_of(error.message) not in (Cause.TOKEN_NEEDED, Cause.NOT_PERMITTED):
-            raise
-        raise Forbidden(
-            f"You are not the owner of the node at {node_url}. Run `ariacluster ui` on its machine, as the user who runs the "
-            "node, or with sudo for the system service. If the node has its own data folder, set ARIACLUSTER_DATA to it. "
-            f"To use the web app as a visitor, open {node_url} in a browser."
-        ) from None
 
 
 def _bind_address(node_url: str) -> str:

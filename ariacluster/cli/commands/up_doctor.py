@@ -48,8 +48,8 @@ def add_to(app: typer.Typer) -> None:
 def up(ctx: typer.Context, config: ConfigOption = None, **_options: Any) -> None:
     """Start a node on this machine.
 
-    It joins the cluster on this LAN, or creates one, and runs until Ctrl-C. To start it at boot, use
-    `ariacluster service install` instead.
+    New nodes on one LAN form a cluster by themselves. A later one works alone, and shows a code for `ariacluster allow`. It
+    runs until Ctrl-C. To start it at boot, use `ariacluster service install` instead.
 
     Most nodes need no options. Instead of an option such as --ui-port 9000, you can write
     `ui_port = 9000` in the settings file, or set ARIACLUSTER_UI_PORT.

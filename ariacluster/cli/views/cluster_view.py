@@ -25,10 +25,14 @@ from ariacluster.cli.tables_and_bars import (
 )
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState, Trouble
-from ariacluster.messages import to_text
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.cluster_resources import DiskResource, NodeResource, RouteResource, StatusResource
+from ariacluster.protocol.codes import WaitingResource
 
 FILES_MISSING = "with files missing"
+
+MAX_NEWCOMERS = 5
+"""The most waiting devices that `status` names. Anybody on the network can add to that list."""
 
 _OVERVIEW_COLUMNS = [
     Column(),
@@ -77,7 +81,7 @@ def status_document(status: StatusResource, nodes: Sequence[NodeResource]) -> St
 
 def overview(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
     """Return the output of `status`: the cluster's header, a table of its nodes, its problems, and the numbers of tasks."""
-    lines = [*header_lines(status, nodes, width), *mode_lines(status, nodes, width), Text()]
+    lines = [*header_lines(status, nodes, width), *access_lines(status, width), Text()]
     rows = [
         [
             _leader_mark(node),
@@ -212,19 +216,40 @@ def _absences(nodes: Sequence[NodeResource]) -> list[str]:
     return phrases
 
 
-def mode_lines(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
-    """Return a sentence about who can use the cluster (open, locked or private), followed by the cluster's id."""
+def access_lines(status: StatusResource, width: int) -> list[Text]:
+    """Return a sentence about who can use the cluster, followed by the cluster's id."""
     if not status.cluster.id:  # Who can use this node depends on the cluster that it has yet to join.
         return []
     if status.cluster.private:
-        text = "private: only this machine and the other nodes can use this node"
-    elif status.cluster.mode != "open":
-        text = "locked: it needs a password, a token or an invitation"
-    elif nodes and all(node.address.startswith(("127.", "::1")) for node in nodes):
-        text = "no password: only programs on the same machine can reach this cluster"
+        text = "away from home: only this machine and the other nodes can use this node"
+    elif status.cluster.mode == "locked":
+        text = "locked: it needs the password, a code or a token"
+    elif status.cluster.mode == "private":
+        text = "private: other devices need a code or a token"
     else:
-        text = "open: anyone on this network can use and join this cluster"
+        text = "open to anyone on this network: update this node"  # Only a node of version 0.1.0 reports that.
     return flow([Text(text, style="dim"), Text(f"id {plain(status.cluster.id)}", style="dim")], width, indent=2)
+
+
+def own_code_lines(waiting: WaitingResource, width: int) -> list[Text]:
+    """Return how to add this node to another cluster, if it is alone and has found one."""
+    if not (waiting.code and waiting.hosts):
+        return []
+    return _notice(to_text(message("allow.this_node", nodes=waiting.hosts, code=waiting.code)), width)
+
+
+def newcomer_lines(waiting: WaitingResource, width: int) -> list[Text]:
+    """Return who waits to be allowed in, if anybody does."""
+    if not waiting.newcomers:
+        return []
+    names = [f"{newcomer.name} ({newcomer.address})" for newcomer in waiting.newcomers[:MAX_NEWCOMERS]]
+    more = f" and {hidden} more" if (hidden := len(waiting.newcomers) - len(names)) else ""
+    advice = "To let in a device of yours, run `ariacluster allow CODE` with the code that it shows."
+    return _notice(f"Waiting: {', '.join(names)}{more}. {advice}", width)
+
+
+def _notice(sentence: str, width: int) -> list[Text]:
+    return indent_wrapped(Text("· ", style="bold"), Text(plain(sentence)), width)
 
 
 def status_line(status: StatusResource) -> Text:

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 
 from rich.text import Text
 
@@ -20,7 +20,7 @@ MISSING_ICON = Icon("!", "yellow")
 
 def listing_spinner(output: Output) -> AbstractContextManager[object]:
     """Return a context manager that shows a spinner on a terminal while the node lists a folder."""
-    return output.err_console.status("Listing the files …", spinner="line") if output.live else nullcontext()
+    return output.spinner("Listing the files …")
 
 
 def describe_files(files: GroupPreview) -> str:

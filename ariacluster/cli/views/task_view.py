@@ -339,7 +339,7 @@ def next_steps(task: TaskResource) -> list[str]:
         login = "--header 'Cookie: NAME=VALUE'" if task.can_keep else "--user NAME"
         steps.insert(0, f"log in: ariacluster login {_login_arguments(task)} {login}")
         if len(task.servers) == 1 and not task.hosts_to_trust:
-            steps.insert(1, "to log in only once for this server: add --remember (needs a locked cluster)")
+            steps.insert(1, "to log in only once for this server: add --remember")
     if task.is_folder_link:
         steps = [f"download the folder: ariacluster add --recursive {quote(*task.urls[:1])}"]
     return [*steps, f"or keep it anyway: ariacluster retry --keep {task.id}"] if task.can_keep else steps

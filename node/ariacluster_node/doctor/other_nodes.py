@@ -15,7 +15,7 @@ import aiohttp
 import msgspec
 
 from ariacluster import __version__
-from ariacluster.client import local_nodes
+from ariacluster.client import local_nodes, saved_logins
 from ariacluster.client.address import bearer_header
 from ariacluster.connection_errors import describe_failure
 from ariacluster.domain.causes import Cause, cause_of
@@ -65,7 +65,9 @@ class StatusFields(msgspec.Struct, frozen=True, kw_only=True):
     problems: list[str] = []
     problem_codes: list[str] = []
     locked_out: bool = False
-    """True if the node has refused its status for lack of a token. Only node, version and cluster id are known then."""
+    """True if the node has refused its status for lack of a token. Only the facts from `GET /access` are known then."""
+    has_password: bool = False
+    """Whether the cluster has a password. It is known only if the node has refused its status."""
 
 
 class MemberFields(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,11 +92,15 @@ class NodeResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _LockedOut(Unavailable):
-    """A node has refused a request because its cluster is locked and the doctor has no token."""
+    """A node has refused a request because the doctor has no valid token for it."""
 
 
 class NodeApi:
     """HTTP client for several nodes. Errors are `Unavailable`, with a detail that continues the sentence "NAME …"."""
+
+    def __init__(self, own_address: str = "") -> None:
+        self._own_address = own_address
+        """The `host:port` of the node on this machine, which may be another user's."""
 
     async def __aenter__(self) -> NodeApi:
         self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(TIMEOUT_S))
@@ -104,7 +110,7 @@ class NodeApi:
         await self._session.close()
 
     async def status(self, api_address: str) -> NodeResponse:
-        """Ask the node at `host:port` for its status. If it is locked, return the little that it tells everybody."""
+        """Ask the node at `host:port` for its status. If it refuses, return the little that it tells everybody."""
         before = time.time()
         try:
             body, date = await self._get(api_address, routes.STATUS)
@@ -112,8 +118,10 @@ class NodeApi:
         except _LockedOut:
             body, date = await self._get(api_address, routes.ACCESS)
             access = _decode(body, AccessResource)
-            cluster = ClusterFields(id=access.cluster_id)
-            status = StatusFields(node=access.node, cluster=cluster, version=access.version, locked_out=True)
+            cluster = ClusterFields(id=access.cluster_id, name=access.cluster_name)
+            status = StatusFields(
+                node=access.node, cluster=cluster, version=access.version, locked_out=True, has_password=access.locked
+            )
         # Anybody can announce an address and answer there, and the findings quote these two.
         if not (is_name(status.node.name) and is_word(status.version)):
             raise Unavailable(NOT_A_NODE)
@@ -121,7 +129,7 @@ class NodeApi:
         return NodeResponse(status=status, clock_offset=clock_offset)
 
     async def members(self, api_address: str) -> list[MemberFields]:
-        """Return the members of the cluster that the node at `host:port` knows; none if it is locked."""
+        """Return the members of the cluster that the node at `host:port` knows; none if it refuses."""
         try:
             body, _ = await self._get(api_address, routes.NODES)
         except _LockedOut:
@@ -131,9 +139,11 @@ class NodeApi:
     async def _get(self, api_address: str, path: str) -> tuple[bytes, str]:
         """Send a GET to a node, and return the body and the Date header.
 
-        Only the user's own nodes on this machine get a token, because anybody can announce an address.
+        Only nodes on this machine get the owner token or a saved session, because anybody can announce an address.
         """
         url, token = await asyncio.to_thread(local_nodes.owner_access, f"http://{api_address}")
+        if not token and api_address == self._own_address:
+            token = await asyncio.to_thread(saved_logins.session_for, url)
         try:
             async with self._session.get(url + path, headers=bearer_header(token), allow_redirects=False) as response:
                 body = b""
@@ -402,9 +412,10 @@ def evaluate_cluster(status: StatusFields) -> list[Finding]:
     cluster = status.cluster
     if status.locked_out:
         advice = (
-            "Run this command on the machine of a node, as the user who runs it, or with sudo for the system service."
+            "Run this command as the user who runs the node, or with sudo for the system service. Or log in first with "
+            "`ariacluster status`, which shows a code."
         )
-        return [warning(CLUSTER, "The cluster is locked, so its state was not checked.", advice)]
+        return [warning(CLUSTER, f"You have no access to {status.node.name}, so its cluster was not checked.", advice)]
     if not cluster.id:
         return [
             warning(

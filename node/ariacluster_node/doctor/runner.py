@@ -89,10 +89,14 @@ class _OwnNode(NamedTuple):
         return self.running_id or self.data.node_id
 
     def may_advise_about(self, node_id: str) -> bool:
-        """Return whether an announced node gets advice about firewalls. In a locked cluster, only members do."""
-        if (membership := self.data.membership) and membership.access.lock:
+        """Return whether an announced node gets advice about firewalls. If the cluster has a password, only members do.
+
+        Without one, the other node may be a new one of the user's, which a firewall keeps from joining.
+        """
+        membership = self.data.membership
+        if membership and membership.access.lock and membership.access.lock.password_hash:
             return node_id in membership.access.certificates
-        return not (self.response and self.response.status.locked_out)
+        return not (self.response and self.response.status.has_password)
 
 
 class Doctor:
@@ -109,7 +113,7 @@ class Doctor:
         settings = self.settings
         yield self._settings_finding
         api_address = f"{listening_sockets.local_host(settings.bind)}:{settings.port}"
-        async with NodeApi() as api:
+        async with NodeApi(api_address) as api:
             # All inspections start at once, because listening for multicast alone takes three seconds.
             own_response = self._start(this_machine.PORTS, _own_response(api, api_address), None)
             unknown = DataFolderInfo(folder=Folder(path=settings.data_folder))
