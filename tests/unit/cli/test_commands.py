@@ -1,6 +1,7 @@
 """The output and the exit codes of the commands, with the real API."""
 
 import asyncio
+import io
 import json
 import sys
 from collections.abc import AsyncIterator
@@ -71,7 +72,7 @@ async def test_status_shows_cluster_nodes_and_tasks(
     await site.download(one, 1, 2)
     ran = await run("status")
     assert (ran.code, ran.err) == (0, "")
-    for words in ("default  3 nodes", "★ alpha (leader)", "beta is offline", "open:", "▰▱ 1/2", "12.3 MB/s"):
+    for words in ("default  3 nodes", "★ alpha (leader)", "beta is offline", "private:", "▰▱ 1/2", "12.3 MB/s"):
         assert words in ran.out
     assert "gamma takes no downloads: The disk is full." in ran.out
     for words in ("○ offline", "3 downloads   ↓ 1 downloading   ✓ 1 completed   ✗ 1 failed"):
@@ -452,6 +453,24 @@ async def test_recover_starts_a_new_cluster(site: ServedSite, api: ServedApi, ru
     assert api.requests == ["GET /cluster/recover", "POST /cluster/recover"]
     if kind == "json":
         assert msgspec.json.decode(ran.out, type=ClusterResource).id == cluster_id(api)
+
+
+@pytest.mark.usefixtures("others")
+@pytest.mark.parametrize("command", ["cluster recover", "node rm gamma"])
+@pytest.mark.parametrize(
+    ("options", "typed", "is_kept"),
+    [("--yes", "", True), ("--yes --end-tokens", "", False), ("", "y\nn\n", True), ("", "y\ny\n", False)],
+)
+async def test_recovery_lists_the_tokens_and_offers_to_end_them(
+    site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch, command: str, options: str, typed: str, is_kept: bool
+) -> None:
+    await run("token", "create", "sonarr")
+    await lose_majority(site)
+    monkeypatch.setattr(sys, "stdin", io.StringIO(typed))
+    monkeypatch.setattr("ariacluster.cli.prompt.is_terminal", lambda _: True)
+    ran = await run(*command.split(), *options.split())
+    assert ran.code == 0 and "sonarr" in ran.err
+    assert ("sonarr" in (await run("token", "list")).out) is is_kept
 
 
 @pytest.mark.parametrize("kind", ["table", "json"])

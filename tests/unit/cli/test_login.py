@@ -59,10 +59,13 @@ async def test_address_selects_only_downloads_that_are_wholly_on_that_server(sit
     assert [task.status for task in site.tasks()] == ["pending", "failed", "failed", "failed"]
 
 
-async def test_open_cluster_refuses_before_the_password_is_read(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_token_for_downloads_is_refused_before_the_password_is_read(
+    run: Run, owner: NodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ARIACLUSTER_TOKEN", (await owner.create_token("sonarr")).token)
     monkeypatch.setattr(sys, "stdin", io.StringIO("secret\n"))
     ran = await run("login", SERVER, "--user", "ann", "--remember")
-    assert ran.code == 1 and "cluster lock" in ran.err
+    assert ran.code == 1 and "--admin" in ran.err
     assert sys.stdin.tell() == 0
 
 
@@ -160,8 +163,9 @@ async def test_folder_that_needs_a_login_names_the_command(run: Run, api: Served
     assert ran.code == 1 and f"`ariacluster login {SERVER} --user NAME --remember`" in ran.err
 
 
-async def test_unlock_names_the_logins_to_change(run: Run, owner: NodeClient) -> None:
+@pytest.mark.usefixtures("owner")
+async def test_logins_are_remembered_without_a_password(site: ServedSite, run: Run) -> None:
     await run("login", SERVER, *TOKEN, "--remember")
-    assert SERVER in (await run("cluster", "unlock")).err
-    ran = await run("cluster", "unlock", "--yes")
-    assert ran.code == 0 and f"change your login at {SERVER}" in ran.err
+    assert (await run("cluster", "unlock", "--yes")).code == 0
+    assert (await run("login", "https://b.example", *TOKEN, "--remember")).code == 0
+    assert sorted(logins(site)) == [SERVER, "https://b.example"]

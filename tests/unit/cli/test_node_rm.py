@@ -50,6 +50,7 @@ async def test_rm_shows_the_plan_and_applies_the_answer(
         "send new downloads to nas",
         "1 download is meant",
         "may run only on nas",
+        "share links stop working",
     ):
         assert words in ran.err
     assert "`ariacluster retry --status attention`" in ran.err.splitlines()[-1]

@@ -91,7 +91,8 @@ async def test_link_of_a_node_elsewhere_is_never_opened(
     assert ((await run("ui")).code, opened.exists()) == (0, False)
 
 
-async def test_another_user_learns_how_to_get_a_link(run: Run, opened: Path) -> None:
+async def test_token_for_downloads_gets_no_link(run: Run, opened: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ARIACLUSTER_TOKEN", (await run("token", "create", "sonarr")).out.strip())
     ran = await run("ui")
     assert (ran.code, ran.out, opened.exists()) == (1, "", False)
-    assert "with sudo" in ran.err
+    assert "--admin" in ran.err
