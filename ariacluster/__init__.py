@@ -8,7 +8,7 @@ Invariants:
 - Texts for users are codes with values (`messages.py`), so that each program shows them in its user's language.
 """
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 """The version of the command line, the node and the web app.
 
 pyproject.toml reads the version from here, because looking it up in the installed package would take 10 ms at each start.

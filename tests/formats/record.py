@@ -1,6 +1,6 @@
-"""Record the fixtures of this version with a real, locked node: `python -m tests.formats.record`
+"""Record the fixtures of this version with a real node that has a password: `python -m tests.formats.record`
 
-`--again` replaces those of a version that has not been released yet.
+`--again` replaces those of a version that has not been released yet; see `frozen.py`.
 `node.tar.gz` has its data folder and its download folder. The keys and passwords in it protect nothing else.
 """
 
@@ -18,12 +18,11 @@ from typing import Any
 from ariacluster import __version__
 from ariacluster_node.system import disk_reserve
 from tests.formats import schemas
+from tests.formats.frozen import FIXTURES, released_versions
 from tests.integration.files.steps import ask, completed, task_when
 from tests.support import locked
 from tests.support.nodes import Node
 from tests.support.servers.origin import Origin
-
-FIXTURES = Path(__file__).parents[1] / "fixtures"
 
 ORIGIN_PORT = 19_473
 """Fixed, because the recorded links have it."""
@@ -124,8 +123,15 @@ async def record(work: Path, target: Path) -> None:
         (target / f"{name}.json").write_text(json.dumps(value).replace(str(work), "$WORK") + "\n")
 
 
+def check_version(version: str, arguments: list[str]) -> None:
+    """Exit unless the fixtures of this version may be written."""
+    if version in released_versions():
+        sys.exit(f"Version {version} is released, so its fixtures must stay. Raise the version first.")
+    if (FIXTURES / version).exists() and arguments != ["--again"]:
+        sys.exit(f"{FIXTURES / version} exists. Use --again to replace it.")
+
+
 if __name__ == "__main__":
-    if (FIXTURES / __version__).exists() and sys.argv[1:] != ["--again"]:
-        sys.exit(f"{FIXTURES / __version__} exists. Raise the version first, or use --again if it is not released.")
+    check_version(__version__, sys.argv[1:])
     with tempfile.TemporaryDirectory() as folder:
         asyncio.run(record(Path(folder), FIXTURES / __version__))

@@ -11,7 +11,8 @@ import pytest
 from ariacluster_node.doctor.this_machine import evaluate_data, inspect_data
 from ariacluster_node.main import ExitCode
 from tests.formats import schemas
-from tests.formats.record import FILES, FIXTURES, running, serving_files
+from tests.formats.frozen import FIXTURES
+from tests.formats.record import FILES, running, serving_files
 from tests.integration.files.steps import ask, completed, task_when, user_files
 from tests.support import locked
 from tests.support.nodes import Node

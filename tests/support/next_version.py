@@ -83,5 +83,5 @@ if __name__ == "__main__":
     patched_node: Any = node
     patched_wiring: Any = wiring
     patched_wiring.make_app = app_of_the_next_version
-    patched_node.__version__ = "0.2.0"
+    patched_node.__version__ = "99.0.0"
     main.main()

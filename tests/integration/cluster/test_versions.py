@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from ariacluster import __version__
 from tests.support import nodes
 from tests.support.nodes import Node
 from tests.support.waiting import until
@@ -32,7 +33,7 @@ async def test_mixed_versions_use_only_commands_that_both_support(tmp_path: Path
             assert status == 201, task
         assert await limits(old) == {old.name: 0, new.name: 0}
         versions = (await old.get("/status"))[1]["problems"]
-        assert any("different versions (0.1.0 and 0.2.0)" in problem for problem in versions), versions
+        assert any(f"different versions ({__version__} and 99.0.0)" in problem for problem in versions), versions
 
         status, problem = await shout(new, 50_000)
         assert (status, problem["code"]) == (409, "unsupported_command")
