@@ -9,8 +9,10 @@ if sys.platform == "win32":
     # Wine lacks the system call with which psutil finds the program of a process, and so its name.
     _pswindows.Process.exe = lambda process: process.cmdline()[0]
 
-    def _refuse(*_: object) -> None:
-        raise psutil.AccessDenied
+    def _list_tcp_sockets(_kind: str) -> list[object]:
+        from tests.support import wine_sockets
 
-    # To list the sockets of the whole machine, Wine stops all its programs for many seconds. macOS refuses that, too.
-    psutil.net_connections = _refuse
+        return list(wine_sockets.list_tcp_sockets())
+
+    # Wine's table of sockets lacks their processes. To read it, Wine may also stop all its programs for many seconds.
+    psutil.net_connections = _list_tcp_sockets  # type: ignore[assignment]
