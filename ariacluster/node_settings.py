@@ -18,8 +18,8 @@ import platformdirs
 
 from ariacluster.domain.aria2_options import PROXY, is_proxy
 from ariacluster.domain.errors import ConfigError, InvalidInput
-from ariacluster.domain.member import DEFAULT_FORGET_AFTER_S, DEFAULT_NODE_TIMEOUT_S, DEFAULT_SLOTS, is_name
-from ariacluster.domain.settings import MAX_FORGET_AFTER_S, MAX_SLOTS
+from ariacluster.domain.member import DEFAULT_NODE_TIMEOUT_S, DEFAULT_SLOTS, is_name
+from ariacluster.domain.settings import MAX_FORGET_AFTER_S, MAX_SLOTS, MIN_FORGET_AFTER_S
 from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster.protocol.host_check import parse_origin
@@ -188,9 +188,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ] = "auto"
     forget_after: Annotated[
         float,
-        msgspec.Meta(ge=60, le=MAX_FORGET_AFTER_S),
-        describe("Remove an offline node from the cluster after this many seconds, if enough others are online."),
-    ] = DEFAULT_FORGET_AFTER_S
+        msgspec.Meta(ge=0, le=MAX_FORGET_AFTER_S),
+        describe("Remove an offline node after this many seconds, if enough others are online. Default (0): never."),
+    ] = 0.0
     node_timeout: Annotated[
         float,
         msgspec.Meta(ge=2, le=86400),
@@ -458,6 +458,8 @@ def _find_error(settings: Settings, file: Path) -> _Mistake | None:
         return _Mistake("hf_cache", reason)
     if settings.name and not is_name(settings.name):
         return _Mistake("name", NAME_ADVICE)
+    if 0 < settings.forget_after < MIN_FORGET_AFTER_S:
+        return _Mistake("forget_after", f"Use at least {MIN_FORGET_AFTER_S} seconds, or 0 for never.")
     if settings.proxy and not is_proxy(settings.proxy):
         return _Mistake("proxy", f"Use {to_text(PROXY.expected)}.")
     return _find_torrent_error(settings) or _find_certificate_error(settings) or _find_access_error(settings)

@@ -66,7 +66,9 @@ DEFAULT_SLOTS = 5
 """The default number of simultaneous downloads of a node, as in aria2."""
 
 DEFAULT_NODE_TIMEOUT_S = 20.0
-DEFAULT_FORGET_AFTER_S = 604_800.0
+
+_STORED_FORGET_AFTER_S = 604_800.0
+"""The value of `Member.forget_after` in a record that leaves it out. It was the default of version 0.1.0."""
 
 DRAINED_AT_START = 0
 """The value of `Member.drain_until` for a node that was started with the setting `drained`."""
@@ -133,7 +135,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     certificate: bytes = b""
     """The node's TLS certificate (DER), which never changes."""
     has_password: bool = False
-    """Whether the node's own settings have a password. Such a node never serves an open cluster, so it prevents unlocking."""
+    """Whether the node's own settings have a password. Such a node prevents `cluster unlock`."""
     has_proxy: bool = False
     """Whether the node's settings or environment have a proxy for its downloads."""
     joining: bool = False
@@ -144,8 +146,8 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The node's former names, and the ids of the nodes that it has replaced; the oldest first."""
     node_timeout: float = DEFAULT_NODE_TIMEOUT_S
     """The node's own setting `node_timeout` in seconds. It applies while the node leads, unless the cluster sets one."""
-    forget_after: float = DEFAULT_FORGET_AFTER_S
-    """The node's own setting `forget_after` in seconds. It applies while the node leads, unless the cluster sets one."""
+    forget_after: float = _STORED_FORGET_AFTER_S
+    """The node's own setting `forget_after` in seconds; 0: never. It applies while it leads, unless the cluster sets one."""
     hf_cache: str = ""
     """The cache of Hugging Face in which the node links its models, or empty."""
     addresses: tuple[str, ...] = ()

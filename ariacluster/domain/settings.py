@@ -19,6 +19,7 @@ MIN_FREE = 1_000_000_000
 """The default for the bytes that stay free on every disk, because a node must be able to write its log."""
 
 DAY_S = 86_400
+MIN_FORGET_AFTER_S = 60
 MAX_FORGET_AFTER_S = 3_660 * DAY_S
 
 MAX_SLOTS = 1_000
@@ -66,13 +67,12 @@ class Setting(NamedTuple):
     most: float = 2**53
     """The highest value that users can set. Values in the log are not checked against it."""
     is_sensitive: bool = False
-    """Whether a stranger could do lasting harm with the setting.
+    """Whether the setting directs traffic, files or secrets, silences notifications, or removes nodes or downloads.
 
-    Such a setting directs traffic, files or secrets, silences notifications, or removes nodes or downloads. Locking the cluster
-    shows it, and resets it unless an owner has set it.
+    Logs of version 0.1.0 record who has set these, and reset them. So the mark of an existing setting must not change.
     """
     needs_owner: bool = False
-    """Whether only an owner or `admin` may change the setting, even in an open cluster."""
+    """Whether logs of version 0.1.0 refuse a change of the setting by a request without a credential."""
 
 
 class RememberedLogin(msgspec.Struct, frozen=True, kw_only=True):
@@ -171,7 +171,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "an offline node is removed from the cluster after this time",
             "duration",
-            least=60,
+            least=MIN_FORGET_AFTER_S,
             most=MAX_FORGET_AFTER_S,
             is_sensitive=True,
         ),
@@ -203,10 +203,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
             "text",
         ),
     ] = ""
-    """The nodes that may use BitTorrent. One node is stored by its id, and shown by its name.
-
-    Locking the cluster must not allow all again, so this is not marked as sensitive.
-    """
+    """The nodes that may use BitTorrent. One node is stored by its id, and shown by its name."""
     path_aliases: Annotated[
         str,
         Setting(
@@ -225,7 +222,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     hf_token: Annotated[
         str,
         Setting(
-            "token of Hugging Face with which the mirror of a locked cluster gets gated models; unlocking deletes it",
+            "token of Hugging Face with which the mirror gets gated models",
             "text",
             is_sensitive=True,
             needs_owner=True,
@@ -235,7 +232,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     public_mirror: Annotated[
         bool,
         Setting(
-            "a locked cluster's mirror serves public models to the LAN without a token: on or off",
+            "the mirror serves public models to the LAN without a token: on or off",
             "switch",
             is_sensitive=True,
             needs_owner=True,
@@ -253,7 +250,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     slow_mode_until: int = 0
     """When `slow_mode` returns to `auto`, in ms since the epoch; 0: never. The node sets it from `slow_hours`."""
     logins: dict[str, RememberedLogin] = {}
-    """The remembered logins, by server: `scheme://host`, with the port if it is unusual. Only a locked cluster has any."""
+    """The remembered logins, by server: `scheme://host`, with the port if it is unusual."""
 
     @property
     def notify_targets(self) -> list[str]:
@@ -354,5 +351,5 @@ def with_defaults_for(settings: ClusterSettings, names: Collection[str]) -> Clus
 
 
 def needs_owner(name: str) -> bool:
-    """Return whether only an owner or `admin` may change this setting."""
+    """Return `Setting.needs_owner` for any field of the settings."""
     return name == "logins" or (name in SETTINGS and SETTINGS[name].needs_owner)

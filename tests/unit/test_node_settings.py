@@ -311,3 +311,33 @@ def _comment_start(lines: list[str], at: int) -> int:
     while lines[at - 1].strip():
         at -= 1
     return at
+
+
+@pytest.mark.parametrize(
+    ("flags", "only_joins"),
+    [
+        ({}, True),
+        ({"mdns": False}, False),
+        ({"mdns": False, "join": ["nas"]}, True),
+        ({"password": "correct horse battery staple"}, False),
+    ],
+)
+def test_node_with_a_join_secret_only_joins_if_it_can_find_a_cluster(
+    flags: dict[str, object], only_joins: bool
+) -> None:
+    assert node_settings.load({"join_secret": "s" * 32} | flags, {}).only_joins is only_joins
+
+
+@pytest.mark.parametrize(
+    ("address", "is_loopback"),
+    [("", False), ("127.0.0.1", True), ("[::1]", True), ("0.0.0.0", False), ("::", False), ("192.168.1.2", False)],
+)
+def test_only_a_loopback_address_keeps_published_ports_on_the_host(address: str, is_loopback: bool) -> None:
+    assert node_settings.load({"published_on": address}, {}).is_published_on_loopback is is_loopback
+
+
+@pytest.mark.parametrize(("key", "value"), [("published_on", "localhost"), ("forget_after", 59), ("pairing_time", -1)])
+def test_invalid_value_for_membership_or_trust_is_refused(key: str, value: object) -> None:
+    with pytest.raises(StartFailed) as refused:
+        node_settings.load({key: value}, {})
+    assert f"Invalid {key} " in refused.value.detail

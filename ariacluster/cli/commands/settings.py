@@ -208,6 +208,8 @@ def format_value(key: str, value: Any) -> str:
     """Return the value of a setting as `settings` accepts it, or the values of several nodes."""
     if isinstance(value, dict):
         return ", ".join(f"{format_value(key, single)} on {node}" for node, single in value.items())
+    if key == "forget_after" and value == 0:
+        return "never"
     return setting_text(key, value)
 
 

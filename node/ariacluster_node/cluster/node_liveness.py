@@ -1,7 +1,7 @@
-"""Track which members are alive. A member that stops reporting is first offline, then lost, and finally removed.
+"""Track which members are alive. A member that stops reporting is first offline, and then lost.
 
 Each node sees from the status reports who is offline. The reports are not replicated, because new ones arrive every second.
-The leader records in the log that a member is lost after `node_timeout`, and removes it after `forget_after`.
+The leader records in the log that a member is lost after `node_timeout`, and removes it after `forget_after`, if that is set.
 """
 
 import asyncio
@@ -325,7 +325,7 @@ class LostNodeMonitor:
     node_timeout: float
     """Seconds of silence until a member is lost, unless the cluster's settings have a value."""
     forget_after: float
-    """Seconds until a lost member is removed, unless the cluster's settings have a value."""
+    """Seconds until a lost member is removed, unless the cluster's settings have a value; 0: never."""
     _private_at: float = field(default=-math.inf, init=False)
     _cut_off_at: dict[str, float] = field(default_factory=dict, init=False)
     """When each member was last known to run with a missing path (monotonic seconds)."""
@@ -356,7 +356,7 @@ class LostNodeMonitor:
     def _decide(self, status: ConsensusStatus) -> list[Command]:
         state = self.replica.state
         node_timeout, forget_after = state.settings.node_timeout, state.settings.forget_after
-        forget_after = self.forget_after if forget_after is None else forget_after
+        forget_after = forget_after or self.forget_after or math.inf
         if self.is_private():
             self._private_at = self.clock.monotonic()
         # Away from home, a leader can't see the nodes that stayed there, so only its time at home counts.

@@ -4,7 +4,8 @@ from collections.abc import AsyncIterator
 import pytest
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.settings import DAY_S, ClusterSettings
+from ariacluster.node_settings import Settings
 from ariacluster_node.cluster import node_liveness
 from ariacluster_node.cluster.node_liveness import LostNodeMonitor
 from ariacluster_node.peers.status_report import StatusReport
@@ -36,25 +37,26 @@ class Looks:
         monkeypatch.setattr(node.node_status, "views", views)
 
 
-def monitor(site: FakeSite, node: SiteNode) -> LostNodeMonitor:
+def monitor(site: FakeSite, node: SiteNode, forget_after: float) -> LostNodeMonitor:
     return LostNodeMonitor(
         node.replica,
         node.node_status,
         site.clock,
         lambda: node.home_networks.private,
         node_timeout=TIMEOUT,
-        forget_after=FORGET,
+        forget_after=forget_after,
     )
 
 
 @pytest.fixture
-async def site() -> AsyncIterator[FakeSite]:
-    """Three voters with leader `a`, each checking for lost members."""
+async def site(request: pytest.FixtureRequest) -> AsyncIterator[FakeSite]:
+    """Three voters with leader `a`, each checking for lost members. A parameter replaces their `forget_after`."""
+    forget_after = getattr(request, "param", FORGET)
     site = FakeSite()
     nodes = await site.up("abc")
     send_reports(site, "abc")
     nodes[0].node_status.set_leading(True)
-    async with background_tasks(*(monitor(site, node).run() for node in nodes)):
+    async with background_tasks(*(monitor(site, node, forget_after).run() for node in nodes)):
         await until(lambda: led(site) == 1)
         yield site
 
@@ -181,6 +183,18 @@ async def test_changed_timeouts_apply_at_once(site: FakeSite) -> None:
     await until(lambda: missed(site, "c") > 0)
     await away(site, "c", 60)
     await until(lambda: site.nodes["c"].me.id not in site.nodes["a"].replica.state.members)
+
+
+@pytest.mark.parametrize("site", [Settings().forget_after], indirect=True)
+async def test_server_that_is_off_for_a_year_stays_by_default(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    replica, gone = site.leader().replica, site.nodes["c"].me.id
+    for days in (30, 365):
+        await away(site, "c", days * DAY_S)
+        await until(lambda: missed(site, "c") > 0)
+        await looked(site, monkeypatch)
+        assert gone in replica.state.members
+    await site.commit(UpdateSettings(ClusterSettings(forget_after=60.0)))
+    await until(lambda: gone not in replica.state.members)
 
 
 async def test_only_time_at_home_counts_for_removing_a_node(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
