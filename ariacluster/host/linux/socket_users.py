@@ -7,10 +7,10 @@ import sys
 import time
 from pathlib import Path
 
-from ariacluster.host import children
+from ariacluster.host import process_tree
 from ariacluster.host.endpoint import Endpoint
 from ariacluster.host.linux import tcp_sockets
-from ariacluster.host.posix.users import user_ids
+from ariacluster.host.posix import users
 
 assert sys.platform == "linux"
 
@@ -27,9 +27,9 @@ _libc = ctypes.PyDLL(None, use_errno=True)
 
 
 def is_opened_by_user(remote: Endpoint, local: Endpoint, also: str) -> bool:
-    """Return whether the user, but none of `children.own_pids`, has the socket at `remote`. Raises `OSError`."""
+    """Return whether the user, but none of `process_tree.own_pids`, has the socket at `remote`. Raises `OSError`."""
     found = tcp_sockets.find_established(remote, local)
-    if found is None or found.uid not in user_ids(also) or found.uid == _overflow_uid():
+    if found is None or found.uid not in users.user_ids(also) or found.uid == _overflow_uid():
         return False
     if _is_own_socket(found.inode):
         return False
@@ -39,8 +39,8 @@ def is_opened_by_user(remote: Endpoint, local: Endpoint, also: str) -> bool:
 
 def own_user_listens(port: int) -> bool:
     """Return whether this process's user has all listeners at this port, and at least one. Raises `OSError`."""
-    users = {listener.uid for listener in tcp_sockets.find_listeners(port)}
-    return users == {os.geteuid()} and _overflow_uid() not in users
+    uids = {listener.uid for listener in tcp_sockets.find_listeners(port)}
+    return uids == {os.geteuid()} and _overflow_uid() not in uids
 
 
 def _overflow_uid() -> int:
@@ -56,7 +56,7 @@ def _is_own_socket(inode: int) -> bool:
     checked: set[int] = set()
     # The second round finds the children that the kernel has left out because one of their siblings was exiting.
     for _ in range(2):
-        pids = children.own_pids(_list_children if has_children_files else None)
+        pids = process_tree.own_pids(_list_children if has_children_files else None)
         if any(_has_socket(pid, inode) for pid in pids - checked):
             return True
         checked |= pids

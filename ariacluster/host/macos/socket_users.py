@@ -3,27 +3,34 @@
 import contextlib
 import os
 import subprocess
+import sys
 from collections.abc import Collection, Iterator
 from typing import Any
 
 import psutil
 
-from ariacluster.host import children
+from ariacluster.host import process_tree
 from ariacluster.host.endpoint import Endpoint
 from ariacluster.host.macos.networks import NETSTAT, NETSTAT_TIMEOUT_S
-from ariacluster.host.posix.users import user_ids
+from ariacluster.host.posix import users
+
+assert sys.platform != "win32"
 
 
 def is_opened_by_user(remote: Endpoint, local: Endpoint, also: str) -> bool:
-    """Return whether the user, but none of `children.own_pids`, has the socket at `remote`. Raises `psutil.Error`."""
+    """Return whether the user, but none of `process_tree.own_pids`, has the socket at `remote`. Raises `psutil.Error`."""
     # A descendant may start or exit during the search, so they are listed before and after it.
-    own_pids = children.own_pids()
+    own_pids = process_tree.own_pids()
     holders = {
         pid
-        for pid, entry in _list_sockets(user_ids(also), psutil.CONN_ESTABLISHED, remote.port)
+        for pid, entry in _list_sockets(users.user_ids(also), psutil.CONN_ESTABLISHED, remote.port)
         if (Endpoint.parse(entry.laddr), Endpoint.parse(entry.raddr)) == (remote, local)
     }
-    return bool(holders) and holders.isdisjoint(own_pids | children.own_pids()) and all(map(psutil.pid_exists, holders))
+    return (
+        bool(holders)
+        and holders.isdisjoint(own_pids | process_tree.own_pids())
+        and all(map(psutil.pid_exists, holders))
+    )
 
 
 def own_user_listens(port: int) -> bool:
@@ -47,12 +54,12 @@ def count_listeners(table: str, port: int) -> int:
     return sum(row[5:6] == ["LISTEN"] and row[3].endswith(f".{port}") for row in rows)
 
 
-def _list_sockets(users: Collection[int], status: str, port: int) -> Iterator[tuple[int, Any]]:
+def _list_sockets(uids: Collection[int], status: str, port: int) -> Iterator[tuple[int, Any]]:
     """Yield the sockets in this state at this port that processes of these users have, each after its process's id."""
     for pid in psutil.pids():
         with contextlib.suppress(psutil.Error, OSError):
             process = psutil.Process(pid)
-            if process.uids().effective in users:
+            if process.uids().effective in uids:
                 for entry in process.net_connections("tcp"):
                     if entry.status == status and entry.laddr and entry.laddr.port == port:
                         yield pid, entry

@@ -4,19 +4,19 @@ import sys
 
 import psutil
 
-from ariacluster.host import children
+from ariacluster.host import process_tree
 from ariacluster.host.endpoint import Endpoint
 
 assert sys.platform == "win32"
 
 
 def is_opened_by_user(remote: Endpoint, local: Endpoint, _also: str) -> bool:
-    """Return whether the user, but none of `children.own_pids`, has the socket at `remote`. Raises `psutil.Error`."""
+    """Return whether the user, but none of `process_tree.own_pids`, has the socket at `remote`. Raises `psutil.Error`."""
     pid = _find_process(remote, local)
     if not pid:
         return False
     process = psutil.Process(pid)
-    if not _is_own_user(process) or pid in children.own_pids():
+    if not _is_own_user(process) or pid in process_tree.own_pids():
         return False
     # A descendant may have exited before it was listed, and another process may have got its id.
     return process.is_running() and _find_process(remote, local) == pid

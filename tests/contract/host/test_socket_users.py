@@ -12,7 +12,7 @@ from typing import Any
 import psutil
 import pytest
 
-from ariacluster.host import children, socket_users
+from ariacluster.host import children, process_tree, socket_users
 from tests.support.waiting import guard
 
 PIPE = subprocess.PIPE
@@ -137,14 +137,14 @@ def test_child_does_not_count_while_it_exits(server: socket.socket) -> None:
 def test_child_that_exits_between_the_lookups_does_not_count(
     server: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own_pids = children.own_pids
+    own_pids = process_tree.own_pids
 
     def list_after_exit(*arguments: Any) -> set[int]:
         if child.returncode is None:
             child.communicate()
         return own_pids(*arguments)
 
-    monkeypatch.setattr(children, "own_pids", list_after_exit)
+    monkeypatch.setattr(process_tree, "own_pids", list_after_exit)
     with python(CONNECT, *server.getsockname()) as child, accept(server) as ends:
         assert not socket_users.is_opened_by_user(*ends)
 
@@ -153,7 +153,7 @@ def test_nobody_counts_if_the_descendants_are_unknown(server: socket.socket, mon
     def refuse(*_arguments: object) -> None:
         raise psutil.AccessDenied
 
-    monkeypatch.setattr(children, "own_pids", refuse)
+    monkeypatch.setattr(process_tree, "own_pids", refuse)
     with python(CONNECT, *server.getsockname()), accept(server) as ends:
         assert not socket_users.is_opened_by_user(*ends)
 
