@@ -33,7 +33,7 @@ EXAMPLES = [
 
 MORE_COMMANDS = (
     "`ariacluster help --all` lists all commands: also those to watch, move and share downloads, give them a password, "
-    "open the web app, start a node at boot, and find problems."
+    "open the web app, start a node at boot, lock or recover the cluster, and find problems."
 )
 
 SHELLS = ("bash", "zsh", "fish")
@@ -88,7 +88,7 @@ SECTIONS = {
 
 FIRST_PAGE = frozenset(
     {"add", "ls", "show", "get", "pause", "resume", "retry", "edit", "rm", "sync"}
-    | {"up", "allow", "status", "node", "settings", "cluster"}
+    | {"up", "allow", "status", "node", "settings"}
 )
 """The commands that `--help` lists."""
 

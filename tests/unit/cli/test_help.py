@@ -43,12 +43,12 @@ def listed(page: str, title: str) -> list[str]:
     return re.findall(r"(?m)^  (\S.*?)(?:  |$)", section)
 
 
-def test_first_page_has_15_commands_and_there_are_40(capsys: pytest.CaptureFixture[str]) -> None:
+def test_first_page_has_15_commands_and_there_are_42(capsys: pytest.CaptureFixture[str]) -> None:
     first, whole = help_page(capsys, "--help"), help_page(capsys, "help --all")
     assert first == help_page(capsys, "") and "`ariacluster help --all`" in first
     assert len(listed(first, "Downloads") + listed(first, "Nodes and cluster")) <= 15
     assert listed(whole, "Downloads") + listed(whole, "Nodes and cluster") == list(COMMANDS)
-    assert len(COMMANDS) <= 40
+    assert len(COMMANDS) <= 42
     assert listed(whole, "Aliases") == ["create", "tasks", "workers"]
 
 
