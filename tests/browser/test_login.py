@@ -12,7 +12,7 @@ from yarl import URL
 
 from ariacluster.client.client import NodeClient
 from tests.support import locked, nodes, ports
-from tests.support.browser import Watched, as_stranger, chromium, visiting
+from tests.support.browser import ALLOW_LAN_NAME, Watched, as_stranger, chromium, visiting
 from tests.support.cli import ariacluster
 from tests.support.nodes import Node
 from tests.support.servers.serving import served
@@ -26,7 +26,7 @@ FIRST, SECOND = "correct horse", "battery stäple"
 async def node(tmp_path: Path) -> AsyncIterator[Node]:
     node = Node("nas", tmp_path, "test-login")
     node.ui_port = ports.free_port()
-    await node.start("--no-mdns")
+    await node.start("--no-mdns", *ALLOW_LAN_NAME)
     try:
         await node.ready()
         yield node
@@ -217,7 +217,7 @@ async def test_code_works_behind_a_proxy_and_leaves_a_typed_password_alone(node:
 
 @pytest.mark.slow
 async def test_logging_out_ends_the_tabs_on_all_nodes(tmp_path: Path) -> None:
-    async with nodes.cluster(tmp_path, 2, web_apps=True) as cluster, chromium() as browser:
+    async with nodes.cluster(tmp_path, 2, web_apps=True, arguments=ALLOW_LAN_NAME) as cluster, chromium() as browser:
         first, second = cluster.nodes
         async with visiting(browser, as_stranger(first.ui_port)) as tab:
             await tab.page.goto(tab.url, wait_until="commit")
@@ -264,7 +264,11 @@ async def test_node_without_a_cluster_takes_only_a_link_and_then_an_invitation(n
     pi = Node("pi", tmp_path, "test-login")
     pi.ui_port = ports.free_port()
     await pi.start(
-        "--no-mdns", "--join", node.address, env={"ARIACLUSTER_JOIN_SECRET": locked.SETTINGS["ARIACLUSTER_JOIN_SECRET"]}
+        "--no-mdns",
+        *ALLOW_LAN_NAME,
+        "--join",
+        node.address,
+        env={"ARIACLUSTER_JOIN_SECRET": locked.SETTINGS["ARIACLUSTER_JOIN_SECRET"]},
     )
     try:
         await pi.process.wait_for_text("not in a cluster yet")

@@ -32,6 +32,9 @@ FLAGS = [
 LAN_NAME = "nas.local"
 """A host name that the browser resolves to this machine. The node doesn't take such a visitor for its local user."""
 
+ALLOW_LAN_NAME = ("--allow-host", LAN_NAME)
+"""The options that a node needs for `as_stranger`."""
+
 NO_OPTIMIZER = "--js-flags=--max-opt=1"
 """The pages of a test live too briefly to gain from optimized code."""
 

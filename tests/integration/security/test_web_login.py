@@ -123,7 +123,7 @@ def paths() -> list[str]:
 async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
     node = Node("private-name", tmp_path_factory.mktemp("login"), "test-login")
     node.ui_port = ports.free_port()
-    await node.start("--no-mdns")
+    await node.start("--no-mdns", "--allow-host", "nas.local")
     try:
         await node.ready()
         token = await asyncio.to_thread((node.data / "owner-token").read_text)
@@ -173,7 +173,7 @@ async def assert_refused(site: Site, paths: list[str], headers: Headers, status:
 async def test_stranger_gets_nothing_from_any_route_without_a_password(site: Site, paths: list[str]) -> None:
     async with site.without_password():
         assert "private-name" in (await site.call("GET /ui/state", {"Cookie": "ariacluster_login_test-login=old"})).text
-        for headers in (PROXIED, PROXIED | {LOCAL_USER: "1"}, {"Host": "192.0.2.1"}):
+        for headers in (PROXIED, PROXIED | {LOCAL_USER: "1"}, {"Host": "nas.local"}):
             await assert_refused(site, paths, headers, 401)
         await assert_refused(
             site, paths, bearer((await site.owner.create_token("reader", "read")).token) | PROXIED, 403
