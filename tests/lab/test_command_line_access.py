@@ -128,7 +128,7 @@ async def test_join_without_mdns_shows_the_code_and_waits(has_node: bool) -> Non
         async with open_terminal(later, {}) as terminal:
             terminal.enter(f"{CLI} join {nas.address} --yes </dev/null")
             await succeeds(nas, "allow", (await terminal.shows(ALLOW))[1])
-            await terminal.shows(r"(?i)\bjoined\b")
+            await terminal.shows("is in one cluster with")
             assert len(re.findall(ALLOW, terminal.output)) == 1
             assert len(await nas.get("/nodes")) == 2
             if has_node:

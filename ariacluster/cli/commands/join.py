@@ -24,7 +24,7 @@ from ariacluster.client import local_nodes
 from ariacluster.client.address import LOCAL, configured_url, is_node
 from ariacluster.client.client import NodeClient
 from ariacluster.client.local_nodes import RunningNode
-from ariacluster.domain.errors import AriaClusterError, ConfigError, Conflict, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, ConfigError, Conflict, InvalidInput, NoLeader, NotReady
 from ariacluster.host import signals
 from ariacluster.line_breaks import wrapped_for
 from ariacluster.protocol.joining import JoinResource
@@ -149,7 +149,10 @@ async def _wait_until_allowed(
     ends = time.monotonic() + code_login.MAX_WAIT_S
     while time.monotonic() < ends:
         await asyncio.sleep(code_login.POLL_INTERVAL_S)
-        result = await client.join(target, confirm=confirm)
+        try:
+            result = await client.join(target, confirm=confirm)
+        except NoLeader, NotReady:
+            continue  # The node may have seen by mDNS that it is allowed, and be moving already.
         if result.outcome == "question":
             raise Conflict("One of the clusters has changed since you were asked. Run this command again.")
         if result.outcome != "code":
