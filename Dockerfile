@@ -21,8 +21,9 @@ LABEL org.opencontainers.image.title="Aria Cluster" \
 RUN if ! { command -v tini && command -v aria2c; } >/dev/null; then \
     apt-get update && apt-get install --yes --no-install-recommends tini aria2 && rm -rf /var/lib/apt/lists/*; fi
 # A new volume gets the mode of its folder here. With 1777, a node with any user id can create its private folder in /data.
+# /secret is for the join secret of compose.yaml.
 RUN echo "aria:x:1000:1000:Aria Cluster:/data:/usr/sbin/nologin" >> /etc/passwd && echo "aria:x:1000:" >> /etc/group \
- && install -d -m 1777 /data && install -d -o 1000 -g 1000 /downloads
+ && install -d -m 1777 /data && install -d -o 1000 -g 1000 /downloads && install -d -m 700 -o 1000 -g 1000 /secret
 COPY --from=build /opt/ariacluster /opt/ariacluster
 RUN echo "This image contains aria2 (GPL-2.0-or-later, with an exception for OpenSSL), unmodified, as a program of its own:\n\
 the file aria2c in $(ls -d /opt/ariacluster/lib/python3*/site-packages/aria2c). Its license is beside it, in aria2-*.dist-info;\n\

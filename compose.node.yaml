@@ -1,4 +1,7 @@
 # The node of one real machine. docs/docker.md shows how to set OWNER and DOWNLOADS in the file `.env`.
+#
+# `docker compose logs node` shows a link that logs your first browser in. To let in a further browser or node, run
+# `docker compose exec node ariacluster allow CODE` with the code that it shows.
 
 services:
   node:
