@@ -3,21 +3,33 @@
 import asyncio
 import contextlib
 import os
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any
 
+import msgspec
 import typer
 
 from ariacluster import node_settings
+from ariacluster.cli.commands.ui import reachable_url
 from ariacluster.cli.node_options import SECTIONS, as_arguments, given_settings, with_node_options
 from ariacluster.cli.typer_setup import Invocation, command, group
 from ariacluster.client import local_nodes
-from ariacluster.domain.errors import ConfigError, StartFailed
+from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import AriaClusterError, ConfigError, StartFailed, Unavailable
 from ariacluster.host import autostart
 from ariacluster.host.autostart import Folders, Service
 from ariacluster.installed_programs import find_program
+from ariacluster.messages import message, to_text
 from ariacluster.node_settings import PATHS, Settings
+from ariacluster.protocol.codes import WaitingResource
+
+SEARCH_S = 15
+"""The longest wait for a new node to find its cluster, in seconds. It usually takes a few."""
+
+POLL_INTERVAL_S = 0.25
+REQUEST_DEADLINE_S = 3
 
 
 def add_to(app: typer.Typer) -> None:
@@ -44,7 +56,7 @@ async def install(
 
     It takes all options of `ariacluster up` and saves them in ~/.config/ariacluster/node.toml. Run it again to change a
     setting; the others stay. With sudo on Linux, the node runs as the user `ariacluster`, and the file is
-    /etc/ariacluster/node.toml.
+    /etc/ariacluster/node.toml. You then need no token on localhost, because you are saved as its `owner`.
     """
     service = autostart.service(node_settings.user_file())
     service.check([*as_arguments(options), *(["--config", str(config)] if config else [])])
@@ -58,6 +70,8 @@ async def install(
     service.check_paths(program, _paths_in(changes))
     saved = node_settings.read_file(file, changes) if file else {}
     changes |= {key: folder for key, folder in service.default_folders.items() if not (saved | changes).get(key)}
+    if service.is_system and "owner" not in saved | changes and (user := _sudo_user()):
+        changes["owner"] = user
     settings = node_settings.load(changes, {}, file)  # The service doesn't get this shell's environment.
     try:
         if changes or not file:
@@ -77,12 +91,58 @@ async def install(
         say(note)
     say("Show the cluster: ariacluster status")
     say(f"Remove the service: {'sudo ' if service.is_system else ''}ariacluster service remove")
+    # The service runs even if its node can't answer these questions yet, and its log has the link and the code, too.
+    with contextlib.suppress(AriaClusterError, OSError, msgspec.MsgspecError):
+        async with await asyncio.to_thread(_owner_client, settings.data_folder) as client:
+            await _show_ways_in(client, settings, say)
 
 
 async def remove(invocation: Invocation) -> None:
     """Stop the node and remove its service. Downloads, settings and the node's data stay."""
     await asyncio.to_thread(autostart.service(node_settings.user_file()).remove)
     invocation.output.say("The service is removed. Downloads, settings and the node's data are still there.")
+
+
+def _sudo_user() -> str:
+    """Return the name of the user who has run this command with sudo, or an empty string.
+
+    Root is left out, because programs such as Docker forward the connections of others as root.
+    """
+    return "" if os.environ.get("SUDO_UID", "0") == "0" else os.environ.get("SUDO_USER", os.environ["SUDO_UID"])
+
+
+def _owner_client(data_folder: Path) -> NodeClient:
+    """Return a client with the owner token for the node that runs with this data folder. Blocking."""
+    node = msgspec.json.decode((data_folder / local_nodes.NODE_FILE).read_bytes(), type=local_nodes.RunningNode)
+    token = (data_folder / local_nodes.TOKEN_FILE).read_text("utf-8")
+    return NodeClient(node.url, token=token, deadline=REQUEST_DEADLINE_S)
+
+
+async def _show_ways_in(client: NodeClient, settings: Settings, say: Callable[[str], object]) -> None:
+    """Show the node's code if it should join a cluster, and a link for the first browser if nobody could log in otherwise."""
+    # The link comes last, because it belongs to the cluster that the node has chosen.
+    waiting = await _wait_for_cluster_or_code(client, settings)
+    if waiting and waiting.hosts:
+        say(to_text(message("allow.this_node", nodes=waiting.hosts, code=waiting.code)))
+    if not settings.ui or (await client.access()).locked:
+        return
+    if not any(token.kind == "login" for token in await client.tokens()):
+        link = await client.create_login_link()
+        say(f"Open the web app: {reachable_url(link.url, settings.bind, os.environ, opens_here=False)}")
+        say("This link works once, within five minutes. For a new one: ariacluster ui")
+
+
+async def _wait_for_cluster_or_code(client: NodeClient, settings: Settings) -> WaitingResource | None:
+    """Return the node's last answer once it has found its cluster or needs its code, or after `SEARCH_S`."""
+    waiting, ends = None, time.monotonic() + SEARCH_S
+    while time.monotonic() < ends:
+        with contextlib.suppress(Unavailable):
+            waiting = await client.waiting()
+            has_cluster = bool((await client.access()).cluster_id)
+            if waiting.hosts or has_cluster:
+                break
+        await asyncio.sleep(POLL_INTERVAL_S)
+    return waiting
 
 
 def _program() -> Path:

@@ -53,6 +53,10 @@ PAGE = "import urllib.request as web; print(web.urlopen('http://127.0.0.1:8080/'
 analyzed = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not here")
 
 
+def without_link(output: str) -> str:
+    return re.sub(r"(?<=Open the web app:)\s+http\S+", " LINK", output)
+
+
 def analyze(*words: str | Path) -> str:
     return subprocess.run(
         ["systemd-analyze", *words], check=True, capture_output=True, text=True, timeout=guard()
@@ -97,6 +101,26 @@ async def system(machine: Systemd) -> Systemd:
     await machine.write(f"/etc/systemd/system/{UNIT.name}.d/here.conf", HERE)
     await machine.run(ARIACLUSTER, "service", "install")
     return machine
+
+
+async def test_user_who_installs_with_sudo_needs_no_token(system: Systemd) -> None:
+    async def install_as(user: str) -> None:
+        uid = (await system.run("id", "-u", user)).strip()
+        await system.run("env", f"SUDO_USER={user}", f"SUDO_UID={uid}", ARIACLUSTER, "service", "install")
+        await until(lambda: is_up(system), "it says that it is up")
+
+    async def status_codes() -> list[str]:
+        curl = ["curl", "--silent", "--noproxy", "*", "--output", "/dev/null", "--write-out", "%{http_code}"]
+        return [await system.run("runuser", "-u", user, "--", *curl, "localhost:8000/tasks") for user in users]
+
+    users = ["ann", "bob", "root"]
+    for user in users[:2]:
+        await system.run("useradd", user)
+    await install_as("root")
+    assert await status_codes() == ["401", "401", "401"]
+    for user in users[:2]:  # The first one stays the owner.
+        await install_as(user)
+        assert await status_codes() == ["200", "401", "401"]
 
 
 async def start(system: Systemd) -> None:
@@ -243,7 +267,7 @@ async def test_installation_guide_works_as_written(machine: Systemd) -> None:
         for command in commands_of(page, heading):
             output = await run(f"exec 2>&1; {command}")
             left.discard(command)
-        assert blocks_of(page, "text", heading) in ([], [output])
+        assert list(map(without_link, blocks_of(page, "text", heading))) in ([], [without_link(output)])
         if step != "uninstall":
             await until(is_ready, f"the service is ready after the step '{step}'")
 
@@ -255,7 +279,8 @@ async def test_installation_guide_works_as_written(machine: Systemd) -> None:
         await follow("change a setting", sudo)
         if not sudo:
             command, sample = next(iter(outputs_of("docs/getting-started.md").items()))
-            assert await run(f"exec 2>&1; {command}") == sample.replace("/home/you", "/home/ann")
+            shown = without_link(await run(f"exec 2>&1; {command}"))
+            assert shown == without_link(sample).replace("/home/you", "/home/ann")
         download = f"{'sudo ' * sudo}ariacluster add --watch http://127.0.0.1:9000/LICENSE"
         await run(f"{download} && ls {folder}/LICENSE")
         doctor = "sudo ariacluster doctor --config /etc/ariacluster/node.toml" if sudo else "ariacluster doctor"

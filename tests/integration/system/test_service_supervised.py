@@ -1,5 +1,6 @@
 """`service` as on Windows and macOS, with a real node. Only the programs of these systems are stand-ins."""
 
+import re
 import socket
 from pathlib import Path
 
@@ -52,3 +53,19 @@ def test_node_that_was_started_by_hand_is_not_taken_for_the_service(tmp_path: Pa
             assert install(node) == 1
     finally:
         node.close()
+
+
+@pytest.mark.slow
+def test_link_is_shown_until_a_browser_has_logged_in(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    node = Node("pc", tmp_path, "service")
+    with_web_app = ["--ui", f"--ui-port={node.port + 2}"]
+    with pretending("windows", tmp_path / "home", runs_nodes=True):
+        assert install(node, *with_web_app) == 0
+        [link] = re.findall(r"http\S+", capsys.readouterr().err)
+        assert link.startswith(node.web_app)
+        assert node.post("/login", {"link_code": re.split("[=#/]", link)[-1]})["session"]
+        until(lambda: node.get("/tokens"), "the cluster has the login")
+
+        assert install(node, *with_web_app) == 0
+        assert "http" not in capsys.readouterr().err
+        assert main(["service", "remove"]) == 0
