@@ -98,6 +98,7 @@ def open_dialog(
     careful: bool = False,
     warnings: Iterable[str] = (),
     progress: str = "",
+    on_cancel: Callable[[], None] | None = None,
 ) -> Dialog:
     """Open a dialog in the tab whose event is being handled.
 
@@ -106,6 +107,7 @@ def open_dialog(
     `progress` is a sentence that is shown while `submit` runs.
 
     `submit` gets the values of the fields. If it raises an `AriaClusterError`, the dialog stays open and shows the error.
+    `on_cancel` is called if the user closes the dialog instead.
     """
     content = ui.context.client.content
     open_dialogs = [child for child in content if isinstance(child, Dialog)]
@@ -138,6 +140,11 @@ def open_dialog(
             if not dialog.is_deleted:  # If the action has ended the tab's login, the page is deleted with its dialogs.
                 dialog.delete()
 
+    def close() -> None:
+        dialog.delete()
+        if on_cancel is not None:
+            on_cancel()
+
     dialog.on("confirm", confirm)
-    dialog.on("cancel", lambda _: dialog.delete())
+    dialog.on("cancel", close)
     return dialog

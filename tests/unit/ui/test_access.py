@@ -80,7 +80,7 @@ async def test_code_is_allowed_after_the_question_unless_a_node_is_a_strangers(
     monkeypatch.setattr(NodeClient, "allow", allow := AsyncMock(return_value=PHONE))
     await visitor.open("/")
     await visitor.emit(Newcomers, "allow", CODE)
-    assert "nas, pi will get" in (await visitor.shown(Dialog)).props["text"]
+    assert "nas and pi will get" in (await visitor.shown(Dialog)).props["text"]
     await visitor.emit(Dialog, "cancel" if answer == "later" else "confirm", {"not_mine": answer == "no"})
     if answer == "no":
         assert "node rm" in await until(lambda: visitor.one(Newcomers).props["error"], "the card shows advice")
@@ -101,7 +101,7 @@ async def test_creating_a_token_asks_about_the_nodes(visitor: Visitor, confirm: 
     await visitor.open("/settings")
     await visitor.emit(AccessSettings, "create")
     await visitor.emit(Dialog, "confirm", {"name": "sonarr"})
-    await until(lambda: [one for one in visitor.all(Dialog) if "nas, pi" in one.props["text"]], "the question")
+    await until(lambda: [one for one in visitor.all(Dialog) if "nas and pi" in one.props["text"]], "the question")
     assert await visitor.store.client.tokens() == []
 
 

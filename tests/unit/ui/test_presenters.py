@@ -140,7 +140,7 @@ class TestAlwaysOnSetup:
 
     def test_laptop_gives_the_address_of_the_server_with_the_files(self) -> None:
         setup = nodes.always_on_setup(self.LAPTOP, [node("desk"), node("nas", address="192.0.2.2", port=8001)])
-        assert (setup.host, setup.port, setup.api_port, setup.secret) == ("192.0.2.2", 8001, 8001, "unknown")
+        assert (setup.host, setup.port, setup.api_port, setup.secret) == ("192.0.2.2", 8001, 8001, "token")
 
     def test_own_address_stays_without_a_server_that_is_online(self) -> None:
         others = [node("desk", machine="desktop"), node("nas", status="offline")]

@@ -39,15 +39,15 @@ async def _ask(names: list[str]) -> Answer:
     async def submit(values: dict[str, Any]) -> None:
         answers.put_nowait("no" if values.get("not_mine") else "yes")
 
-    dialog = open_dialog(
+    open_dialog(
         t("account.members"),
         t("allow.question", nodes=names),
         action=t("account.members_confirm"),
         cancel=t("confirm_nodes.later"),
         submit=submit,
         fields=[button_field("not_mine", t("confirm_nodes.no"), t("confirm_nodes.why"))],
+        on_cancel=lambda: answers.put_nowait("later"),
         careful=True,
     )
-    dialog.on("cancel", lambda: answers.put_nowait("later"))
     tab.on_delete(lambda: answers.put_nowait("later"))
     return await answers.get()
