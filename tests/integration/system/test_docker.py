@@ -167,7 +167,7 @@ async def test_installation_guide_works_as_written(daemon: Docker, home: Path) -
 
     await follow(commands_of(GUIDE, "Try three nodes on one machine"))
     await follow(commands_of(GUIDE, "Run in Docker"))
-    assert "Aria Cluster" in await daemon.near(sys.executable, "-c", PAGE)
+    assert "Aria Cluster" in await run("curl --fail --silent localhost:8080")
     assert await run("docker compose exec -T node stat --printf %a /data/node") == "700"
 
     origin = ["python3", "-m", "http.server", "--directory", "/etc", "9000"]

@@ -48,7 +48,7 @@ SECTIONS = {
 RELEASE = """cd ~/author && sed -i 's/^__version__ = .*/__version__ = "{}"/' ariacluster/__init__.py &&
 git -c user.name=Ann -c user.email=ann@example.org commit -am release && git push"""
 
-PAGE = "import urllib.request as web; print(web.urlopen('http://127.0.0.1:8080/', timeout=10).read().decode())"
+PAGE = ["curl", "--fail", "--silent", "--noproxy", "*", "--max-time", "10", "http://127.0.0.1:8080/"]
 
 analyzed = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not here")
 
@@ -150,7 +150,7 @@ async def test_service_runs_and_restarts_only_after_recoverable_failures(system:
     # The web app runs in the same service.
     async def page() -> str:
         try:
-            return await system.run(sys.executable, "-c", PAGE)
+            return await system.run("runuser", "-u", "ariacluster", "--", *PAGE)
         except Failed:  # the web app starts after the node
             return ""
 
