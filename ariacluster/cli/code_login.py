@@ -14,7 +14,7 @@ from ariacluster.client.address import TOKEN_VARIABLE, URL_VARIABLE
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.client.saved_logins import SavedLogin
 from ariacluster.client.transport import NotReached
-from ariacluster.domain.errors import AriaClusterError, Unauthorized
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unauthorized
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.codes import new_code
 from ariacluster.protocol.lock import AccessResource
@@ -81,6 +81,8 @@ class CodeLogin:
             if error.message == message("allow.unproven", url=self._url):
                 raise
             return ""
+        except InvalidInput:  # A node of version 0.1.0 knows no codes.
+            raise Unauthorized("client.old_node", url=self._url) from None
 
     async def _wait(self, client: NodeClient, code: str) -> str:
         if can_ask(self._output):

@@ -9,7 +9,7 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import can_ask, confirm
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import Forbidden
+from ariacluster.domain.errors import Forbidden, NotFound
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.cluster_resources import NamedId
 
@@ -51,6 +51,6 @@ async def ask_after_refusal(output: Output, client: NodeClient) -> bool:
 
 async def _unconfirmed(client: NodeClient) -> list[NamedId]:
     """Return the nodes that need a confirmation; none if the client is no admin, and so can't give it."""
-    with suppress(Forbidden):
+    with suppress(Forbidden, NotFound):  # A node of version 0.1.0 doesn't know the request.
         return (await client.waiting()).unconfirmed
     return []
