@@ -212,7 +212,7 @@ async def test_code_works_behind_a_proxy_and_leaves_a_typed_password_alone(node:
         await expect(page.get_by_label("Password")).to_have_value("half a pass")
         await allow(page, node)
         await expect(page).to_have_url(f"{url}/nodes")
-        await shows(tab, "Nodes")
+        await expect(page.get_by_role("heading", name="Nodes")).to_be_visible()
 
 
 @pytest.mark.slow

@@ -30,7 +30,7 @@ from starlette.routing import Mount
 from ariacluster.protocol.routes import LOCAL_USER
 from ariacluster_ui import app, pages
 from ariacluster_ui.host_and_origin_check import AccessPolicy
-from ariacluster_ui.store import Store
+from ariacluster_ui.store import Store, credential
 from tests.support.fakes.busy_site import BusySite
 from tests.support.waiting import until
 
@@ -148,6 +148,7 @@ async def visit(cluster: BusySite) -> AsyncIterator[Visitor]:
         services = cluster.api.node.services
         store = Store(cluster.url, token=services.owner_token)
         headers = {LOCAL_USER: services.authenticator.local_token}
+        credential.set(headers[LOCAL_USER])  # A test may use `store.client` before it opens a page.
         build_page = app.create_app(store, AccessPolicy(["test"])).build_page
         prepare_simulation()
         ui.run(build_page)
