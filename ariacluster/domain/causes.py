@@ -133,10 +133,11 @@ class Cause(Enum):
     NOT_JOINED = auto()
     """A node waits to join a cluster, or sees another one."""
     REMOVED = auto()
-    """A node was removed from an open cluster."""
-    REMOVED_FROM_LOCKED = auto()
+    """A node was removed from its cluster."""
     NEEDS_INVITATION = auto()
-    """A locked cluster doesn't know this node."""
+    """A cluster doesn't know this node."""
+    WRONG_CODE = auto()
+    """A cluster has no valid invitation with this code."""
     WRONG_SECRET = auto()
     """A node lacks the secret of its cluster."""
     TOKEN_NEEDED = auto()
@@ -251,12 +252,12 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.NO_DEFAULT_TARGET: ("attention.deliver_to", "attention.removed_target"),
     Cause.NO_RULE_TARGET: ("attention.delivery_rules",),
     Cause.NOT_JOINED: ("join.waiting", "join.waiting_for_locked", "join.waiting_for_creator", "cluster.other"),
-    Cause.REMOVED: ("join.removed",),
-    Cause.REMOVED_FROM_LOCKED: ("join.removed_from_locked",),
+    Cause.REMOVED: ("join.removed", "join.removed_from_locked"),
+    Cause.WRONG_CODE: ("join.wrong_code", "join.used_code", "join.expired_code"),
     Cause.NEEDS_INVITATION: ("join.locked",),
     Cause.WRONG_SECRET: ("join.wrong_secret",),
     Cause.TOKEN_NEEDED: ("auth.token_needed",),
-    Cause.NOT_PERMITTED: ("auth.admin_needed", "auth.owner_needed"),
+    Cause.NOT_PERMITTED: ("auth.admin_needed", "auth.read_only", "auth.owner_needed"),
     Cause.LOCK_UNCONFIRMED: ("auth.unconfirmed", "auth.unconfirmed_no_path"),
 }
 """The exact codes of the messages that report each cause. A code has at most one cause, and most have none."""

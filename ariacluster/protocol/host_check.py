@@ -73,24 +73,6 @@ class KnownHosts:
             or domain in {listed.strip(".").lower() for listed in search_domains()}
         )
 
-    def is_nearby(self, origin: str) -> bool:
-        """Return whether an `Origin` is a browser extension, or a page from this network, such as an AriaNg on the NAS.
-
-        If the server listens on loopback only, the page must come from this machine.
-        """
-        try:
-            parts = urlsplit(origin)
-        except ValueError:
-            return False
-        name = strip_port(parts.netloc)
-        if parts.scheme in EXTENSIONS or name in self._names:
-            return True
-        if self._loopback:
-            return parts.netloc in self
-        if _is_address(name):
-            return allowed_networks.contains(allowed_networks.PRIVATE, name)
-        return name.endswith(PRIVATE) or (re.fullmatch(r"[^.]+", name) is not None and not name.isdigit())
-
 
 def same_origin(origin: str, host: str) -> bool:
     """Return whether a page of `origin` was served by `host`. The scheme may differ behind a proxy."""

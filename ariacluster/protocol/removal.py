@@ -30,7 +30,7 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
     recovery: RecoveryResource | None = None
     """The effects of `POST /cluster/recover`, which must come first if the cluster has no majority without the node."""
     recovery_refusal: str = ""
-    """A message that says why the sender of the request may not recover the cluster; empty if it may."""
+    """Always empty: every admin may recover the cluster."""
 
     @property
     def needs_target(self) -> bool:

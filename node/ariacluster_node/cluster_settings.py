@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from ariacluster.credential_detection import display_option
-from ariacluster.domain.errors import Forbidden, InvalidInput
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import is_absolute
 from ariacluster.domain.hub_links import validate_hub
 from ariacluster.domain.member import Member
@@ -22,8 +22,6 @@ from ariacluster.domain.settings import (
     RememberedLogin,
     SlowMode,
     Strategy,
-    needs_owner,
-    sensitive_values,
     settings_hash,
 )
 from ariacluster.domain.speed_limit import minutes_to_next_change, parse_hours, settings_at
@@ -37,7 +35,6 @@ from ariacluster_node.logins.changes import patched_logins, retry_failed
 from ariacluster_node.state import delivery_rules
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.proposals import IS_TRUSTED
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.traffic_usage import parse_caps
 from ariacluster_node.system.clock import Clock
@@ -128,8 +125,7 @@ class SettingsService:
             if changed.torrent_nodes != current.torrent_nodes:
                 changed = msgspec.structs.replace(changed, torrent_nodes=_torrent_nodes(changed.torrent_nodes, members))
             self._check_hub(changed, patch)
-            named = [name for name in patch.__struct_fields__ if getattr(patch, name) is not msgspec.UNSET]
-            return self._update(changed, named)
+            return self._update(changed)
 
         await self._replica.change_current(command)
         if patch.logins is not msgspec.UNSET:
@@ -137,17 +133,12 @@ class SettingsService:
         return self.show()
 
     def _patched_logins(self, patch: Mapping[str, ServerLogin | None]) -> dict[str, RememberedLogin]:
-        state = self._replica.state
-        if not state.lock and any(patch.values()):
-            raise InvalidInput("login.needs_lock", field="logins")
-        return patched_logins(state.settings.logins, patch, self._credentials, self._clock.now())
+        return patched_logins(self._replica.state.settings.logins, patch, self._credentials, self._clock.now())
 
     def _check_hub(self, changed: ClusterSettings, patch: SettingsPatch) -> None:
         """Raise `InvalidInput` if the patch could leak `hf_token`, or points `hf_endpoint` at this cluster's own hub mirror."""
         state = self._replica.state
         has_new_token = bool(patch.hf_token) and patch.hf_token != HIDDEN
-        if has_new_token and not state.lock:
-            raise InvalidInput("input.hub_token_needs_lock", field="hf_token")
         if changed.hf_endpoint == state.settings.hf_endpoint:
             return
         if self._hub_choice.is_own_hub_mirror(changed.hf_endpoint):
@@ -156,26 +147,12 @@ class SettingsService:
         if changed.hf_token and not has_new_token:
             raise InvalidInput("input.hub_token_for_old_server", field="hf_token")
 
-    def _update(self, changed: ClusterSettings, named: Collection[str] = ()) -> UpdateSettings | None:
-        """Return the command that sets the `changed` settings; None if there is nothing to change.
-
-        `named` has the settings that the request has set explicitly. An owner who sets one of them, even to its current value,
-        is recorded as having chosen it, so that locking the cluster keeps it.
-        """
+    def _update(self, changed: ClusterSettings) -> UpdateSettings | None:
+        """Return the command that sets the `changed` settings; None if there is nothing to change."""
         current = self._replica.state.settings
         if len(msgspec.msgpack.encode(changed)) > MAX_SETTINGS_BYTES:
             raise InvalidInput("input.large_settings", size=MAX_SETTINGS_BYTES // 1024)
-        owners = {}
-        if IS_TRUSTED.get():
-            before = sensitive_values(current)
-            for name, value in sensitive_values(changed).items():
-                if name in named or value != before.get(name):
-                    owners[name] = self._replica.node_id
-        elif refused := next(filter(needs_owner, changed.changed_fields(current)), None):
-            raise Forbidden("auth.owner_needed", field=refused)
-        if changed == current and not owners:
-            return None
-        return UpdateSettings(changed, settings_hash(current), owners)
+        return None if changed == current else UpdateSettings(changed, settings_hash(current))
 
 
 def without_secrets(settings: ClusterSettings, credentials: CredentialStore) -> ClusterSettings:

@@ -22,6 +22,7 @@ from ariacluster.messages import to_text
 from ariacluster.node_settings import TEMPORARY_NODE, Settings
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
+from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_node import terminal_messages
 from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.api.server import client_limits, webapp_process, webapp_proxy
@@ -59,6 +60,7 @@ from ariacluster_node.system.certificate_names import host_for_links, names_in
 from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.concurrency import run_all
 from ariacluster_node.system.disk_reserve import wait_for_room
+from ariacluster_node.system.locality import Locality
 from ariacluster_node.system.machine import (
     LocalMachine,
     booted_at,
@@ -288,6 +290,7 @@ class Node:
             call_backs=self._peer_client.call_backs,
             peer_addresses=self._peer_addresses,
             peer_tls=self._peer_tls,
+            locality=Locality(settings),
             discovery=discovery if settings.mdns else None,
             notification_sender=AppriseSender(allow_local=settings.allow_local),
             cluster_key=lambda: self._cluster_key,
@@ -416,7 +419,7 @@ class Node:
         )
         process = webapp_process.WebAppProcess(command, token=self._wiring.owner_token)
         home_networks = self._wiring.home_networks
-        app = webapp_proxy.make_app(process, self._admission, home_networks.is_private)
+        app = webapp_proxy.make_app(process, self._admission, home_networks.is_private, self._wiring.local_credential)
         port = client_limits.Listener(listener, certificate=self._certificate)
         async with client_limits.running_server(app, port, share=webapp_proxy.CONNECTION_SHARE) as server:
             home_networks.on_private.append(server.close_remote)
@@ -514,6 +517,8 @@ class Node:
         if not terminal_messages.is_used(settings):
             downloads = str(settings.download_folder)
             log.info("node started", cluster=settings.cluster, api=me.api_url, downloads=downloads)
+            if link := self._first_link():
+                log.info("open this link to allow your browser; it works once", link=link)
             return
         if self._prints_events:
             return
@@ -522,12 +527,18 @@ class Node:
                 me,
                 settings.cluster,
                 settings.download_folder,
-                locked=self._wiring.local_node.lock is not None,
+                link=self._first_link(),
                 on_loopback=listens_on_loopback(self._api_sockets[0]),
             )
         )
         self._prints_events = True
         self._wiring.history.watch(lambda entries: terminal_messages.print_events(entries, me.id))
+
+    def _first_link(self) -> str:
+        """Return a one-time link to the web app for a machine without a screen; empty if there is another way in."""
+        me = self._wiring.local_node.member
+        code = self._wiring.authenticator.create_first_link_code() if me.ui_url else None
+        return f"{me.ui_url}{WEB_LOGIN_LINK}#{code.text}" if code else ""
 
     def _print_standalone(self, _: object) -> None:
         """Print a line when the node enters or leaves standalone mode, and the start message if that is still missing."""

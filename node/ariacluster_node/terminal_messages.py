@@ -27,15 +27,18 @@ def is_used(settings: Settings) -> bool:
     return settings.log_format == "auto" and settings.log_level == "info" and sys.stderr.isatty()
 
 
-def start_message(member: Member, cluster: str, downloads: Path, *, locked: bool, on_loopback: bool) -> str:
-    """Return the text that says that the node is ready, with its URLs, its download folder, and who can use it."""
+def start_message(member: Member, cluster: str, downloads: Path, *, link: str, on_loopback: bool) -> str:
+    """Return the text that says that the node is ready, with its URLs, its download folder, and who can use it.
+
+    `link` logs a browser on another machine in, or is empty.
+    """
     web_app = f"  Web app    {member.ui_url}\n" if member.ui_port else ""
-    if locked:
-        access = "The cluster is locked."
-    elif on_loopback:
+    if on_loopback:
         access = "Only this machine can reach this node."
+    elif link:
+        access = f"The cluster is private. This link allows one browser on another machine:\n{link}"
     else:
-        access = "Anyone on this network can use the cluster, until you run `ariacluster cluster lock`."
+        access = "The cluster is private. A browser on another machine shows a code for `ariacluster allow`."
     return (
         f"\n{member.name} is ready.\n\n"
         f"  Cluster    {cluster}\n"

@@ -25,6 +25,7 @@ from ariacluster_node.api import peers as peers_api
 from ariacluster_node.api.app import make_app
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.api.request_guard import RequestGuard
+from ariacluster_node.api.server.local_user import is_local_user
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2.bittorrent_gate import TorrentPermission
 from ariacluster_node.aria2.interface import Downloader
@@ -33,7 +34,7 @@ from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, Permission
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes, Discovery
 from ariacluster_node.cluster.home_networks import HomeNetworks
-from ariacluster_node.cluster.invitations import Invitations
+from ariacluster_node.cluster.invitations import Invitations, OwnCode
 from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.manual_join import ManualJoin
@@ -47,6 +48,7 @@ from ariacluster_node.cluster.peer_client import CancellableRequests, FilesKind,
 from ariacluster_node.cluster.status.problems import ClusterProblems
 from ariacluster_node.cluster.status.reachability import Reachability
 from ariacluster_node.cluster.status.resources import ClusterStatus
+from ariacluster_node.cluster.unasked_joins import UnaskedJoins
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
@@ -80,6 +82,10 @@ from ariacluster_node.links.table import LinkTable
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.lock_and_login import LockService
+from ariacluster_node.lock.newcomers import Newcomers
+from ariacluster_node.lock.sessions import Sessions
+from ariacluster_node.lock.upgrade import close_open_cluster
+from ariacluster_node.lock.wake_check import WakeCheck
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
@@ -101,6 +107,7 @@ from ariacluster_node.system.attached_networks import AttachedNetwork
 from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.system.disk_reserve import ReserveKeeper
+from ariacluster_node.system.locality import Locality
 from ariacluster_node.system.machine import Machine
 from ariacluster_node.system.traffic_meter import TrafficMeter
 from ariacluster_node.tasks.actions import TaskActions
@@ -162,6 +169,7 @@ class Adapters:
     peer_client: PeerClient
     peer_addresses: PeerAddresses
     peer_tls: PeerTls
+    locality: Locality
     discovery: Discovery | None
     notification_sender: NotificationSender
     cluster_key: Callable[[], bytes | None]
@@ -220,13 +228,14 @@ class Wiring:
         self.reserve = ReserveKeeper(self.settings.data_folder)
         self.document_folder = DocumentFolder(self.settings.data_folder / "documents")
         self.peer_addresses = self.adapters.peer_addresses
+        self.locality = self.adapters.locality
         self.traffic_meter = TrafficMeter(self.clock.monotonic)
         self._peers = cast(PeerClient, CancellableRequests(self.adapters.peer_client))
 
     def _create_replication(self) -> None:
         """Create this node's copy of the state. `node.py` attaches Raft to it, once for each cluster."""
         self.replica = Replica(self.me.id, self.clock, self.reserve.check_room_for_tasks)
-        self.credentials = CredentialStore(self.adapters.cluster_key)
+        self.credentials = CredentialStore(self.adapters.cluster_key, lambda: self.local_node.require_confirmed())
         # The download folder and the state need each other: `me` has the folder's marker, and the state has this setting.
         self.adapters.stored_files.account.min_free = lambda: self.replica.state.settings.min_free
 
@@ -285,6 +294,8 @@ class Wiring:
             self.attention.run,
             self.content_lookup.run,
             self._watch_disks,
+            self.wake_check.run,
+            self.sessions.run,
             *self.hooks.node_services,
         ]
 
@@ -306,9 +317,10 @@ class Wiring:
             self.sync_timer.run,
             self.known_keys.run,
             self.logins.run,
+            self._close_open_cluster,
         ]
         if self.settings.password:
-            services.append(self._keep_locked)
+            services.append(self._keep_password)
         services += [self.worker.run, self.group_downloads.run, self.folder_reconciler.run]
         return services + self.hooks.cluster_services
 
@@ -325,8 +337,16 @@ class Wiring:
             add_routes(app)
         return app
 
-    async def _keep_locked(self) -> None:
-        await self.lock.keep_locked(self.settings.password)
+    async def local_credential(self, request: web.Request) -> str:
+        """Return the credential that the web app gets with a request of the local user; empty for any other request."""
+        is_local = self.authenticator.trusts_local_user and await is_local_user(request, self.locality)
+        return self.authenticator.local_token if is_local else ""
+
+    async def _close_open_cluster(self) -> None:
+        await close_open_cluster(self.replica, self.local_node)
+
+    async def _keep_password(self) -> None:
+        await self.lock.keep_password(self.settings.password)
 
     async def _watch_disks(self) -> None:
         await self.adapters.stored_files.watch_disks(self.check_schedule, self._awaited_dirs)
@@ -354,6 +374,7 @@ class Wiring:
             adapters.data_folder,
             adapters.peer_tls,
             links,
+            clock=clock,
             observe_machine=adapters.observe_machine,
             is_temporary=adapters.is_temporary,
         )
@@ -376,9 +397,17 @@ class Wiring:
         local_node, replica, discovered, clock = self.local_node, self.replica, self.discovered, self.clock
         peers, data_folder, credentials = self._peers, self.adapters.data_folder, self.credentials
         self.invitations = Invitations(local_node, replica, clock, self.node_status)
-        self.join_requests = JoinRequests(local_node, replica, discovered, clock, self.settings.join_secret)
+        unasked = UnaskedJoins(local_node, discovered, peers, self.locality, bool(self.settings.join_secret))
+        self.join_requests = JoinRequests(local_node, replica, unasked, clock, self.settings.join_secret)
         self.bootstrap = bootstrap = Bootstrap(
-            local_node, discovered, peers, clock, self.settings, before_first_cluster=self.home_networks.record_first
+            local_node,
+            discovered,
+            peers,
+            clock,
+            self.settings,
+            unasked=unasked,
+            own_code=OwnCode(data_folder),
+            before_first_cluster=self.home_networks.record_first,
         )
         self.standalone = Standalone(
             replica, local_node, data_folder, clock, lambda *versions: merge_listings(self.listings, *versions)
@@ -439,7 +468,7 @@ class Wiring:
             clock,
             lambda: self.attention.counts(),
         )
-        self.node_removal = NodeRemoval(replica, node_status, self.node_actions, self.cluster_status, clock)
+        self.node_removal = NodeRemoval(replica, node_status, self.node_actions, self.cluster_status, local_node, clock)
 
     # -- the parts of the downloads ---------------------------------------------------------------------------------
 
@@ -582,6 +611,7 @@ class Wiring:
             reserve=self.reserve,
             member_links=self.member_links,
             cache_problem=self.hooks.first_problem,
+            waiting_clients=lambda: self.newcomers.own_waiting_clients(),
         )
         self.status_reporter: StatusReporter = StatusReporter(
             self.replica,
@@ -691,8 +721,16 @@ class Wiring:
         self.lock = LockService(
             replica, local_node, self.node_status, authenticator, self.credentials, peers, clock, guess_limit
         )
-
-        def signing_key() -> bytes | None:
-            return authenticator.lock.signing_key if authenticator.lock else self.adapters.cluster_key()
-
-        self.share_links = ShareLinks(replica, clock, signing_key)
+        self.sessions = Sessions(replica, authenticator, self.lock, clock)
+        self.newcomers: Newcomers = Newcomers(
+            replica,
+            local_node,
+            self.discovered,
+            self.node_status,
+            self.bootstrap,
+            self.join_requests,
+            self.sessions,
+            clock,
+        )
+        self.wake_check = WakeCheck(local_node)
+        self.share_links = ShareLinks(replica, clock, lambda: local_node.lock.signing_key)

@@ -43,6 +43,7 @@ from ariacluster_node.system.lifecycle import keep_running
 from ariacluster_node.wiring import Adapters, Engine, Wiring
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.downloader import FakeDownloader
+from tests.support.fakes.locality import FakeLocality
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
@@ -165,6 +166,7 @@ class Node(Wiring):
             FakeSmallFiles(machine.cluster.origin.small_files).open,
         )
         adapters = Adapters(
+            locality=FakeLocality(),
             clock=ClusterClock(Clock()),
             storage=self.storage,
             stored_files=self.storage.files,

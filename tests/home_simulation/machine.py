@@ -35,6 +35,7 @@ from ariacluster_node.wiring import Adapters, Engine, Wiring
 from tests.file_simulation.loop import PROCESS
 from tests.support.control_file import control_file
 from tests.support.fakes.downloader import FakeDownloader
+from tests.support.fakes.locality import FakeLocality
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
@@ -206,6 +207,7 @@ class HomeNode(Node):
             machine.small_files(),
         )
         adapters = Adapters(
+            locality=FakeLocality(),
             clock=ClusterClock(_Clock(self.process)),
             storage=self._storage,
             stored_files=self._storage.files,

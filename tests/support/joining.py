@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.member import Member
-from ariacluster_node.cluster.join_proofs import Channel, join_key
+from ariacluster.protocol.codes import join_key
+from ariacluster_node.cluster.join_proofs import Channel
 from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.peers.node_info import JoinRequest, Membership
 from ariacluster_node.state.commands import COMMAND_VERSION
@@ -40,7 +41,11 @@ def join_request(member: Member, server_certificate: bytes, *, secret: str = "",
 
 async def admit(node: SiteNode, name: str, **fields: Any) -> Membership:
     """Ask `node` to admit the node with this name."""
-    return (await node.join_requests.answer(join_request(member_named(name), node.me.certificate, **fields))).membership
+    return (
+        await node.join_requests.answer(
+            join_request(member_named(name), node.me.certificate, **fields), (name, 1), (node.address, 1)
+        )
+    ).membership
 
 
 def admit_without_log(monkeypatch: pytest.MonkeyPatch) -> None:

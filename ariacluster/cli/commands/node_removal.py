@@ -12,7 +12,7 @@ from ariacluster.cli.task_options import NodeArgument, node_on_this_machine, nod
 from ariacluster.cli.task_watch import nodes_named
 from ariacluster.cli.typer_setup import Invocation
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound
+from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
 from ariacluster.domain.member import STAY
 from ariacluster.domain.task_spec import HERE
 from ariacluster.host.terminal import quote
@@ -85,8 +85,6 @@ def _check_allowed(plan: RemovalResource, *, force: bool) -> None:
     """Raise the error with which the node would refuse the removal, so that the user isn't asked questions in vain."""
     if plan.online and not force:
         raise Conflict("node_error.online", node=plan.node.name)
-    if plan.recovery_refusal:
-        raise Forbidden(plan.recovery_refusal)
     if not plan.is_member and not plan.needs_target:
         raise NotFound("node_error.removed", node=plan.node.name)
 

@@ -58,7 +58,6 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
             error_middleware,
             guard_middleware,
             authorization.authorization_middleware,
-            lock.exposed_secret_middleware,
             catch_up_middleware,
         ],
         client_max_size=MAX_BODY_BYTES,

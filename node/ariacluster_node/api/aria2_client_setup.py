@@ -52,13 +52,6 @@ async def set_seeding(request: web.Request) -> web.Response:
     return json_response(_describe(services, request.app[GUARD]))
 
 
-def _kind_of_secret(services: Services, guard: RequestGuard) -> str:
-    """Return which secret aria2 clients have to send: `token`, `rpc_secret` or `none`."""
-    if services.authenticator.lock:
-        return "token"
-    return "rpc_secret" if guard.has_rpc_secret else "none"
-
-
 def _describe(services: Services, guard: RequestGuard) -> ClientSetupResource:
     me, state = services.local_node.member, services.replica.state
     settings, https = state.settings, urlsplit(me.https_url)
@@ -78,7 +71,7 @@ def _describe(services: Services, guard: RequestGuard) -> ClientSetupResource:
         https=bool(me.https_url),
         local_only=allowed_networks.contains(allowed_networks.LOCALHOST, me.address),
         sleeps=me.sleeps,
-        secret=_kind_of_secret(services, guard),
+        secret="token",
         folders=[FolderResource(path, nodes) for path, nodes in names.items()],
         scattered=not delivered and len(folders) > 1,
         path_aliases=list(settings.alias_paths),

@@ -8,29 +8,33 @@ from aiohttp.typedefs import Handler
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.visitor_header import VISITOR
 from ariacluster_node.api.peers import is_from_member
+from ariacluster_node.api.request_guard import GUARD
 from ariacluster_node.api.route_declarations import scope_of
 from ariacluster_node.api.server.client_limits import abort_connection, set_authorized
+from ariacluster_node.api.server.local_user import is_local_user
 from ariacluster_node.api.services import SERVICES
-from ariacluster_node.lock.authentication import MEMBER, OWNER, Principal
-from ariacluster_node.peers.access import Lock, accepts
+from ariacluster_node.lock.authentication import LOCAL_USER, MEMBER, OWNER, Principal
 from ariacluster_node.state import proposals
 
-Conditions = dict[Hashable, Callable[[Lock | None], bool]]
-"""The tests that a new lock must pass for a request to continue.
+Conditions = dict[Hashable, Callable[[], bool]]
+"""The tests that a request must pass again, to continue, whenever a credential may have ended.
 
 They have keys, so that a WebSocket with many RPC calls doesn't collect one test per call.
 """
+
+_WITHOUT_TOKENS = ("/peers/", paths.LIVEZ, paths.READYZ)
+"""The beginnings of the paths that are not for users. A node that wakes up needs those of its peers to catch up."""
 
 _LOCK = "lock"
 """The key in `Conditions` of the test that `end_with_lock` adds."""
 
 _CONDITIONS: web.RequestKey[Conditions] = web.RequestKey("access_conditions")
+_IS_LOCAL: web.RequestKey[bool] = web.RequestKey("is_local_user")
 _RUNNING: web.AppKey[dict[int, web.Request]] = web.AppKey("running_requests")
 
 
 def add_to(app: web.Application) -> None:
     """Prepare `app` for `authorization_middleware`, and make each change of the lock end the requests that it shuts out."""
-    local_node = app[SERVICES].local_node
     app[_RUNNING] = {}
 
     def end_unauthorized() -> None:
@@ -40,10 +44,10 @@ def add_to(app: web.Application) -> None:
             is_received_write = request.method not in ("GET", "HEAD") and request.content.is_eof()
             if is_received_write and _LOCK not in request[_CONDITIONS]:
                 continue
-            if not all(holds(local_node.lock) for holds in request[_CONDITIONS].values()):
+            if not all(holds() for holds in request[_CONDITIONS].values()):
                 abort_connection(request)
 
-    local_node.watch_access(end_unauthorized)
+    app[SERVICES].authenticator.watch(end_unauthorized)
 
 
 @web.middleware
@@ -51,6 +55,7 @@ async def authorization_middleware(request: web.Request, handler: Handler) -> we
     """Raise `Unauthorized` or `Forbidden` if the sender lacks the route's scope, before the body is read."""
     request[_CONDITIONS] = {}
     scope = "public" if request.match_info.http_exception else scope_of(request.match_info.handler)
+    await _prepare_identification(request)
     principal = principal_of(request)
     if scope == "public":
         set_authorized(request, principal.scope is not None)
@@ -65,19 +70,44 @@ async def authorization_middleware(request: web.Request, handler: Handler) -> we
         del request.app[_RUNNING][id(request)]
 
 
+async def _prepare_identification(request: web.Request) -> None:
+    """Find out whether the local user sends the request. If anybody else does, wait until the lock is current."""
+    services = request.app[SERVICES]
+    request[_IS_LOCAL] = False
+    if request.path.startswith(_WITHOUT_TOKENS) or (has_owner_header(request) and not bearer_token(request)):
+        return
+    await services.wake_check.wait()
+    if services.authenticator.trusts_local_user and principal_of(request).scope is None:
+        is_allowed_page = request.app[GUARD].is_from_allowed_page(request)
+        request[_IS_LOCAL] = await is_local_user(request, services.locality, is_allowed_page=is_allowed_page)
+
+
 def principal_of(request: web.Request) -> Principal:
     """Return who sends the request: a member, the node's owner, or the holder of a token or session.
 
-    In a locked cluster, a token counts before the owner's header, so that the owner can try out what the token allows.
+    A token counts first, so that the owner can try out what it allows. One that is meant for Hugging Face doesn't.
     """
     if is_from_member(request):
         return MEMBER
-    authenticator = request.app[SERVICES].authenticator
-    scheme, _, secret = request.headers.get("Authorization", "").partition(" ")
-    token = secret.strip() if scheme.lower() == "bearer" else ""
-    if not (token and authenticator.lock) and has_owner_header(request):
+    authenticator, token = request.app[SERVICES].authenticator, bearer_token(request)
+    if not token and has_owner_header(request):
         return OWNER
+    lacks_token = not token or token.startswith("hf_")
+    if lacks_token and request[_IS_LOCAL] and authenticator.trusts_local_user:
+        return LOCAL_USER
     return authenticator.identify(token)
+
+
+def bearer_token(request: web.Request) -> str:
+    """Return the unchecked token in the request's `Authorization` header; empty if it has none."""
+    scheme, _, secret = request.headers.get("Authorization", "").partition(" ")
+    return secret.strip() if scheme.lower() == "bearer" else ""
+
+
+def address_of(request: web.Request) -> str:
+    """Return the IP address of the sender, or of the visitor for whom this node's web app sends the request."""
+    visitor = request.app[SERVICES].authenticator.visitor_in(request.headers.get(VISITOR, ""))
+    return (visitor or request.remote or "").removeprefix("::ffff:")
 
 
 def has_owner_header(request: web.Request) -> bool:
@@ -89,17 +119,17 @@ def act_as(request: web.Request, principal: Principal) -> None:
     """Make the request's following writes in this sender's name, and end the request when its credential is revoked."""
     proposals.CLIENT.set(_requested_by(request, principal.token_name))
     proposals.CREDENTIAL.set(principal.credential)
-    proposals.IS_TRUSTED.set(principal.is_trusted)
+    proposals.IS_TRUSTED.set(principal.scope == "admin")
     if principal.scope:
         set_authorized(request, True)
-    if not principal.is_owner:
-        request[_CONDITIONS][principal.credential] = lambda lock: accepts(lock, principal.credential)
+    request[_CONDITIONS][principal] = lambda: request.app[SERVICES].authenticator.is_still_valid(principal)
 
 
 def end_with_lock(request: web.Request) -> None:
-    """End the request when the cluster is locked, locked again or unlocked."""
-    before = request.app[SERVICES].authenticator.lock
-    request[_CONDITIONS][_LOCK] = lambda lock: (lock and lock.signing_key) == (before and before.signing_key)
+    """End the request when the cluster gets a new signing key."""
+    authenticator = request.app[SERVICES].authenticator
+    before = authenticator.lock.signing_key
+    request[_CONDITIONS][_LOCK] = lambda: authenticator.lock.signing_key == before
 
 
 def _requested_by(request: web.Request, token_name: str) -> str:
@@ -107,8 +137,7 @@ def _requested_by(request: web.Request, token_name: str) -> str:
 
     A client chooses its own name, so brackets are removed from it. Otherwise, it could pretend to have a token.
     """
-    visitor = request.app[SERVICES].authenticator.visitor_in(request.headers.get(VISITOR, ""))
-    address = (visitor or request.remote or "").removeprefix("::ffff:")
+    address = address_of(request)
     header = request.headers.get(paths.CLIENT, "")
     client = "".join(char for char in header if char.isprintable() and char.isascii() and char not in "[]").strip()
     sender = f"{client[: proposals.MAX_CLIENT_CHARS - len(address) - 1]} {address}" if client else address

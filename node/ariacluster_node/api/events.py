@@ -73,7 +73,7 @@ def add_routes(app: web.Application, hub: EventHub) -> None:
     ),
     errors=(NoLeader, NotReady, Overloaded),
     local=True,
-    scope="downloads",
+    scope="read",
 )
 async def events(request: web.Request) -> web.StreamResponse:
     """Stream the requested topics until either side ends: over a WebSocket if the client asks for one, else as SSE."""

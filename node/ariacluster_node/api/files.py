@@ -108,7 +108,7 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
     task_resources.TaskFilesResource,
     parameters=(AFTER, FILE_LIMIT, FILE_STATUS),
     errors=(Unavailable,),
-    scope="downloads",
+    scope="read",
 )
 async def list_files(request: web.Request) -> web.Response:
     """Return one page of a task's files, from another node if that has them."""

@@ -28,7 +28,7 @@ BEFORE = Parameter("before", "Only events before the one with this number.", int
         BEFORE,
         LIMIT,
     ),
-    scope="downloads",
+    scope="read",
 )
 async def history(request: web.Request) -> web.Response:
     """List the past events that match the query, the newest first, as many as fit into one response."""
@@ -49,7 +49,7 @@ async def history(request: web.Request) -> web.Response:
     paths.STATISTICS,
     "Get the bytes per day by node, tag and uplink",
     cluster_resources.StatisticsResource,
-    scope="downloads",
+    scope="read",
 )
 async def statistics(request: web.Request) -> web.Response:
     """Return the traffic of each day, and how much of each data cap is used."""
@@ -63,7 +63,7 @@ async def statistics(request: web.Request) -> web.Response:
     paths.SPEEDS,
     "Get the speeds of the last five minutes",
     cluster_resources.SpeedHistoryResource,
-    scope="downloads",
+    scope="read",
 )
 async def speeds(request: web.Request) -> web.Response:
     """Return the download and upload speeds for each second of the last five minutes."""

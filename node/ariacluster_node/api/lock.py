@@ -1,12 +1,11 @@
-"""Handlers for the lock, the password, logins and tokens."""
+"""Handlers for the password, logins, tokens and codes."""
 
 from aiohttp import web
-from aiohttp.typedefs import Handler
 
-from ariacluster.domain.errors import Conflict, Forbidden, NotFound, TooManyGuesses, Unauthorized
-from ariacluster.protocol import allowed_networks
+from ariacluster.domain.errors import Conflict, NotFound, TooManyGuesses, Unauthorized
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.cluster_resources import NamedId
+from ariacluster.protocol.codes import AllowRequest, ConfirmRequest, Newcomer, WaitingResource
 from ariacluster.protocol.lock import (
     AccessChangeResource,
     AccessResource,
@@ -17,18 +16,18 @@ from ariacluster.protocol.lock import (
     NewTokenResource,
     PasswordRequest,
     SessionResource,
+    TicketResource,
     TokenRequest,
     TokenResource,
 )
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.api.authorization import principal_of
+from ariacluster_node.api.authorization import address_of, bearer_token, principal_of
 from ariacluster_node.api.peers import require_member
 from ariacluster_node.api.request_parsing import check_query, parse_body
 from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import ID, Parameter, Routes
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.lock.lock_and_login import LockService
-from ariacluster_node.state.credential_encryption import TRACKER, SecretTracker
 
 routes = Routes()
 
@@ -43,22 +42,23 @@ EXAMPLE_PASSWORD = "correct horse battery staple"
 @routes.operation(
     "get",
     paths.ACCESS,
-    "Check whether the cluster is locked, and what your token allows",
+    "Check whether the cluster has a password, and what your token allows",
     AccessResource,
     local=True,
     scope="public",
 )
 async def show_access(request: web.Request) -> web.Response:
-    """Tell any client whether the cluster is locked, and which rights its credential has."""
+    """Tell any client whether the cluster has a password, and which rights its credential has."""
     check_query(request)
     principal, node = principal_of(request), request.app[SERVICES].local_node
     resource = AccessResource(
-        locked=node.lock is not None,
+        locked=node.has_password,
         scope=principal.scope,
-        owner=principal.is_owner or principal.has_proof,
+        owner=principal.is_owner,
         cluster_id=node.membership.cluster_id if node.membership else "",
         node=NamedId(node.member.id, node.member.name),
         version=node.member.version,
+        cluster_name=node.cluster_name,
     )
     return json_response(resource, headers=NO_STORE)
 
@@ -66,7 +66,7 @@ async def show_access(request: web.Request) -> web.Response:
 @routes.operation(
     "post",
     paths.LOGIN,
-    "Exchange the password or a one-time link for a session",
+    "Exchange the password, a one-time link, a code or a ticket for a session",
     SessionResource,
     body=LoginRequest,
     example={"password": EXAMPLE_PASSWORD},
@@ -75,29 +75,93 @@ async def show_access(request: web.Request) -> web.Response:
     scope="public",
 )
 async def login(request: web.Request) -> web.Response:
-    """Return a session for the cluster's password or for the code of a one-time link."""
+    """Return a session for the cluster's password, a one-time link, an allowed code or a ticket."""
     body = await parse_body(request, LoginRequest, max_bytes=MAX_LOGIN_BYTES)
-    services = request.app[SERVICES]
+    services, address = request.app[SERVICES], _address_of(request, body.visitor)
+    if body.code_proof is not None:
+        return json_response(await services.newcomers.log_in(body, address), headers=NO_STORE)
+    if body.ticket is not None:
+        return json_response(await services.sessions.use_ticket(body.ticket, body.client, address), headers=NO_STORE)
     if body.link_code is None:
-        session = await services.lock.login(body.password, _address_of(request, body.visitor))
+        await services.lock.check_password(body.password, address)
     else:
-        session = services.authenticator.log_in_with_link(body.link_code)
-    return json_response(session, headers=NO_STORE)
+        services.authenticator.use_link(body.link_code)
+    return json_response(await services.sessions.open(body.client, address), headers=NO_STORE)
+
+
+@routes.operation("post", paths.LOGOUT, "End your session on all nodes", AccessChangeResource, errors=(Conflict,))
+async def logout(request: web.Request) -> web.Response:
+    """End the login of this request. The owner and a program have none."""
+    services = request.app[SERVICES]
+    token = services.authenticator.token_of(bearer_token(request))
+    if token is None or not token.is_login:
+        raise Conflict("auth.no_login")
+    await services.status_reporter.refresh()
+    return json_response(await services.lock.revoke_token(token.name))
+
+
+@routes.operation(
+    "post", paths.LOGIN_TICKETS, "Create a ticket that continues your login at another node", TicketResource, local=True
+)
+async def create_ticket(request: web.Request) -> web.Response:
+    """Return a ticket for the case that this node fails. It works once at each node, within an hour."""
+    secret = "" if principal_of(request).is_owner else bearer_token(request)
+    return json_response(request.app[SERVICES].sessions.create_ticket(secret), headers=NO_STORE)
+
+
+@routes.operation("get", paths.CLUSTER_ALLOW, "List who waits to be allowed in", WaitingResource, local=True)
+async def list_waiting(request: web.Request) -> web.Response:
+    """List the nodes and clients that show a code, this node's own code, and the members that need a confirmation."""
+    check_query(request)
+    services = request.app[SERVICES]
+    await services.status_reporter.refresh()
+    return json_response(await services.newcomers.waiting(), headers=NO_STORE)
+
+
+@routes.operation(
+    "post",
+    paths.CLUSTER_ALLOW,
+    "Let in the node, browser or command line that shows a code",
+    Newcomer,
+    body=AllowRequest,
+    example={"code": "7KQ2-M9XD-4HTB"},
+    errors=(NotFound, Conflict),
+)
+async def allow(request: web.Request) -> web.Response:
+    """Give full access to the newcomer that shows this code, and answer once it is known who that is."""
+    body = await parse_body(request, AllowRequest)
+    services = await write_services(request)
+    return json_response(await services.newcomers.allow(body.code))
+
+
+@routes.operation(
+    "post",
+    paths.CLUSTER_CONFIRM,
+    "Confirm that all nodes are yours, so that the cluster stores secrets",
+    WaitingResource,
+    body=ConfirmRequest,
+    example={"nodes": ["7281cd4660bb63de"]},
+    errors=(Conflict,),
+)
+async def confirm_nodes(request: web.Request) -> web.Response:
+    """Record that the nodes which have joined by pairing are the user's."""
+    body = await parse_body(request, ConfirmRequest)
+    await _lock_service(request)
+    newcomers = request.app[SERVICES].newcomers
+    await newcomers.confirm(body.nodes)
+    return json_response(await newcomers.waiting(), headers=NO_STORE)
 
 
 @routes.operation(
     "post",
     paths.LOGIN_LINKS,
-    "Create a one-time link to the web app (owner token only)",
+    "Create a one-time link to the web app",
     LoginLinkResource,
     errors=(Conflict,),
     local=True,
 )
 async def create_login_link(request: web.Request) -> web.Response:
-    """Return a link with which the owner's browser logs in to this node's web app once, without the password."""
-    # Require the owner token. A browser that has logged in with such a link could otherwise renew its login forever.
-    if not principal_of(request).is_owner:
-        raise Forbidden("auth.owner_needed")
+    """Return a link with which a browser logs in to this node's web app once, without a code or the password."""
     services = request.app[SERVICES]
     member = services.local_node.member
     if not member.ui_url:
@@ -108,10 +172,10 @@ async def create_login_link(request: web.Request) -> web.Response:
     return json_response(LoginLinkResource(url=url, expires_at=to_datetime(code.expires_at)), headers=NO_STORE)
 
 
-@routes.operation("get", paths.CLUSTER_LOCK, "Show what to check before locking (owner token only)", LockPlanResource)
+@routes.operation("get", paths.CLUSTER_LOCK, "Show what to check before setting the password", LockPlanResource)
 async def plan(request: web.Request) -> web.Response:
-    """Show the owner which nodes keep their access, and what is reset or paused, if the cluster is locked now."""
-    principal_of(request).require_owner()
+    """Show which nodes keep their access, and which tokens end, if the password is set now."""
+    _require_right_to_lock(request)
     check_query(request, "fresh")
     services = await read_services(request)
     return read_response(request, services.lock.plan())
@@ -120,23 +184,23 @@ async def plan(request: web.Request) -> web.Response:
 @routes.operation(
     "post",
     paths.CLUSTER_LOCK,
-    "Lock the cluster, or renew its lock (owner token only)",
+    "Set the password, and renew the keys (only the owner, if there is one already)",
     AccessChangeResource,
     body=LockRequest,
     example={"password": EXAMPLE_PASSWORD, "confirm": "0123456789abcdef"},
     errors=(Conflict,),
 )
 async def lock(request: web.Request) -> web.Response:
-    """Lock the cluster with a new password, if the owner has confirmed the current plan."""
-    principal_of(request).require_owner()
+    """Set a new password and new keys, if the user has confirmed the current plan."""
+    _require_right_to_lock(request)
     body = await parse_body(request, LockRequest)
     service = await _lock_service(request)
     return json_response(await service.lock(body.password, body.confirm))
 
 
-@routes.operation("delete", paths.CLUSTER_LOCK, "Unlock the cluster", AccessChangeResource, errors=(Conflict,))
+@routes.operation("delete", paths.CLUSTER_LOCK, "Remove the password", AccessChangeResource, errors=(Conflict,))
 async def unlock(request: web.Request) -> web.Response:
-    """Open the cluster again, which deletes its password and tokens."""
+    """Remove the password. Tokens, logins and settings stay."""
     service = await _lock_service(request)
     return json_response(await service.unlock())
 
@@ -164,7 +228,7 @@ async def list_tokens(request: web.Request) -> web.Response:
     """List the tokens with their scopes, but without their secrets."""
     check_query(request, "fresh")
     services = await read_services(request)
-    return read_response(request, services.lock.tokens())
+    return read_response(request, services.lock.tokens(principal_of(request).token_name))
 
 
 @routes.operation(
@@ -194,8 +258,9 @@ async def create_token(request: web.Request) -> web.Response:
 )
 async def revoke_token(request: web.Request) -> web.Response:
     """Delete a token, and answer once all online nodes refuse it."""
-    service = await _lock_service(request)
-    return json_response(await service.revoke_token(request.match_info["name"]))
+    services = request.app[SERVICES]
+    await services.status_reporter.refresh()
+    return json_response(await services.lock.revoke_token(request.match_info["name"]))
 
 
 @routes.post(paths.PEER_CONFIRM)
@@ -206,22 +271,10 @@ async def confirm(request: web.Request) -> web.Response:
     return json_response({"message": "confirmed"})
 
 
-@web.middleware
-async def exposed_secret_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Tell a client that it has just stored a secret which anybody on the network can get; see `paths.EXPOSED_SECRET`."""
-    node = request.app[SERVICES].local_node
-    may_store = request.method in ("POST", "PUT", "PATCH") and request.path != paths.GROUPS_PREVIEW
-    if not may_store or node.lock or allowed_networks.contains(allowed_networks.LOCALHOST, node.member.address):
-        return await handler(request)
-    tracker = SecretTracker()
-    before = TRACKER.set(tracker)
-    try:
-        response = await handler(request)
-    finally:
-        TRACKER.reset(before)
-    if tracker.has_new_secret and not response.prepared:
-        response.headers[paths.EXPOSED_SECRET] = "true"
-    return response
+def _require_right_to_lock(request: web.Request) -> None:
+    """Raise `Forbidden` if anybody but the owner wants to replace a password without knowing it."""
+    if request.app[SERVICES].authenticator.lock.password_hash:
+        principal_of(request).require_owner()
 
 
 async def _lock_service(request: web.Request) -> LockService:
@@ -233,4 +286,4 @@ async def _lock_service(request: web.Request) -> LockService:
 
 def _address_of(request: web.Request, visitor: str) -> str:
     """Return the address that a wrong password counts against. Only the node's own web app may name another one."""
-    return visitor if visitor and principal_of(request).is_owner else request.remote or ""
+    return visitor if visitor and principal_of(request).is_owner else address_of(request)

@@ -204,7 +204,7 @@ def add_routes(app: web.Application, counters: Counters, hub: EventHub) -> None:
     "Get this node's metrics for Prometheus",
     ("text/plain", "application/openmetrics-text", str),
     local=True,
-    scope="downloads",
+    scope="read",
 )
 async def metrics(request: web.Request) -> web.Response:
     """Return the metrics in Prometheus's text format, or as OpenMetrics if the client asks for that."""

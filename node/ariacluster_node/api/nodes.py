@@ -1,7 +1,6 @@
 """Handlers for nodes: list, set limits, drain and remove."""
 
 from aiohttp import web
-from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, NotFound, Unavailable
 from ariacluster.protocol import cluster_resources
@@ -9,7 +8,6 @@ from ariacluster.protocol import routes as paths
 from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import DrainRequest, NodePatch
-from ariacluster_node.api.authorization import principal_of
 from ariacluster_node.api.files import FILES
 from ariacluster_node.api.request_parsing import bool_param, check_query, int_param, parse_body
 from ariacluster_node.api.responses import json_response, paging_headers, read_response
@@ -42,7 +40,7 @@ NODE_LIMIT = LIMIT._replace(schema=integer(1, paths.MAX_LIMIT, paths.MAX_LIMIT))
     parameters=(NODE_LIMIT, CURSOR, OFFSET),
     headers=PAGED,
     alias=paths.WORKERS,
-    scope="downloads",
+    scope="read",
 )
 async def nodes(request: web.Request) -> web.Response:
     """Return one page of the nodes, sorted by name. The cursor is a name, so that it stays valid if nodes come or go."""
@@ -65,7 +63,7 @@ async def nodes(request: web.Request) -> web.Response:
     cluster_resources.NodeResource,
     parameters=(Parameter("check_copies", "Check the disks for `only_copies`. Takes a few seconds.", FLAG),),
     alias=paths.WORKER,
-    scope="downloads",
+    scope="read",
 )
 async def node(request: web.Request) -> web.Response:
     """Describe one node, including what the cluster would miss if it were switched off."""
@@ -135,8 +133,6 @@ async def removal(request: web.Request) -> web.Response:
     needs_recovery = await services.node_removal.needs_recovery(name_or_id)
     await services.status_reporter.refresh()
     plan = await services.node_removal.plan(name_or_id, needs_recovery=needs_recovery)
-    if needs_recovery and not principal_of(request).is_trusted:
-        plan = replace(plan, recovery_refusal=services.cluster_status.recovery_refusal(plan.node))
     return json_response(plan)
 
 

@@ -81,7 +81,10 @@ async def join(request: web.Request) -> web.Response:
     # A laptop away from home admits nobody. Even a second node on this machine could pass the cluster's key on.
     if await services.home_networks.is_private():
         raise Forbidden("security.private")
-    return json_response(await services.join_requests.answer(join_request))
+    remote, local = request.get_extra_info("peername"), request.get_extra_info("sockname")
+    if not (remote and local):
+        raise ConnectionResetError
+    return json_response(await services.join_requests.answer(join_request, remote, local))
 
 
 @routes.post(paths.PEER_NODES)

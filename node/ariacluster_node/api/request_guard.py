@@ -14,7 +14,6 @@ from ariacluster.messages import to_text
 from ariacluster.protocol import host_check
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster.protocol.routes import HUB_MIRROR, JSON_RPC, OUTGOING, XML_RPC
-from ariacluster_node.api.services import SERVICES
 
 log = structlog.get_logger()
 
@@ -49,7 +48,7 @@ class RequestGuard:
         self.rpc_port = rpc_port
         """The port that serves only aria2's RPC; 0 for none."""
         self.has_rpc_secret = has_rpc_secret
-        """Whether each RPC call needs a secret. Pages of any website may then call the RPC, as in a locked cluster."""
+        """Whether each RPC call needs a token or the secret of the node's settings, even the local user's."""
 
     def check(self, request: web.Request) -> None:
         """Raise an error if the request must not reach its handler.
@@ -89,13 +88,12 @@ class RequestGuard:
         """Raise `Forbidden` if another website, or a download of a node, may have caused the request."""
         if OUTGOING in request.headers and (request.method not in SAFE_METHODS or "Origin" in request.headers):
             raise Forbidden("security.outgoing", field=OUTGOING)
-        # A call that needs a secret is safe from DNS rebinding, so its client may use any name, such as that of a container.
-        needs_secret = is_rpc and (self.has_rpc_secret or request.app[SERVICES].authenticator.lock is not None)
-        host = self._host(request, may_be_unknown=needs_secret)
+        # An RPC call needs a secret unless the local user makes it, whose check includes these headers. So its client may be any
+        # website, and may use any name, such as that of a container.
+        host = self._host(request, may_be_unknown=is_rpc)
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         if origins := request.headers.getall("Origin", []):
-            may_call_rpc = is_rpc and (needs_secret or self._hosts.is_nearby(origins[0]))
-            is_trusted = may_call_rpc or self.is_from_allowed_page(request)
+            is_trusted = is_rpc or self.is_from_allowed_page(request)
             if len(origins) > 1 or not (is_trusted or (host is not None and host_check.same_origin(origins[0], host))):
                 raise _foreign_origin_error(request)
         elif request.method not in SAFE_METHODS and fetch_site not in ("none", "same-origin"):

@@ -31,7 +31,7 @@ from ariacluster.protocol.lock import Scope
 Json = dict[str, Any]
 
 RouteScope = Scope | Literal["public"]
-"""The scope that a route needs in a locked cluster; `public` if it needs no credential."""
+"""The scope that a route needs; `public` if it needs no credential."""
 
 _SCOPES: dict[Handler, RouteScope] = {}
 """The scope that each handler has declared with `needs`."""

@@ -24,9 +24,13 @@ from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.lock_and_login import LockService
+from ariacluster_node.lock.newcomers import Newcomers
+from ariacluster_node.lock.sessions import Sessions
+from ariacluster_node.lock.wake_check import WakeCheck
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.locality import Locality
 from ariacluster_node.system.traffic_meter import TrafficMeter
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
@@ -74,6 +78,10 @@ class Services(Protocol):
     peer_addresses: PeerAddresses
     authenticator: Authenticator
     lock: LockService
+    sessions: Sessions
+    newcomers: Newcomers
+    wake_check: WakeCheck
+    locality: Locality
     owner_token: str
     """The secret that proves that a request comes from the node's own user; see `routes.OWNER_TOKEN`."""
 

@@ -96,9 +96,7 @@ MIN_SIZE = Parameter("min_size", "Only completed tasks with at least this many b
 EXAMPLE_TASK = {"url": "https://example.com/file.iso", "dir": "iso", "priority": "high"}
 
 
-@routes.operation(
-    "get", paths.STATUS, "Get the status of the cluster", cluster_resources.StatusResource, scope="downloads"
-)
+@routes.operation("get", paths.STATUS, "Get the status of the cluster", cluster_resources.StatusResource, scope="read")
 async def status(request: web.Request) -> web.Response:
     """Return the overview of the cluster: its nodes, task counts, speeds and problems."""
     services = await read_services(request)
@@ -223,7 +221,7 @@ async def bulk(request: web.Request) -> web.Response:
     ),
     errors=(NotFound, Conflict),
     headers=PAGED,
-    scope="downloads",
+    scope="read",
 )
 async def list_tasks(request: web.Request) -> web.Response:
     """Return one page of the tasks that match the query, with the total count and the next page in headers."""
@@ -253,7 +251,7 @@ async def list_tasks(request: web.Request) -> web.Response:
     return read_response(request, page.tasks, paging_headers(request, page.total, page.cursor))
 
 
-@routes.operation("get", paths.TASK, "Get a task", task_resources.TaskResource, pattern=ANY_TASK, scope="downloads")
+@routes.operation("get", paths.TASK, "Get a task", task_resources.TaskResource, pattern=ANY_TASK, scope="read")
 async def show(request: web.Request) -> web.Response:
     """Return one task with its live progress. A unique prefix of its id is enough."""
     services = await read_services(request)
@@ -266,7 +264,7 @@ async def show(request: web.Request) -> web.Response:
     "Get pieces, files and servers of a running download",
     task_resources.LiveResource,
     errors=(Unavailable,),
-    scope="downloads",
+    scope="read",
 )
 async def live(request: web.Request) -> web.Response:
     """Return aria2's details of a running download, from the node that runs it.

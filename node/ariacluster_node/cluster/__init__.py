@@ -6,8 +6,8 @@ to each member.
 
 Invariants:
 - A node that has lost its Raft log never returns with the same id, because it could vote twice in one election.
-- A node of a locked cluster trusts only a pinned member (a node whose certificate is in the member list), or a node that
-  proves an invitation or the join secret. Nobody else can tell it the members, or lead it into another cluster.
+- A node trusts only a pinned member (a node whose certificate is in the member list), a node that proves a code, an invitation
+  or the join secret, and the nodes of `unasked_joins.py`. Nobody else can tell it the members, or lead it into another cluster.
 - Anybody can announce a node, so an announcement never replaces the address of a member. The address changes only through the
   log, or when the member's certificate answers at a new one.
 - The leader changes one voter at a time.

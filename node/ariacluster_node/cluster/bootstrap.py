@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 
 import structlog
 
@@ -19,12 +20,15 @@ from ariacluster.domain.errors import (
 from ariacluster.domain.member import Member
 from ariacluster.messages import message, to_text
 from ariacluster.node_settings import Settings
+from ariacluster.protocol.codes import join_key
 from ariacluster.timing import Backoff
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
-from ariacluster_node.cluster.join_proofs import Channel, join_key
+from ariacluster_node.cluster.invitations import OwnCode
+from ariacluster_node.cluster.join_proofs import Channel
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.cluster.unasked_joins import UnaskedJoins, Way
 from ariacluster_node.peers.access import Access, Lock
 from ariacluster_node.peers.node_info import MAX_UNREACHABLE, JoinRequest, JoinResponse, Membership, NodeInfo
 from ariacluster_node.peers.passwords import create_lock
@@ -68,6 +72,9 @@ LEADERLESS_PER_NODE_S = 2.0
 PROBE_INTERVAL_S = 5.0
 """Seconds between checks of whether this node can connect to a cluster that it should join."""
 
+MAX_OFFERS = 4
+"""The most nodes to which this node offers its code at once. A stranger can announce any number of invitations."""
+
 FIRST_PROBES = 4
 """The number of one cluster's nodes that are tried first. One answer is enough, and each one lists all nodes."""
 
@@ -86,6 +93,8 @@ class Bootstrap:
         clock: Clock,
         settings: Settings,
         *,
+        unasked: UnaskedJoins,
+        own_code: OwnCode,
         before_first_cluster: Callable[[], Awaitable[None]],
     ) -> None:
         self._local_node = local_node
@@ -93,6 +102,8 @@ class Bootstrap:
         self._peer_client = peer_client
         self._clock = clock
         self._settings = settings
+        self.unasked = unasked
+        self.own_code = own_code
         self._before_first_cluster = before_first_cluster
         """Awaited just before a new node becomes a member for the first time."""
         self.invited_by = settings.join_codes
@@ -154,7 +165,7 @@ class Bootstrap:
         A refusal is logged and raised. It is `Forbidden` if either node lacks the credential that the other requires.
 
         Args:
-            code: An invitation code. Without one, the join secret of the settings is used where that is safe.
+            code: An invitation code. Without one, the nodes need the join secret, or a `Way` to each other.
             pinned: Ask only if the node there has the certificate of a member.
             disconnected: This node has lost contact with its cluster, and asks only for that cluster or its successor.
             companions: Other members that move along, and are admitted with the same invitation.
@@ -167,7 +178,7 @@ class Bootstrap:
         except AriaClusterError as error:
             self._log_once(api_address, error.detail)
             self._report_refusal(api_address, error)
-            if isinstance(error, Forbidden):
+            if isinstance(error, Forbidden) and not code:
                 self._discovered.note_refusal(api_address)
             if isinstance(error, NoLeader) and self._leaderless_since is None:
                 self._leaderless_since = self._clock.monotonic()
@@ -178,16 +189,17 @@ class Bootstrap:
     ) -> JoinResponse:
         """Send the join request with this node's proof of the code or secret, and check the proof in the answer."""
         local_node = self._local_node
-        # Strangers can control an open cluster, and must not bring its tasks into a locked one with this node's secret. So a
-        # member of an open cluster uses the secret only to leave it, and only while it is alone and has no tasks.
-        may_use_secret = local_node.access.lock is not None or (local_node.leaving and local_node.is_unused)
-        key = join_key(code or (self._settings.join_secret if may_use_secret else ""))
-        locked = bool(self._settings.password or (local_node.membership and local_node.access.lock))
-        if locked and not (key or pinned):
-            raise Forbidden("join.needs_code")
+        key = join_key(code or self._settings.join_secret)
+        needs_way = not (key or pinned)
         # A linked member may accept no connections, and its certificate is known.
         certificate = local_node.access.certificates.get(self._discovered.linked_at(api_address)) if pinned else None
+        way = await self.unasked.way_to(api_address) if needs_way else None
+        if needs_way and way is None:
+            raise Forbidden("join.locked")
         certificate = certificate or await self._peer_client.fetch_certificate(api_address)
+        # Another user may have taken the port meanwhile.
+        if way and way is not await self.unasked.way_to(api_address):
+            raise Forbidden("join.locked")
         channel = Channel(local_node.member.certificate, certificate)
         if pinned and not local_node.peer_tls.member_of(channel.member):
             raise Forbidden("join.unknown_node", address=api_address)
@@ -197,7 +209,9 @@ class Bootstrap:
             signature=local_node.peer_tls.identity.sign(channel.transcript("request")),
             proof=channel.prove("request", key),
             invited=bool(code),
-            locked=locked,
+            locked=local_node.has_password or way is Way.PAIRING,
+            is_new=way is Way.PAIRING,
+            has_secrets=not pinned and await local_node.has_secrets(),
             from_cluster=local_node.membership.cluster_id if local_node.membership else "",
             disconnected=disconnected,
             companions=companions,
@@ -209,7 +223,49 @@ class Bootstrap:
             raise Conflict("join.cluster_too_old", address=api_address)
         return response
 
-    def create_membership(self, lock: Lock | None = None, *, recovered_from: str = "") -> Membership:
+    async def offer_code(self, nodes: Sequence[NodeInfo]) -> Membership | None:
+        """Ask those of these nodes that invite somebody whether an admin has entered this node's code. They must prove it."""
+        local_node = self._local_node
+        others = [node for node in nodes if node.inviting and node.cluster_id != local_node.cluster_id]
+        named = [node for node in others if node.cluster_name == local_node.cluster_name]
+        for node in secrets.SystemRandom().sample(named, min(MAX_OFFERS, len(named))):
+            code = await self.own_code.get()
+            with suppress(AriaClusterError, TimeoutError):
+                async with asyncio.timeout(MEMBER_WAITS_S):
+                    response = await self._exchange_proofs(node.api_address, code, False, False, ())
+                await self.own_code.renew()
+                return response.membership
+        return None
+
+    async def awaited_hosts(self) -> list[str]:
+        """Return the names of the nodes whose cluster this lone node should join, and for which it needs its code."""
+        local_node, own = self._local_node, self._local_node.announcement()
+        is_searching = local_node.membership is None and not self._settings.only_joins
+        if is_searching or not local_node.is_alone:
+            return []
+        former = local_node.membership.predecessors if local_node.membership else {}
+        for nodes in cluster_choice.other_clusters(own, self._discovered.nodes()):
+            other = cluster_choice.best_informed(nodes)
+            moves = not own.cluster_id or cluster_choice.moves_into(own, other)
+            if other.cluster_id in former or (moves and not other.temporary and not await self._gets_in(other)):
+                return sorted(node.node_name for node in nodes)
+        return []
+
+    async def _gets_in(self, other: NodeInfo) -> bool:
+        """Return whether this node can expect the cluster of `other` to admit it without a code."""
+        if other not in self._discovered.joinable_nodes():
+            return False
+        return bool(self.invited_by.get(other.api_address)) or other in await self.unasked.hosts()
+
+    async def log_code(self) -> None:
+        """Tell the user once how to add this node to each cluster for which it needs its code."""
+        if hosts := await self.awaited_hosts():
+            hint = to_text(message("allow.this_node", nodes=hosts, code=await self.own_code.get()))
+            if hint not in self._warned:
+                self._warned.add(hint)
+                log.warning("waiting to be allowed", hint=hint)
+
+    def create_membership(self, lock: Lock | None, *, recovered_from: str = "", is_new: bool = False) -> Membership:
         """Return the membership of a new cluster that has only this node. Nothing is saved yet.
 
         For a recovery, `recovered_from` is the id of the cluster that the new one replaces.
@@ -226,6 +282,7 @@ class Bootstrap:
             single_node=not recovered_from,
             recovered_from=recovered_from,
             access=Access(certificates={me.id: me.certificate}, lock=lock),
+            is_new=is_new,
         )
 
     async def find_reachable(self, nodes: Sequence[NodeInfo]) -> list[NodeInfo]:
@@ -301,8 +358,12 @@ class Bootstrap:
         """Ask the nodes of `--join` again and again, until one admits this node."""
         while True:
             for api_address in await self._skip_silent(list(self.invited_by)):
-                if membership := await self._try_join(api_address, self.invited_by[api_address]):
+                code = self.invited_by[api_address]
+                # The answer says whether that cluster is new, and whether it has an invitation.
+                nodes = [] if code else await self._discovered.exchange_nodes([api_address])
+                if membership := await self.offer_code(nodes) or await self._try_join(api_address, code):
                     return membership
+            await self.log_code()
 
     async def _skip_silent(self, addresses: list[str]) -> list[str]:
         """Return the addresses at which another node answers, or all if there is none. Each silent one would cost seconds."""
@@ -320,13 +381,14 @@ class Bootstrap:
         contacted: set[str] = set()
         while True:
             name = self._local_node.cluster_name
-            nodes = [info for info in self._discovered.joinable_nodes() if info.cluster_name == name]
-            was_refused = any(info.cluster_name == name and info not in nodes for info in self._discovered.nodes())
+            named = [info for info in self._discovered.nodes() if info.cluster_name == name]
+            if membership := await self.offer_code(named):
+                return membership
+            nodes = [*(info for info in named if not info.cluster_id), *await self.unasked.hosts()]
             match cluster_choice.decide(self._local_node.member.id, name, nodes):
-                case cluster_choice.CreateCluster() if was_refused and not self._settings.password:
-                    self._report_wait(self._waiting_cause, self.waiting_for)
                 case cluster_choice.CreateCluster() if self._settings.only_joins:
                     self._report_wait("secret", "join.waiting_for_locked")
+                    await self.log_code()
                 case cluster_choice.CreateCluster():
                     # Before creating a cluster, ask each node on the LAN once: it may know nodes that this node has missed.
                     uncontacted = [info.api_address for info in nodes if info.api_address not in contacted]
@@ -363,9 +425,6 @@ class Bootstrap:
         if members[0].cluster_id not in self._local_node.unreachable_clusters:
             wait_s = max(LEADERLESS_S, LEADERLESS_PER_NODE_S * len(members))
             return self._has_passed(wait_s, self._leaderless_since)
-        # The owner of a locked cluster doesn't expect an open one next to it, and the locked one would never move there.
-        if any(node.locked for node in members) and not self._settings.password:
-            return False
         # A node behind a firewall can come here instead; see `cluster_choice.cluster_to_join_instead`.
         return self._has_passed(PATIENCE_S, self._waiting_since)
 
@@ -374,7 +433,8 @@ class Bootstrap:
 
     async def _create_cluster(self) -> Membership:
         password = self._settings.password
-        membership = self.create_membership(await asyncio.to_thread(create_lock, password) if password else None)
+        lock = await asyncio.to_thread(create_lock, password) if password else self._local_node.lock
+        membership = self.create_membership(lock, is_new=self._local_node.is_new)
         log.info("creating cluster", cluster=membership.cluster_id, name=self._local_node.cluster_name)
         return membership
 
@@ -404,9 +464,7 @@ class Bootstrap:
         names = {node.api_address: node.node_name for node in self._discovered.nodes()}
         node = names.get(api_address, api_address)
         cause = reason = error.message
-        if cause_of(reason) is Cause.NEEDS_INVITATION:
-            reason = message("join.needs_invitation", staying=node, moving=self._local_node.member.name)
-        elif self._may_be_firewall(cause_of(reason)):
+        if self._may_be_firewall(cause_of(reason)):
             reason = message("join.unreachable", reason=reason, advice=cluster_choice.advise_opening(api_address))
             cause = reason  # The advice gets its own warning, even if the same error has had one without it.
         self._report_wait(cause, message("join.waiting", node=node, reason=reason))

@@ -7,10 +7,8 @@ import shlex
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ariacluster.credential_detection import secret_fields
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FINAL
 from ariacluster.messages import message
 from ariacluster.protocol.routes import DEFAULT_PORT
 from ariacluster_node.peers.node_info import NodeInfo
@@ -66,24 +64,26 @@ def amount_of_use(state: ClusterState) -> int:
     return points.bit_length() if points > MAX_TRIAL_USE or state.scheduled else 0
 
 
-def joins_by_itself(state: ClusterState, is_locked: bool) -> bool:
-    """Return whether a node that is alone in this cluster may join another cluster without being told to.
+def is_empty(state: ClusterState, longest_code_ms: int) -> bool:
+    """Return whether a cluster has never had a download, and has no setting, program's token, invitation or removed node.
 
-    Anybody can announce a cluster, so the node must have nothing that a stranger could use or damage.
+    A login doesn't count, or a look at a new NAS would end its pairing. So neither does a code that no node has used, which is
+    an invitation that expires within `longest_code_ms`.
     """
-    if is_locked:  # A locked node moves only to a cluster that knows its join secret, so its settings are safe.
-        return not state.tasks
-    if amount_of_use(state) or state.settings != ClusterSettings():
+    if state.next_seq > 1 or state.removed_members or state.settings != ClusterSettings():
+        return False
+    if state.lock and (state.lock.password_hash or state.lock.program_tokens):
         return False
     if any(member.limits != NodeLimits() for member in state.members.values()):
         return False
-    return all(task.state in FINAL and not secret_fields(task.spec) for task in state.tasks.values())
+    latest_code = state.latest_at + longest_code_ms
+    return not any(invitation.used or invitation.expires_at > latest_code for invitation in state.invitations.values())
 
 
 def moves_into(own: NodeInfo, other: NodeInfo) -> bool:
     """Return whether the cluster of `own` moves when the two are joined, and not that of `other`.
 
-    An open cluster moves into a locked one, and a cluster into the one that was recovered from it. Otherwise `_rank`
+    A cluster without a password moves into one with it, and a cluster into the one that was recovered from it. Otherwise `_rank`
     decides. Both sides reach the same result.
     """
     if own.locked != other.locked:
@@ -98,16 +98,9 @@ def moves_into(own: NodeInfo, other: NodeInfo) -> bool:
 def may_move_instead(own: NodeInfo, other: NodeInfo) -> bool:
     """Return whether the cluster of `own` may move against the order of `moves_into`, because `other` can't connect to it.
 
-    A firewall never makes a cluster give up its lock, or return to the cluster that it was recovered from.
+    A firewall never makes a cluster give up its password, or return to the cluster that it was recovered from.
     """
     return own.locked == other.locked and own.recovered_from != other.cluster_id
-
-
-def unite_by_themselves(own: NodeInfo, other: NodeInfo) -> bool:
-    """Return whether one of the two clusters is going to join the other without a user."""
-    can_go = own.single_node and other.cluster_id not in own.unreachable
-    can_come = other.single_node and own.cluster_id not in other.unreachable
-    return (can_go or can_come) and not (own.locked or other.locked)
 
 
 def best_informed(nodes: Iterable[NodeInfo]) -> NodeInfo:
@@ -120,7 +113,7 @@ def join_advice(own: NodeInfo, other: NodeInfo) -> str:
     moving, staying = (own, other) if moves_into(own, other) else (other, own)
     if staying.standalone:
         return message("join.no_majority", node=staying.node_name)
-    # Anybody can announce a cluster and its ports, so a locked cluster leaves advice about firewalls to `ariacluster join`.
+    # Anybody can announce a cluster and its ports, so a cluster with a password leaves advice about firewalls to `ariacluster join`.
     if own.locked or staying.cluster_id not in moving.unreachable:
         return _advise_move(moving, staying)
     if may_move_instead(staying, moving) and moving.cluster_id not in staying.unreachable:
@@ -130,8 +123,6 @@ def join_advice(own: NodeInfo, other: NodeInfo) -> str:
 
 
 def _advise_move(moving: NodeInfo, staying: NodeInfo) -> str:
-    if staying.locked:
-        return message("join.advice_invite", staying=staying.node_name, moving=moving.node_name)
     return message("join.advice", command=join_command(staying), node=moving.node_name)
 
 
@@ -152,7 +143,7 @@ def advise_opening(api_address: str) -> str:
 
 
 def join_command(node: NodeInfo) -> str:
-    """Return the command with which another machine joins the open cluster of this node."""
+    """Return the command with which another machine asks to join the cluster of this node."""
     return shlex.join(["ariacluster", "join", node.api_address.removesuffix(f":{DEFAULT_PORT}")])
 
 
@@ -160,7 +151,7 @@ def cluster_to_join(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:
     """Return the cluster of the same name that a single-node cluster dissolves into, or None if it stays.
 
     The winner is the first by `_rank`. All nodes that see the same announcements reach the same result, so exactly one of two
-    single-node clusters moves. A cluster that is not `single_node` stays until its owner moves it.
+    single-node clusters moves. `nodes` has only those that this node may join unasked.
     """
     others = _possible_hosts(own, nodes)
     first = min((*others, own), key=_rank).cluster_id
@@ -180,7 +171,7 @@ def cluster_to_join_instead(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | 
 
 def _possible_hosts(own: NodeInfo, nodes: Iterable[NodeInfo]) -> list[NodeInfo]:
     """Return the nodes of the other clusters into which `own` could move without a user."""
-    if not own.single_node or own.temporary:
+    if own.members > 1 or own.temporary:
         return []
     # Never join a temporary node: it could stop while it has the only vote, or in the middle of the move.
     lasting = [node for node in nodes if node.cluster_name == own.cluster_name and not node.temporary]
@@ -222,12 +213,12 @@ def _nodes_of(nodes: Iterable[NodeInfo], cluster_id: str) -> tuple[NodeInfo, ...
     return tuple(sorted((node for node in nodes if node.cluster_id == cluster_id), key=lambda node: node.node_id))
 
 
-def _rank(node: NodeInfo) -> tuple[bool, int, int, int, str]:
+def _rank(node: NodeInfo) -> tuple[bool, bool, int, int, int, str]:
     """Return the sort key that decides which of two clusters stays when they merge: the one that sorts first.
 
-    Clusters that can't move by themselves come first, then those with more use, more members, greater age, and a smaller
-    id. Use comes before members, because the cluster that moves loses its history.
+    Clusters with a password come first, then those that are not `single_node`, and those with more use, more members, greater
+    age, and a smaller id. Use comes before members, because the cluster that moves loses its history.
     """
     # A recovered cluster counts as the oldest, because it continues a cluster that was created earlier.
     created_at = 0 if node.recovered_from else node.created_at
-    return node.single_node, -node.downloads_log2, -node.members, created_at, node.cluster_id
+    return not node.locked, node.single_node, -node.downloads_log2, -node.members, created_at, node.cluster_id

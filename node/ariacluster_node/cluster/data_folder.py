@@ -89,6 +89,11 @@ class _SavedServerKeys(msgspec.Struct, frozen=True, kw_only=True):
     servers: dict[str, ServerKeys]
 
 
+class _SavedCode(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    code: str
+
+
 class _SavedHomes(msgspec.Struct, frozen=True, kw_only=True):
     v: int = _FORMAT
     networks: list[str]
@@ -170,6 +175,15 @@ class DataFolder:
     async def save_server_keys(self, servers: dict[str, ServerKeys]) -> None:
         """Replace the saved keys of SFTP servers. They are on the disk when this returns."""
         await asyncio.to_thread(self._save, "server-keys.json", _SavedServerKeys(servers=servers))
+
+    async def code(self) -> str:
+        """Return the code with which this node waits to be allowed into a cluster; empty if none is saved."""
+        saved = await asyncio.to_thread(self._load_if_intact, "code.json", _SavedCode)
+        return saved.code if saved else ""
+
+    async def save_code(self, code: str) -> None:
+        """Replace the saved code. It is on the disk when this returns."""
+        await asyncio.to_thread(self._save, "code.json", _SavedCode(code=code))
 
     async def home_networks(self) -> list[str]:
         """Return the names of a laptop's home networks. A missing or damaged file names none."""

@@ -1,4 +1,4 @@
-"""Create invitations: codes with which one new node can join a locked cluster.
+"""Create invitations: codes with which one new node can join a cluster, and keep this node's own code.
 
 The new node proves that it knows the code (`join_proofs.py`), a member checks the proof (`join_requests.py`), and the command
 `Admit` uses the invitation up (`state/handlers/member_handlers.py`).
@@ -7,13 +7,16 @@ The new node proves that it knows the code (`join_proofs.py`), a member checks t
 import asyncio
 import secrets
 import shlex
+from contextlib import suppress
 from datetime import UTC, datetime
 
+from ariacluster.domain.errors import StartFailed
 from ariacluster.domain.member import host_port
 from ariacluster.host.networks import is_tunnel_address
 from ariacluster.node_settings import ADDRESS_SEPARATOR, Settings
 from ariacluster.protocol.cluster_resources import InvitationResource
-from ariacluster_node.cluster.join_proofs import join_key
+from ariacluster.protocol.codes import join_key, new_code
+from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.commands import Invite
@@ -22,6 +25,29 @@ from ariacluster_node.system.clock import Clock
 
 INVITATION_MS = 3_600_000
 """Time for which an invitation is valid: enough to install the program on the new machine."""
+
+
+class OwnCode:
+    """The code that this node shows while it is alone. It outlasts a restart, and is replaced after its use."""
+
+    def __init__(self, data_folder: DataFolder) -> None:
+        self._data_folder = data_folder
+        self._code = ""
+        self._loading = asyncio.Lock()
+
+    async def get(self) -> str:
+        """Return the code. Only the node's admins may see it, because it lets another cluster take the node over."""
+        async with self._loading:
+            self._code = self._code or await self._data_folder.code()
+            if not self._code:
+                await self.renew()
+        return self._code
+
+    async def renew(self) -> None:
+        """Replace the code. If the disk is full, the new one lasts only until the next start."""
+        self._code = new_code()
+        with suppress(StartFailed):
+            await self._data_folder.save_code(self._code)
 
 
 class Invitations:

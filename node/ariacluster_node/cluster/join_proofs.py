@@ -4,17 +4,11 @@ The secret is never sent. Each proof covers the certificates of both nodes, so i
 else (channel binding, RFC 5056). An impostor can test guesses against a proof, so secrets must be long and random.
 """
 
-import hashlib
 import hmac
 from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
 Step = Literal["request", "response"]
-
-
-def join_key(secret: str) -> bytes:
-    """Return the key for the proofs of an invitation code or a join secret; empty if there is none."""
-    return hashlib.sha256(secret.encode(errors="surrogatepass")).digest() if secret else b""
 
 
 class Channel(NamedTuple):

@@ -1,19 +1,30 @@
-"""Answer the nodes that ask to join, and check their invitations or join secret. `bootstrap.py` is the side that asks."""
+"""Answer the nodes that ask to join, and check their right to. `bootstrap.py` is the side that asks."""
 
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import Conflict, Forbidden, NoLeader, NotReady, UnknownOutcome, by_code
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    Conflict,
+    Forbidden,
+    NoLeader,
+    NotReady,
+    UnknownOutcome,
+    by_code,
+)
 from ariacluster.domain.member import Member
+from ariacluster.protocol.codes import join_key
 from ariacluster_node.cluster.cluster_choice import cluster_to_join
-from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
-from ariacluster_node.cluster.join_proofs import Channel, join_key
+from ariacluster_node.cluster.join_proofs import Channel
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.unasked_joins import UnaskedJoins, Way
+from ariacluster_node.peers.access import Lock
 from ariacluster_node.peers.mutual_tls import is_signed_by
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership
-from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION, Admit
+from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION, Admit, Unregister
 from ariacluster_node.state.handlers.member_handlers import check_admission
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.locality import SocketAddress
 
 ADMISSION_TIMEOUT_S = 1.5
 """Seconds for the majority to confirm an admission: longer than an election, and shorter than the joining node waits."""
@@ -23,20 +34,22 @@ class JoinRequests:
     """Decides whether a node may join this node's cluster, and makes it a member."""
 
     def __init__(
-        self, local_node: LocalNode, replica: Replica, discovered: DiscoveredNodes, clock: Clock, join_secret: str
+        self, local_node: LocalNode, replica: Replica, unasked: UnaskedJoins, clock: Clock, join_secret: str
     ) -> None:
         self._local_node = local_node
         self._replica = replica
-        self._discovered = discovered
+        self._unasked = unasked
         self._clock = clock
         self._secret_key = join_key(join_secret)
         """The key of the join secret in this node's settings; empty if there is no secret."""
+        self.refusals: dict[bytes, AriaClusterError] = {}
+        """The reason for which the last node with a valid invitation could not join, by that invitation's key."""
 
-    async def answer(self, request: JoinRequest) -> JoinResponse:
+    async def answer(self, request: JoinRequest, remote: SocketAddress, local: SocketAddress) -> JoinResponse:
         """Admit the asking node, and return what it needs to connect: the cluster's key, members and addresses.
 
-        An open cluster admits every node that asks for it by name, but only with a majority. Otherwise that node would give
-        up its own cluster and get nothing for it. A member that only asks for the current member list needs no majority.
+        `remote` and `local` are the ends of the request's connection. Admitting a node takes a majority. Otherwise that node
+        would give up its own cluster and get nothing for it. A member that only asks for the member list needs none.
 
         Raises `Forbidden` if the node lacks a valid credential, `Conflict` if it can't join, and `Unavailable` if it should
         try again later.
@@ -47,16 +60,30 @@ class JoinRequests:
             raise Forbidden("join.bad_certificate", field="signature")
         asks_only_for_members = self._is_member(node) and request.from_cluster == self._membership.cluster_id
         if not asks_only_for_members:
-            self._check_cluster(request)
-            await self._confirm_majority()
-            self._check_cluster(request)  # Check again, because a merge may have begun during the wait.
-            if self._is_member(node):
-                self._check_return(request)
-            if not all(map(self._is_member, (node, *request.companions))):
-                await self._admit(request, channel)
+            try:
+                await self._let_in(request, channel, remote, local)
+            except Conflict as error:
+                if request.invited and (key := self._proven_key(request, channel)):
+                    self.refusals = {key: error}
+                raise
         proof = channel.prove("response", self._proven_key(request, channel))
         left_at_version = self._membership.predecessors.get(request.from_cluster)
         return JoinResponse(self._membership_to_send(), proof, left_at_version, me.command_version)
+
+    async def _let_in(
+        self, request: JoinRequest, channel: Channel, remote: SocketAddress, local: SocketAddress
+    ) -> None:
+        self._check_cluster(request)
+        await self._confirm_majority()
+        has_credential = bool(request.proof) or request.disconnected
+        way = None if has_credential else await self._unasked.way_from(request, remote, local)
+        self._check_cluster(request)  # Check again, because a merge may have begun during the wait.
+        if self._is_member(request.member):
+            self._check_return(request)
+        invitation = self._replica.committed.invitations.get(self._proven_key(request, channel))
+        has_unused_invitation = invitation is not None and not invitation.used
+        if has_unused_invitation or not all(map(self._is_member, (request.member, *request.companions))):
+            await self._admit(request, channel, way)
 
     def _membership_to_send(self) -> Membership:
         """Return this node's membership with the current members and their addresses."""
@@ -74,6 +101,7 @@ class JoinRequests:
             api_addresses={**own.api_addresses, me.id: me.api_address},
             addresses={**addresses, **own.addresses, me.id: me.api_addresses},
             predecessors={},
+            is_new=self._local_node.is_new,
         )
 
     @property
@@ -136,33 +164,51 @@ class JoinRequests:
                 raise Conflict("join.still_member", node=request.member.name)
             raise Conflict("join.duplicate_id", id=request.member.id, field="node_id")
 
-    async def _admit(self, request: JoinRequest, channel: Channel) -> None:
+    async def _admit(self, request: JoinRequest, channel: Channel, way: Way | None) -> None:
         """Check the credentials of a node that isn't a member yet, and propose `Admit` for it."""
+        was_removed = request.member.id in self._replica.committed.removed_members
         if request.disconnected and request.from_cluster == self._membership.cluster_id:
-            raise Forbidden("join.removed_from_locked" if self._local_node.lock else "join.removed")
+            # A member that was restored from a backup has never heard of the node, which must then keep its state.
+            raise Forbidden("join.removed_from_locked" if was_removed else "join.locked")
         if request.disconnected and not self._comes_from_predecessor(request):
             raise Conflict("join.not_successor", field="from_cluster")
         if request.member.id in self._replica.consensus.status().voters and not self._is_member(request.member):
             raise Conflict("join.duplicate_id", id=request.member.id, field="node_id")
-        if self._local_node.lock and not self._replica.committed.lock:
-            raise NotReady("cluster.catching_up")  # This node has a password, and is about to lock the cluster.
+        if self._replica.committed.lock is None:
+            raise NotReady(
+                "cluster.catching_up"
+            )  # This node is about to close a cluster that version 0.1.0 has left open.
         key = self._proven_key(request, channel)
         if request.proof and not key:
             raise Forbidden("join.wrong_code" if request.invited else "join.wrong_secret")
-        if request.locked and self._local_node.access.lock is None:
-            raise Forbidden("join.open")
         if request.invited:
             command = Admit(request.member, key, companions=request.companions)
         else:
-            command = Admit(request.member, knows_secret=bool(key))
+            command = Admit(request.member, knows_secret=bool(key) or (way is not None and not was_removed))
         # The state machine decides. This check only keeps strangers from filling the log.
         if refusal := check_admission(self._replica.committed, command, self._clock.now()):
             raise by_code(refusal.code)(refusal.detail)
+        if request.has_secrets:
+            self._local_node.require_confirmed()
         if self._membership.single_node:
-            better = cluster_to_join(self._local_node.announcement(), self._discovered.joinable_nodes())
+            better = cluster_to_join(self._local_node.announcement(), await self._unasked.hosts())
             if better and not command.invitation:
                 raise NotReady("join.redirect", node=better.nodes[0].node_name)
             # Save first that this node is no longer alone. Otherwise it could restart, join another cluster by itself, and
             # leave the new member behind.
             await self._local_node.update_membership(single_node=False)
+        await (self._pair(command) if way is Way.PAIRING else self._replica.change(command))
+
+    async def _pair(self, command: Admit) -> None:
+        """Admit a node that has no credential. Raises `Forbidden` if the cluster has been used meanwhile."""
+
+        def unconfirmed(lock: Lock) -> Lock:
+            return replace(lock, has_unconfirmed_members=True)
+
+        # The mark comes first, so that no secret is stored beside the new member. An admin may clear it in between.
+        await self._local_node.change_lock(unconfirmed)
         await self._replica.change(command)
+        if not self._local_node.is_new:
+            await self._replica.change(Unregister(command.member.id))
+            raise Forbidden("join.locked")
+        await self._local_node.change_lock(unconfirmed)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import (
     AriaClusterError,
     ConfigError,
@@ -16,7 +17,7 @@ from ariacluster.domain.errors import (
     NotReady,
 )
 from ariacluster.domain.member import host_port
-from ariacluster.domain.settings import ClusterSettings, needs_owner
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import message, split, to_text
 from ariacluster.node_settings import ADDRESS_SEPARATOR, parse_join_target
 from ariacluster.protocol.joining import JoinResource
@@ -42,6 +43,9 @@ SETTLE_S = 8.0
 
 WORKING_TIMEOUT_S = 2 * MISSING_AFTER_S
 """Further seconds to wait until an admitted node works: enough to learn that it has no path to the leader."""
+
+_NOT_ALLOWED = (Cause.NEEDS_INVITATION, Cause.WRONG_CODE, Cause.WRONG_SECRET)
+"""The refusals that an admin of the other cluster can lift by entering this node's code."""
 
 
 @dataclass(frozen=True)
@@ -78,16 +82,37 @@ class ManualJoin:
         is_reversed = not self._moves_into(other, code)
         if is_reversed and (entrance := await self._find_entrance(other)):
             return await self._ask_other_side(other, entrance)
-        if not code and (other.locked or self._has_left(other)):
-            raise Conflict("join.needs_invitation", staying=other.node_name, moving=self.local_node.member.name)
         expected = self._confirmation(other)
         if confirm and confirm != expected:
             raise Conflict("refused.access_changed", field="confirm")
         if not confirm and (consequences := self._consequences(other)):
             reasons = [message("join.moves_instead", node=other.node_name)] if is_reversed else []
             return _resource("question", [*reasons, *consequences], confirm=expected)
+        if not code:
+            return await self._join_without_invitation(other)
         await self._move(other, code)
         return self._joined()
+
+    async def _join_without_invitation(self, other: NodeInfo) -> JoinResource:
+        """Join unasked, or with this node's code if an admin has entered it there. Otherwise, return the code to show."""
+        code = await self.bootstrap.own_code.get()
+        if self.local_node.is_alone and not self._has_left(other) and await self._is_admitted(other, ""):
+            return self._joined()
+        if other.inviting and await self._is_admitted(other, code):
+            await self.bootstrap.own_code.renew()
+            return self._joined()
+        sentences = [message("join.show_code", node=other.node_name)]
+        return _resource("code", sentences, command=f"ariacluster allow {code}", machine=other.node_name)
+
+    async def _is_admitted(self, other: NodeInfo, code: str) -> bool:
+        """Move into the cluster of `other`, and return True. Return False if either side lacks the right to that."""
+        try:
+            await self._move(other, code)
+        except AriaClusterError as error:
+            if cause_of(error.message) not in _NOT_ALLOWED:
+                raise
+            return False
+        return True
 
     # -- find the other cluster -----------------------------------------------------------------------------------
 
@@ -190,15 +215,14 @@ class ManualJoin:
     # -- decide ---------------------------------------------------------------------------------------------------
 
     def _has_left(self, other: NodeInfo) -> bool:
-        """Return whether this node has been in the cluster of `other` before. Only an invitation leads back there."""
+        """Return whether this node has been in the cluster of `other` before. Only a code leads back there."""
         own = self.local_node.membership
         return own is not None and other.cluster_id in own.predecessors
 
     def _moves_into(self, other: NodeInfo, code: str) -> bool:
         """Return whether this node moves into the cluster of `other`. If not, the other cluster has to move here."""
-        if self.local_node.membership is None:
-            return True
-        if code and (other.locked or self._has_left(other)):
+        has_nothing_to_lose = self.local_node.is_unused and not self.local_node.has_password
+        if self.local_node.membership is None or has_nothing_to_lose or code or self._has_left(other):
             return True
         return cluster_choice.moves_into(self.local_node.announcement(), other)
 
@@ -218,16 +242,13 @@ class ManualJoin:
     async def _ask_other_side(self, other: NodeInfo, entrance: NodeInfo) -> JoinResource:
         """Return the command that the user must run on the other node to move it into this cluster.
 
-        `entrance` is a node of this cluster, at the address at which the other node reaches it. If this cluster is locked, the
-        command contains a new invitation.
+        `entrance` is a node of this cluster, at the address at which the other node reaches it. The command
+        contains a new invitation.
         """
         own = self.local_node.announcement()
         if own.standalone:
             raise Conflict("join.no_majority", node=own.node_name)
-        if own.locked:
-            command = (await self.invitations.create(entrance.api_address)).command
-        else:
-            command = cluster_choice.join_command(entrance)
+        command = (await self.invitations.create(entrance.api_address)).command
         reason = "join.other_is_open" if own.locked and not other.locked else "join.other_is_smaller"
         sentences = [message(reason, nodes=self._names_in(other)), message("join.run_there", node=other.node_name)]
         return _resource("elsewhere", sentences, command=command, machine=other.node_name)
@@ -256,12 +277,10 @@ class ManualJoin:
     def _consequences(self, other: NodeInfo) -> list[str]:
         """Return messages that tell the user what moves and what is lost. Empty if the node has nothing to lose."""
         local_node, state = self.local_node, self.replica.state
-        is_locked = local_node.lock is not None
-        if local_node.membership is None or (local_node.is_unused and not is_locked):
+        has_credentials = bool(local_node.lock.password_hash or local_node.lock.program_tokens)
+        changed = state.settings.changed_fields(ClusterSettings())
+        if local_node.membership is None or (local_node.is_unused and not (has_credentials or changed)):
             return []
-        own = local_node.announcement()
-        if own.single_node and cluster_choice.unite_by_themselves(own, other):
-            return []  # The node is about to move by itself, whatever the user would answer.
         me = local_node.member
         companions = [member for member in state.members.values() if member.id != me.id]
         companions.sort(key=lambda member: member.name)
@@ -273,20 +292,17 @@ class ManualJoin:
         if companions and moves_alone:
             behind = [member.name for member in companions]
             sentences.append(message("join.left_behind", nodes=behind, n=len(behind)))
-        elif companions and other.locked:
+        elif companions:
             sentences.append("join.full_access")
         if state.tasks:
             sentences.append(message("join.downloads_move", n=len(state.tasks)))
-        if state.tasks and other.locked and not is_locked:
-            sentences.append("join.downloads_paused")
         sentences.append("join.history_lost")
-        changed = state.settings.changed_fields(ClusterSettings())
-        # A locked cluster accepts only `torrent_nodes`; see `restrict_import`.
-        if combined := [name for name in changed if name == "torrent_nodes" or not other.locked]:
+        # The other cluster accepts only `torrent_nodes`; see `restrict_import`.
+        if combined := [name for name in changed if name == "torrent_nodes"]:
             sentences.append(message("join.settings_combined", names=combined, node=other.node_name))
-        if lost := [name for name in changed if name not in combined or needs_owner(name)]:
+        if lost := [name for name in changed if name not in combined]:
             sentences.append(message("join.settings_lost", names=lost, node=other.node_name))
-        if is_locked:
+        if has_credentials:
             sentences.append(message("join.password_lost", node=other.node_name))
         return sentences
 
@@ -398,7 +414,7 @@ async def _resolve(address: str) -> list[str]:
 
 
 def _resource(
-    outcome: Literal["joined", "question", "elsewhere"], sentences: list[str], **details: str
+    outcome: Literal["joined", "question", "elsewhere", "code"], sentences: list[str], **details: str
 ) -> JoinResource:
     return JoinResource(
         outcome=outcome,

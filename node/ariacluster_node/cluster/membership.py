@@ -2,17 +2,18 @@
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import msgspec
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
+from ariacluster.credential_detection import secret_fields
+from ariacluster.domain.errors import AriaClusterError, NoLeader, NotReady, StartFailed, UnconfirmedNodes
 from ariacluster.domain.member import DRAINED_AT_START, MAX_ADDRESSES, MachineKind, Member, host_port
 from ariacluster.node_settings import Settings
-from ariacluster_node.cluster.cluster_choice import amount_of_use, joins_by_itself
+from ariacluster_node.cluster.cluster_choice import amount_of_use, is_empty
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.links.table import LinkTable
@@ -24,6 +25,7 @@ from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Drain, Register, SetLock, Undrain
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, until_next
 
 log = structlog.get_logger()
@@ -34,18 +36,18 @@ POLL_INTERVAL_S = 1.0
 ADDRESS_INTERVAL_S = 5.0
 """Seconds between checks of this machine's IP address and kind (server, desktop or laptop)."""
 
+CODE_LIFETIME_MS = 600_000
+"""How long a code works after an admin has allowed it."""
+
+CLOCK_TOLERANCE_MS = 60_000
+"""How far the clocks of two nodes may differ when they pair."""
+
 RETRY_DELAY_S = 0.5
 """Seconds between attempts to register."""
 
 
 ObserveMachine = Callable[[], Awaitable[tuple[tuple[str, ...], MachineKind]]]
 """A function that returns this machine's current IP addresses, the main one first, and its kind."""
-
-
-def _access_without_cluster(settings: Settings) -> Access:
-    """Return the access rules of a new node: no members, and if its cluster will be locked, a lock that no password opens."""
-    expects_lock = any([settings.password, settings.join_secret, *settings.join_codes.values()])
-    return Access(lock=create_lock(None) if expects_lock else None)
 
 
 class LocalNode:
@@ -62,6 +64,7 @@ class LocalNode:
         peer_tls: PeerTls,
         links: LinkTable,
         *,
+        clock: Clock,
         observe_machine: ObserveMachine | None,
         is_temporary: bool,
     ) -> None:
@@ -83,6 +86,7 @@ class LocalNode:
         self._discovered = discovered
         self._data_folder = data_folder
         self._save_lock = asyncio.Lock()
+        self._changing_lock = asyncio.Lock()
         self._observe_machine = observe_machine
         self._is_suspending = False
         self._record_changed = WakeEvent()
@@ -99,37 +103,59 @@ class LocalNode:
         self._unsaved_reason = ""
         self._wake = WakeEvent()
         self.peer_tls = peer_tls
-        self.access = membership.access if membership else _access_without_cluster(settings)
+        self.access = membership.access if membership else Access(lock=create_lock(None))
         """The newest member list and lock that this node has seen, which it enforces.
 
         The lock in the state can't be used for that: while the log is replayed, the state passes through older versions.
         """
-        self.own_lock = create_lock(None) if member.has_password else None
-        """The lock that a node with a password enforces while its cluster is open; see `LockService.keep_locked`."""
-        self._lock_without_password = create_lock(None)
-        """A lock that no password opens, for a node that is locked out of its cluster."""
+        self._first_lock = create_lock(None)
+        """The lock that this node enforces, and proposes, while version 0.1.0 has left its cluster without one."""
+        self._pairing_ms = 0 if settings.password else int(settings.pairing_time * 1000)
+        self._clock = clock
+        self._is_used = False
+        """Whether the cluster has held anything since this node has entered it, or has started."""
         self._access_watchers: list[Callable[[], None]] = []
         peer_tls.trust(self.access.certificates)
         replica.watch(self._on_applied)
 
     @property
-    def lock(self) -> Lock | None:
-        """The lock that clients must pass; None if this node serves everybody."""
-        if self.access.lock:  # The cluster is locked.
-            return self.access.lock
-        if self.own_lock:  # The cluster is open, but this node has a password in its settings.
-            return self.own_lock
-        if (
-            self.membership is not None and self.membership.is_locked_out
-        ):  # The cluster was locked after removing this node.
-            return self._lock_without_password
-        return None
+    def lock(self) -> Lock:
+        """The lock that clients must pass."""
+        return self.access.lock or self._first_lock
 
-    async def set_locked_out(self, is_locked_out: bool) -> None:
-        """Close this node to everybody but its owner, or open it again; see `Membership.is_locked_out`."""
-        if self.membership is not None and self.membership.is_locked_out != is_locked_out:
-            await self._save_changes({"is_locked_out": is_locked_out})
-            self._enforce(self.access)
+    @property
+    def has_password(self) -> bool:
+        """Whether the cluster has a password, or is going to get the one in this node's settings."""
+        return bool(self.lock.password_hash) or self.member.has_password
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether this node has no other members, or no cluster."""
+        return self.access.certificates.keys() <= {self.member.id}
+
+    @property
+    def is_new(self) -> bool:
+        """Whether this node's cluster is younger than the setting `pairing_time`, and has never held anything."""
+        if self.membership is None:
+            return self._pairing_ms > 0
+        age_ms = self._clock.now() - self.membership.created_at
+        is_young = self._pairing_ms > 0 and -CLOCK_TOLERANCE_MS < age_ms < self._pairing_ms
+        return self.membership.is_new and is_young and not self._is_used
+
+    def unconfirmed_members(self) -> list[Member]:
+        """Return the other members if one may be a neighbor's, because it has joined by pairing and nobody has confirmed it."""
+        members = self._replica.committed.members.values() if self.lock.has_unconfirmed_members else ()
+        return sorted((member for member in members if member.id != self.member.id), key=lambda member: member.name)
+
+    async def has_secrets(self) -> bool:
+        """Return whether a download of this node's cluster has a password, a cookie or a token."""
+        tasks = list(self._replica.state.tasks.values())
+        return bool(tasks) and await asyncio.to_thread(lambda: any(secret_fields(task.spec) for task in tasks))
+
+    def require_confirmed(self) -> None:
+        """Raise `UnconfirmedNodes` if a secret that the cluster stores could reach a neighbor's node."""
+        if members := self.unconfirmed_members():
+            raise UnconfirmedNodes("allow.unconfirmed", nodes=[member.name for member in members])
 
     @property
     def cluster_id(self) -> str:
@@ -143,8 +169,8 @@ class LocalNode:
 
     @property
     def is_unused(self) -> bool:
-        """Whether this node is alone in a cluster that has never had another member, and has no downloads or settings."""
-        return self.announcement().single_node and not self._replica.state.tasks
+        """Whether this node is alone in a cluster that has never had another member, and has no downloads."""
+        return self.membership is not None and self.membership.single_node and not self._replica.state.tasks
 
     @property
     def creates_log(self) -> bool:
@@ -158,12 +184,35 @@ class LocalNode:
         """Save `membership` on disk, make it the current one, and enforce its member list and lock."""
         async with self._save_lock:
             await self._data_folder.save_membership(membership)
-            self.membership = membership
+            self.membership, self._is_used = membership, False
             self._enforce(membership.access)
 
     def watch_access(self, callback: Callable[[], None]) -> None:
         """Call `callback` after every change of `access`."""
         self._access_watchers.append(callback)
+
+    @contextmanager
+    def watching_access(self, callback: Callable[[], None]) -> Iterator[None]:
+        """Call `callback` after every change of `access` while the block runs."""
+        self._access_watchers.append(callback)
+        try:
+            yield
+        finally:
+            self._access_watchers.remove(callback)
+
+    async def change_lock(self, change: Callable[[Lock], Lock]) -> None:
+        """Commit the result of applying `change` to the current lock, unless that changes nothing."""
+
+        def command() -> SetLock | None:
+            state = self._replica.committed
+            if state.lock is None:
+                raise NotReady("cluster.catching_up")
+            changed = change(state.lock)
+            return None if changed == state.lock else SetLock(changed, state.access_version)
+
+        # Only one of several concurrent changes would succeed.
+        async with self._changing_lock:
+            await self._replica.change_current(command)
 
     async def save_access(self) -> None:
         """Return once `access` is on the disk. Raises `StartFailed` if it can't be written."""
@@ -242,7 +291,7 @@ class LocalNode:
             return
         members = self._replica.committed.members
         if self.access.lock and not members:
-            # Both commands go into one entry, so that the state of a cluster that starts locked is never open.
+            # Both commands go into one entry, so that the state is never without its lock.
             await self._replica.propose([Register(self.member), SetLock(self.access.lock, expected_version=1)])
             return
         await self._replica.change(Register(self.member))
@@ -314,7 +363,7 @@ class LocalNode:
 
     def announcement(self) -> NodeInfo:
         """Return this node's description of itself, which it announces over mDNS and sends to other nodes."""
-        membership, state, is_locked = self.membership, self._replica.state, self.lock is not None
+        membership, state, now = self.membership, self._replica.state, self._clock.now()
         return NodeInfo(
             node_id=self.member.id,
             node_name=self.member.name,
@@ -326,16 +375,18 @@ class LocalNode:
             version=self.member.version,
             members=max(1, len(state.members)) if membership else 0,
             created_at=membership.created_at if membership else 0,
-            single_node=membership is not None and membership.single_node and joins_by_itself(state, is_locked),
+            single_node=self.is_unused,
             recovered_from=membership.recovered_from if membership else "",
             invited=self._invited and membership is None,
             run_id=self.run_id,
             temporary=self._is_temporary,
-            locked=is_locked,
+            locked=self.has_password,
             standalone=self._replica.standalone and not self._replica.has_leader,
-            downloads_log2=0 if is_locked else amount_of_use(state),
+            downloads_log2=0 if self.has_password else amount_of_use(state),
             unreachable=self.unreachable_clusters,
             firewall=self.member.firewall,
+            is_new=self.is_new,
+            inviting=any(now < invitation.expires_at for invitation in state.invitations.values()),
         )
 
     def exchange_nodes(self, other: NodeInfo) -> list[NodeInfo]:
@@ -354,6 +405,7 @@ class LocalNode:
                 address=member.address,
                 port=member.port,
                 firewall=member.firewall,
+                is_new=self.is_new,
             )
             for member in self._replica.state.members.values()
             # One invalid description would make the other node refuse the whole list.
@@ -369,6 +421,9 @@ class LocalNode:
             group.create_task(self._keep_registered())
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
+        if self.is_new and not is_empty(self._replica.state, 2 * CODE_LIFETIME_MS):
+            self._is_used = True
+            self._wake()
         if self._replica.committed.access_version > self.access.version:
             self._enforce(self._committed_access())
         if applied is None or applied.members_changed:
@@ -383,7 +438,7 @@ class LocalNode:
                 if status.ready and status.leader and self.access != self._committed_access():
                     with suppress(NoLeader):
                         await self.enforce_committed_access()
-                await self._save_changes(self._addresses_to_save(is_current=status.ready))
+                await self._save_changes(self._addresses_to_save(is_current=status.ready) | {"is_new": self.is_new})
             await self._discovered.announce()
             await self._wake.wait(until_next(POLL_INTERVAL_S))
 

@@ -1,7 +1,8 @@
 """Move this node into another cluster with all its state, while its downloads continue.
 
 A node moves in these cases:
-- It is alone, has only been tried out, and finds another cluster of the same name.
+- It is alone, and finds a cluster that it may join unasked (`unasked_joins.py`), or whose admin has entered its code.
+- It was removed, and goes on in a new cluster of its own.
 - Its owner runs `ariacluster join` (`manual_join.py`).
 - A user recovers a cluster that has lost its majority (`recover`). The node then moves into a new cluster.
 - Its cluster was merged or recovered while it was away. The cluster that continues the old one is called the successor.
@@ -48,14 +49,15 @@ from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.peers.access import Access
+from ariacluster_node.cluster.unasked_joins import Way
+from ariacluster_node.peers.access import Access, Token
 from ariacluster_node.peers.node_info import Membership, NodeInfo
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Refusal
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.merge_rules import export_commands, restrict_import, without_history
+from ariacluster_node.state.merge_rules import after_removal, export_commands, restrict_import, without_history
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
@@ -101,10 +103,7 @@ CHUNK_SIZE = 200
 MERGE_TIMEOUT_S = 20.0
 """Seconds that an API request waits for the move to another cluster. The move goes on after the request has timed out."""
 
-_LOCKOUTS = (Cause.REMOVED_FROM_LOCKED, Cause.NEEDS_INVITATION)
-"""The refusals which mean that this node is no longer a member, and that the cluster is locked."""
-
-_EXCLUSIONS = (*_LOCKOUTS, Cause.REMOVED, Cause.WRONG_SECRET)
+_EXCLUSIONS = (Cause.REMOVED, Cause.NEEDS_INVITATION, Cause.WRONG_SECRET)
 """The refusals which mean that this node is no longer a member."""
 
 
@@ -115,6 +114,10 @@ class _Move(NamedTuple):
     """Whether this node leaves the other members behind."""
     is_recovery: bool = False
     """Whether this node has created the target cluster with `recover`, to replace its old cluster."""
+    is_pairing: bool = False
+    """Whether this node may move only as long as it is new."""
+    is_after_removal: bool = False
+    """Whether this node has created the target cluster because it was removed, and takes only its own files there."""
     decided_under: Access | None = None
     """The member list and lock that this node had when it began to look for its target, or to recover.
 
@@ -146,7 +149,7 @@ class ClusterMerge:
         self._others_seen_at: float | None = None
         """When this node, which is alone, first saw a cluster that it should join (monotonic seconds)."""
         self._leaderless_since: float | None = None
-        self._asked_at = float("-inf")
+        self._asked_at = self._offered_at = float("-inf")
         self._contacted_at = float("-inf")
         self._logged_clusters: frozenset[str] = frozenset()
         self._unproven: dict[str, float] = {}
@@ -181,14 +184,13 @@ class ClusterMerge:
             return None
         if (successor := self.replica.state.successor) is not None:
             return successor if _is_new(successor, own) else None
-        self._log_other_clusters()
+        await self._log_other_clusters()
         now = self.clock.monotonic()
         if status.leader is not None:
             self._leaderless_since, self.replica.exclusion = None, ""
-            await self.local_node.set_locked_out(False)
-            if self.local_node.has_registered and (into := await self._accept_invitation(own)):
-                return into
             await self._contact_invited(own, now)
+            if self.local_node.has_registered and (into := await self._follow_admin(own, now)):
+                return into
             await self._contact_missing(own, now)
             return await self._find_better_cluster(own, now)
         if self._leaderless_since is None:
@@ -201,7 +203,28 @@ class ClusterMerge:
             if into is None:
                 await self._ask_members(own)
             return into
-        return None
+        return self._go_on_alone()
+
+    def _go_on_alone(self) -> Membership | None:
+        """Return a new cluster for this node if it was removed. A node with the join secret returns at its next start instead."""
+        if not self.replica.was_removed or self.bootstrap.unasked.has_join_secret:
+            return None
+        self._move = _Move(is_alone=True, is_after_removal=True)
+        return self.bootstrap.create_membership(create_lock(None))
+
+    async def _follow_admin(self, own: Membership, now: float) -> Membership | None:
+        """Return the membership in a cluster whose admin has invited this node, or has entered its code."""
+        if into := await self._accept_invitation(own):
+            return into
+        if not self.local_node.is_alone or now - self._offered_at < MERGE_DELAY_S:
+            return None
+        self._offered_at = now
+        into = await self.bootstrap.offer_code(self.discovered.nodes())
+        if into is None or into.cluster_id == own.cluster_id:
+            return None
+        self.local_node.leaving = True
+        self._move = _Move(is_alone=True)
+        return into
 
     async def _accept_invitation(self, own: Membership) -> Membership | None:
         """Use the invitations of `--join`, although this node already has a cluster.
@@ -245,16 +268,15 @@ class ClusterMerge:
         """Ask the other members for the current member list, and record whether they refuse this node.
 
         A node without a leader needs the list, because the leader may have joined while this node was away. A node that was
-        removed learns that here, and asks to join again only after a restart.
+        removed learns that here.
         """
         local_node, bootstrap = self.local_node, self.bootstrap
+        may_rejoin = bootstrap.unasked.has_join_secret and not local_node.has_registered
 
         async def ask(node: NodeInfo) -> str | None:
             """Return the message with which the member refuses this node: empty if it accepts it, None if that is unknown."""
             try:
-                response = await bootstrap.request_join(
-                    node.api_address, pinned=True, disconnected=local_node.has_registered
-                )
+                response = await bootstrap.request_join(node.api_address, pinned=True, disconnected=not may_rejoin)
             except AriaClusterError as error:
                 return error.message if cause_of(error.message) in _EXCLUSIONS else None
             if response.membership.cluster_id == own.cluster_id:
@@ -264,13 +286,6 @@ class ClusterMerge:
         nodes = [node for node in self.discovered.nodes() if node.cluster_id == own.cluster_id]
         known = [node for node in nodes if node.node_id in local_node.access.certificates]
         answers = [answer for answer in await asyncio.gather(*map(ask, _some_of(known))) if answer is not None]
-        if answers:
-            # A stranger could remove this node just before the cluster is locked, so that it never learns of the lock.
-            # The node has all secrets of the cluster, so it must stop serving strangers all the same.
-            await local_node.set_locked_out(any(cause_of(answer) in _LOCKOUTS for answer in answers))
-        elif local_node.lock is None and any(node.locked for node in known):
-            # A member behind a firewall can't be asked. Its announcement proves nothing, but is enough to be careful.
-            await local_node.set_locked_out(True)
         if not answers and len(known) > MAX_ASKED:
             return  # The members that were not asked may still refuse this node.
         unknown = [message("join.unknown_node", address=node.api_address) for node in nodes if node not in known]
@@ -314,13 +329,13 @@ class ClusterMerge:
                 log.info("merging into recovered cluster", cluster=into.cluster_id)
                 await self._propose_merge(into)
             return None
-        if not announced.single_node:
+        if not own.single_node:
             self._others_seen_at = None
             return None
-        if now - self._asked_at >= QUERY_INTERVAL_S:
+        if announced.single_node and now - self._asked_at >= QUERY_INTERVAL_S:
             self._asked_at = now
             self.discovered.query()
-        if not self._cluster_to_join():
+        if not await self._cluster_to_join():
             self._others_seen_at = None
             return None
         if self._others_seen_at is None:
@@ -332,21 +347,23 @@ class ClusterMerge:
             return None
         return await self._join_larger_cluster(own)
 
-    def _cluster_to_join(self) -> Join | None:
-        own, nodes = self.local_node.announcement(), self.discovered.joinable_nodes()
+    async def _cluster_to_join(self) -> Join | None:
+        nodes, own = await self.bootstrap.unasked.hosts(), self.local_node.announcement()
         return cluster_choice.cluster_to_join(own, nodes) or cluster_choice.cluster_to_join_instead(own, nodes)
 
     async def _join_larger_cluster(self, own: Membership) -> Membership | None:
         """Ask the best other cluster to admit this node. Return None if that fails, or if this node is no longer alone."""
         # A newcomer that joins us now would be left behind. So stop admitting nodes, and then check again that we are alone.
         self.local_node.leaving = True
-        better = self._cluster_to_join()
+        better = await self._cluster_to_join()
+        way = better and await self.bootstrap.unasked.way_to(better.nodes[0].api_address)
         into = None
         with contextlib.suppress(AriaClusterError):
             into = await self._request_join(better, own) if better else None
-        if into is None or not self.local_node.announcement().single_node:
+        if into is None or not self.local_node.is_alone:
             self.local_node.leaving = False
             return None
+        self._move = self._move._replace(is_pairing=way is Way.PAIRING)
         log.info("joining larger cluster", cluster=into.cluster_id)
         return into
 
@@ -386,9 +403,9 @@ class ClusterMerge:
     async def _join_successor(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
         """Ask the successor of this cluster to admit this node, and return the membership there.
 
-        Returns None unless a member whose certificate we know has moved there. In a locked cluster, that member must have
-        known all that this node knows about the lock and the members. Otherwise a stranger could recover the cluster on a node
-        that has missed the lock, and the other members would follow.
+        Returns None unless a member whose certificate we know has moved there. That member must have
+        known all that this node knows about the lock and the members. Otherwise somebody could recover the cluster on a node
+        that has missed a revocation, and the other members would follow.
 
         `disconnected` means that `target` doesn't claim to be the successor; this node only asks whether it is.
         """
@@ -495,6 +512,8 @@ class ClusterMerge:
         own = self.local_node.membership
         if own is None or self._target is None:
             raise NotReady("cluster.not_joined")
+        if not (code or self.local_node.is_alone):
+            raise Conflict("join.needs_code")
         # Fail early without a majority: the join would use up the invitation for nothing.
         await self.replica.catch_up()
         # With a code, only the present members are admitted, so a stranger who joins now must not stop the merge halfway.
@@ -529,8 +548,7 @@ class ClusterMerge:
     async def _present_members(self) -> tuple[Member, ...]:
         """Return the other members that answer right now.
 
-        An absent member may return without a lock, and so under a stranger's control. A locked cluster must not trust it in
-        advance.
+        An absent member may have been lost or stolen, so the other cluster must not trust it in advance.
         """
         others = [
             member for member in self.replica.committed.members.values() if member.id != self.local_node.member.id
@@ -545,10 +563,11 @@ class ClusterMerge:
 
         return tuple(filter(None, await asyncio.gather(*map(if_present, others))))
 
-    async def recover(self) -> None:
+    async def recover(self, keeps: Callable[[Token], bool] = lambda _: True) -> None:
         """Replace a cluster that has lost its majority by a new cluster with this node's copy of the state.
 
-        Returns once this node has moved. Raises `Conflict` if the cluster still has a majority.
+        `keeps` chooses the tokens that stay valid. Returns once this node has moved. Raises `Conflict` if the cluster still
+        has a majority.
         """
         if self.local_node.membership is None or self._target is None or self._target.done():
             raise NotReady("merge.not_ready")
@@ -558,9 +577,9 @@ class ClusterMerge:
         lacks_majority = not replica.has_leader and (replica.quorum_lost() or replica.standalone)
         if not (votes_alone or lacks_majority):
             raise Conflict("merge.has_majority")
-        into = self.bootstrap.create_membership(
-            self.local_node.access.lock, recovered_from=self.local_node.membership.cluster_id
-        )
+        if lock := self.local_node.access.lock:
+            lock = msgspec.structs.replace(lock, tokens=tuple(filter(keeps, lock.tokens)))
+        into = self.bootstrap.create_membership(lock, recovered_from=self.local_node.membership.cluster_id)
         log.warning("recovering as new cluster", cluster=into.cluster_id, recovered_from=into.recovered_from)
         self._merged.clear()
         self._move = self._move._replace(is_recovery=True, decided_under=self.local_node.access)
@@ -578,12 +597,14 @@ class ClusterMerge:
         except TimeoutError:
             raise NotReady("merge.in_progress") from None
 
-    def _log_other_clusters(self) -> None:
+    async def _log_other_clusters(self) -> None:
         """Warn once of each other cluster, unless one of the two is about to join the other by itself."""
         own = self.local_node.announcement()
         others = {}
         for nodes in self.other_clusters():
-            if not cluster_choice.unite_by_themselves(own, cluster_choice.best_informed(nodes)):
+            other = cluster_choice.best_informed(nodes)
+            is_either_alone = 1 in (own.members, other.members)
+            if not (is_either_alone and await self.bootstrap.unasked.way_to(other.api_address)):
                 others[nodes[0].cluster_id] = nodes
         for cluster_id in others.keys() - self._logged_clusters:
             nodes = others[cluster_id]
@@ -593,6 +614,7 @@ class ClusterMerge:
                 hint=to_text(cluster_choice.join_advice(own, cluster_choice.best_informed(nodes))),
             )
         self._logged_clusters = frozenset(others)
+        await self.bootstrap.log_code()
 
     # -- move -----------------------------------------------------------------------------------------------------
 
@@ -600,10 +622,11 @@ class ClusterMerge:
         """Move to the cluster `into`. The consensus must be stopped.
 
         The node stays if the lock or the members have changed since it decided to move. Otherwise a stranger who delays an
-        answer could lead it out of a cluster that has just been locked.
+        answer could lead it out of a cluster that has just got a password. It also stays if it was to pair, and has been used.
         """
         has_access_changed = self._move.decided_under not in (None, self.local_node.access)
-        if self.replica.committed.successor is None and has_access_changed:
+        is_too_late = self._move.is_pairing and not self.local_node.is_new
+        if self.replica.committed.successor is None and (has_access_changed or is_too_late):
             log.info("move called off", cluster=into.cluster_id)
             self.replica.clear()  # The consensus starts again, and replays the log into an empty state.
             return
@@ -621,7 +644,8 @@ class ClusterMerge:
 
     async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
         """Return the cluster state with its secrets encrypted for the new cluster."""
-        taken = snapshot.take(await self.pack(into))
+        state = await self.pack(into)
+        taken = snapshot.take(after_removal(state, self.local_node.member) if self._move.is_after_removal else state)
         # Take the members from `access`: the state may still list nodes whose removal this node has only heard of.
         trusted = [self.local_node.member.id] if self._move.is_alone else self.local_node.access.certificates
         if self._move.is_alone or self.local_node.access.lock:
@@ -630,7 +654,8 @@ class ClusterMerge:
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
         # A node that moves alone names a source of its own, so that the members that stay behind can still merge later.
         source = f"{left.cluster_id}/{self.local_node.member.name}" if self._move.is_alone else left.cluster_id
-        return PendingImport(source=source, target=into.cluster_id, chunks=chunks, recovers=self._move.is_recovery)
+        created_target = self._move.is_recovery or self._move.is_after_removal
+        return PendingImport(source=source, target=into.cluster_id, chunks=chunks, recovers=created_target)
 
     def _reencrypted(self, taken: snapshot.Snapshot, old: bytes, new: bytes) -> list[bytes]:
         return list(log_codec.encode_snapshot(self.credentials.reencrypt(taken, old, new)))
@@ -652,7 +677,7 @@ class ClusterMerge:
     async def _import_saved(self, state: ClusterState, source: str, *, created_target: bool = False) -> None:
         """Propose the tasks, members and settings of `state`, which this node has brought from the cluster `source`.
 
-        `created_target` says that this node has run the recovery itself. A locked cluster trusts the state of that node, and a
+        `created_target` says that this node has created this cluster itself. A cluster trusts the state of that node, and a
         state with the same lock. Any other state may have been changed by strangers, so its import is restricted.
         """
         own = self.local_node.membership

@@ -8,6 +8,7 @@ a node that was away.
 
 import asyncio
 import contextlib
+import secrets
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from itertools import islice
@@ -24,22 +25,24 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
     by_code,
 )
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import STAY, Member, RemovedMember
 from ariacluster.domain.task import FINAL, Task, name_of
 from ariacluster.messages import shorten
 from ariacluster.protocol.cluster_resources import NamedId, OnlyCopiesResource
 from ariacluster.protocol.removal import RemovalResource
+from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status.resources import MAX_NAMED_COPIES, ClusterStatus
 from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
+from ariacluster_node.peers.access import Lock
 from ariacluster_node.state.commands import Redirect, Refusal, SetRemoving, Unregister
 from ariacluster_node.state.delivery_rules import Redirection, can_redirect
 from ariacluster_node.state.file_locations import folders_with_files, occupied_folders, size_of
 from ariacluster_node.state.handlers.member_handlers import successor_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
-from ariacluster_node.state.proposals import IS_TRUSTED
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
@@ -68,6 +71,7 @@ class NodeRemoval:
     node_status: NodeStatuses
     node_actions: NodeActions
     cluster_status: ClusterStatus
+    local_node: LocalNode
     clock: Clock
 
     def __post_init__(self) -> None:
@@ -157,7 +161,7 @@ class NodeRemoval:
         )
         if member and others and self._must_hand_over(member):
             await self._take_vote(member)
-        command = Unregister(removed.id, removed.deliver_to, owner=self.replica.node_id if IS_TRUSTED.get() else "")
+        command = Unregister(removed.id, removed.deliver_to)
         try:
             outcome, *_ = await self.replica.propose([command, *redirects])
         except UnknownOutcome:
@@ -167,7 +171,16 @@ class NodeRemoval:
             return removed
         if isinstance(outcome, Refusal):
             raise by_code(outcome.code)(outcome.detail, field=outcome.field or None)
+        if removed.id != self.replica.node_id:
+            with contextlib.suppress(AriaClusterError):  # The leader does it otherwise.
+                await self.local_node.change_lock(self._with_unknown_key)
         return removed
+
+    def _with_unknown_key(self, lock: Lock) -> Lock:
+        """Return the lock with a new signing key if a removed node knows this one, and could forge share links and tickets."""
+        kinds = (entry.kind for entry in reversed(self.replica.committed.history.entries))
+        latest = next((kind for kind in kinds if kind in (Kind.NODE_LEFT, Kind.CLUSTER_LOCKED)), None)
+        return replace(lock, signing_key=secrets.token_bytes(32)) if latest is Kind.NODE_LEFT else lock
 
     async def _was_removed(self) -> bool:
         """Return whether a member says within a few seconds that this node was removed."""
@@ -228,6 +241,8 @@ class NodeRemoval:
 
     async def _redirect_unchecked(self) -> None:
         state = self.replica.state
+        if self._unchecked is None and state.removed_members and state.lock:
+            await self.local_node.change_lock(self._with_unknown_key)
         unchecked, self._unchecked = self._unchecked, set()
         redirection = Redirection(state.members.values(), state.removed_members.values())
         if not redirection:

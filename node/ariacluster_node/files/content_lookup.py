@@ -302,7 +302,7 @@ class ContentLookup:
         """
         state = self.replica.state
         group = state.tasks.get(manifest_id)
-        return group is not None and not trust.may_be_forged(group, state.members, is_locked=state.lock is not None)
+        return group is not None and not trust.may_be_forged(group, state.members)
 
     async def own_source(self, ref: FilesRef) -> Source:
         """Return a `Source` for a file that this node has offered to another one. For a proof, hash the file first."""

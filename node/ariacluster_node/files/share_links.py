@@ -1,7 +1,7 @@
 """Links to the files of a task that work without a login, until they expire or are revoked.
 
-A link is signed with the key of the cluster's lock. An open cluster uses its own key, because everybody can read the files
-anyway. So every node can check a link, only its expiry is stored, and locking the cluster ends all links.
+A link is signed with the key of the cluster's lock. So every node can check a link, only its expiry is stored, and a new key
+ends all links.
 
 The signature covers the task's `link_revision`, so raising that revokes all links of the task. It also covers the version of
 the files, so a link never leads to files that were downloaded again. For a group, a link to one file ends when a sync replaces

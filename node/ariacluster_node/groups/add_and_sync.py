@@ -253,9 +253,7 @@ class Groups:
 
     def _may_use_logins(self, group: Task | None) -> bool:
         """Return whether the listing of a group gets remembered logins, as its files do. None stands for a new group."""
-        state = self.replica.state
-        is_locked = state.lock is not None
-        return trust.may_use_logins(group, state.members, is_locked=is_locked) if group else is_locked
+        return group is None or trust.may_use_logins(group, self.replica.state.members)
 
     def _merge_into_known(self, plan: Plan, known: Task, request: GroupCreate) -> None:
         """Base the plan on the existing group `known`, with the request's edits and file patterns applied to it."""
@@ -267,7 +265,7 @@ class Groups:
         # group, which anybody can have added with a proxy.
         if added_secrets(self.credentials.decrypt(known.spec), requested) and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.other_route", id=known.id, name=name_of(known), field="options")
-        plan.is_suspect = self.replica.state.lock is not None and trust.is_unowned(known, self.replica.state.members)
+        plan.is_suspect = trust.is_unowned(known, self.replica.state.members)
         if plan.is_suspect and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.anonymous_route", id=known.id, name=name_of(known), field="options")
         self._absorb_twins(plan, known)

@@ -10,7 +10,6 @@ from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of, is_
 from ariacluster.protocol.host_check import KnownHosts, strip_port
 from ariacluster.protocol.routes import HUB_MIRROR
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.handlers.lock_handlers import unowned_settings
 from ariacluster_node.state.replica import Replica
 
 
@@ -39,19 +38,10 @@ class HubChoice:
                 return address
         return DEFAULT_HUB
 
-    def trusted_address(self) -> str:
-        """Return `address`, but ignore the setting `hf_endpoint` if a stranger may have set it."""
-        if "hf_endpoint" not in unowned_settings(self.replica.state):
-            return self.address()
-        address = normalize_hub(self.default_hub)
-        return address if address and not self.is_own_hub_mirror(address) else DEFAULT_HUB
-
     def hub_mirror_headers(self) -> tuple[str, ...]:
-        """Return the headers that the cluster's hub mirror sends to the hub: the setting `hf_token`, if it is safe to send."""
+        """Return the headers that the cluster's hub mirror sends to the hub: the setting `hf_token`, if it is set."""
         state = self.replica.state
-        # The token is not sent to an endpoint that no owner has set. A stranger may have entered their own server while the
-        # cluster was open, on a node that has been removed since.
-        if not (state.lock and state.settings.hf_token) or "hf_endpoint" in unowned_settings(state):
+        if not state.settings.hf_token:
             return ()
         return (f"Authorization: Bearer {self.credentials.decrypt_secret(state.settings.hf_token)}",)
 

@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -24,7 +25,6 @@ from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
 from ariacluster_node.groups.plan import Plan, has_secrets
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.paths import clean_path, shown
-from ariacluster_node.state.credential_encryption import note_new_secret
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.tasks.localhost_permits import HARMLESS_OPTIONS
 from ariacluster_node.tasks.submit import check_expanded
@@ -54,6 +54,8 @@ class ListPlanner:
 
     plan: Plan
     downloaded: DownloadedFiles
+    check_storing: Callable[[], None]
+    """Raises an error if the cluster must not store a secret now."""
 
     async def add_links(self, text: str, defaults: TaskCreate) -> None:
         """Plan to add the links in `text` to the list. Raises `InvalidInput` for the first invalid line."""
@@ -107,7 +109,7 @@ class ListPlanner:
             except InvalidInput as error:
                 raise _bad_line(line.line, error.message) from None
             if has_secrets(entry):
-                note_new_secret()
+                self.check_storing()
             links.setdefault((entry.url, entry.mirrors, entry.path), _Link(line.line, entry))
         return links
 

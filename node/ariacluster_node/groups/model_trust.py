@@ -50,7 +50,7 @@ def _repository_of(group: Task) -> HubFolder | None:
 
 def _distrust(group: Task, repository: HubFolder, state: ClusterState, default_hub: str) -> str:
     """Return a message if an untrusted party may have influenced the group's listing, or else an empty string."""
-    if trust.may_be_forged(group, state.members, is_locked=state.lock is not None):
+    if trust.may_be_forged(group, state.members):
         return message("hf_cache.untrusted", id=group.id)
     if repository.hub not in trusted_hubs(state, default_hub):
         return message("hf_cache.other_hub", hub=redact_url(repository.hub))

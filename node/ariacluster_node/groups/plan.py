@@ -204,7 +204,7 @@ class Plan:
     login: str = ""
     """A new login (`user:password`) for the link of an existing group; empty to keep the old one."""
     is_suspect: bool = False
-    """Whether the cluster is locked now, and a stranger may have added or edited the existing group, and chosen its proxy."""
+    """Whether a stranger may have added or edited the existing group, and chosen its proxy."""
     replaces: bool = False
     """Whether files that have changed at the source are downloaded again."""
     may_move_users_files: bool = False

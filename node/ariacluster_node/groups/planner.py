@@ -101,11 +101,11 @@ class Planner:
     async def plan_links(self, plan: Plan, text: str, defaults: TaskCreate) -> None:
         """Fill in the plan for a request to add the links in `text` to a named list."""
         self._check_group(plan)
-        await ListPlanner(plan, self.downloaded).add_links(text, defaults)
+        await ListPlanner(plan, self.downloaded, self.credentials.check_storing).add_links(text, defaults)
 
     async def plan_exclusion(self, plan: Plan, exclude: list[str]) -> None:
         """Fill in the plan for a request to leave the files that match `exclude` out of a named list."""
-        await ListPlanner(plan, self.downloaded).exclude(exclude)
+        await ListPlanner(plan, self.downloaded, self.credentials.check_storing).exclude(exclude)
 
     def forget_listing(self, plan: Plan) -> None:
         """Stop keeping the listing of a plan that has been committed."""

@@ -1,86 +1,73 @@
-"""Tell who sends a request from its token or session, and issue sessions."""
+"""Tell who sends a request from its token or session, and issue one-time links."""
 
 import hashlib
 import hmac
 import secrets
-from typing import NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple, get_args
 
 from ariacluster.domain.errors import Forbidden, Unauthorized
 from ariacluster.domain.settings import DAY_S
-from ariacluster.protocol.lock import Scope, SessionResource
+from ariacluster.protocol.lock import Scope
 from ariacluster.protocol.visitor_header import signed_address
-from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.peers.access import ANONYMOUS, Lock, accepts
+from ariacluster_node.peers.access import ANONYMOUS, Lock, Token, accepts
 from ariacluster_node.state.proposals import CREDENTIAL
 from ariacluster_node.system.clock import Clock
 
-SESSION_LIFETIME_S = 30 * DAY_S
+PASSWORD_LOGIN_LIFETIME_S = 30 * DAY_S
+
+LOGIN_LIFETIME_S = 400 * DAY_S
+"""How long a login lasts in a cluster without a password, where a new one takes an admin. Browsers keep no cookie longer."""
 
 LINK_LIFETIME_S = 5 * 60
 """How long a one-time login link works: enough to copy it from a terminal to another machine."""
 
-PROOF_LIFETIME_S = 60 * 60
-"""How long a browser's proof of ownership is valid. It is short, because without HTTPS others on the network can read it."""
+FIRST_LINK_LIFETIME_S = DAY_S
+"""How long the link in the log of a starting node works, unless somebody has logged in."""
+
+SCOPES = get_args(Scope)
+"""The scopes, each of which includes those before it."""
 
 
 class Principal(NamedTuple):
     """The sender of a request, with the rights that its credential gives it."""
 
     scope: Scope | None
-    """The sender's rights; None for a stranger, who has no valid credential for a locked cluster."""
+    """The sender's rights; None for a stranger, who has no valid credential."""
     credential: bytes | None = None
     """The value by which a later lock can check this sender again; see `peers.access.accepts`."""
     is_owner: bool = False
-    """Whether the sender has this node's owner token, which only the node's user on its machine can read."""
+    """Whether the sender is the user who runs this node, on its machine."""
     token_name: str = ""
     """The name of the sender's token, which the history shows; empty without one."""
-    has_proof: bool = False
-    """Whether the sender is a browser that has proved ownership with a one-time link (`Authenticator.log_in_with_link`).
-
-    Unlike the owner's requests, its requests end when the cluster is locked.
-    """
+    is_local_user: bool = False
+    """Whether the owner has shown no token, which is enough only while the cluster has no password."""
 
     def require(self, scope: Scope) -> None:
         """Raise `Unauthorized` for a stranger, and `Forbidden` if the sender's scope is too small."""
         if self.scope is None:
             raise Unauthorized("auth.token_needed")
-        if self.scope not in (scope, "admin"):
-            raise Forbidden("auth.admin_needed")
+        if SCOPES.index(self.scope) < SCOPES.index(scope):
+            raise Forbidden("auth.admin_needed" if scope == "admin" else "auth.read_only")
 
     def require_owner(self) -> None:
-        """Raise `Forbidden` unless the sender has this node's owner token, or a browser's proof of ownership."""
-        if not (self.is_owner or self.has_proof):
-            raise Forbidden("auth.owner_needed")
-
-    @property
-    def is_trusted(self) -> bool:
-        """Whether the sender has proved that it is an owner of this node, or that it has the password or an `admin` token.
-
-        The scope `admin` is not enough, because everybody has it in an open cluster. Neither is a member's certificate, because
-        any machine can join an open cluster.
-        """
-        if self is MEMBER or self.scope != "admin":
-            return False
-        return self.has_proof or self.credential != ANONYMOUS
-
-    def require_trust(self) -> None:
-        """Raise `Forbidden` unless the sender `is_trusted`.
-
-        Call this before an action whose effect would outlast a later lock.
-        """
-        if not self.is_trusted:
+        """Raise `Forbidden` unless the sender is the user who runs this node."""
+        if not self.is_owner:
             raise Forbidden("auth.owner_needed")
 
 
 STRANGER = Principal(None, ANONYMOUS)
-"""A sender without a valid credential for a locked cluster."""
+"""A sender without a valid credential."""
 
 MEMBER = Principal("admin")
 """Another node of the cluster, known by its TLS certificate."""
 
 OWNER = Principal("admin", is_owner=True)
 """A sender with this node's owner token."""
+
+LOCAL_USER = Principal("admin", is_owner=True, is_local_user=True)
+"""The user who runs this node, without a token; see `api/server/local_user.py`."""
 
 
 class Secret(NamedTuple):
@@ -94,7 +81,7 @@ class Secret(NamedTuple):
 class ExpiringSecrets:
     """A set of random secrets that are each valid for `lifetime_s`, such as the codes of one-time login links.
 
-    They are kept in memory, so they need no cluster, hold only at this node, and end when it restarts. Only an owner can add
+    They are kept in memory, so they need no cluster, hold only at this node, and end when it restarts. Only an admin can add
     one.
     """
 
@@ -112,10 +99,6 @@ class ExpiringSecrets:
         self._expiries[digest_of(secret.text)] = secret.expires_at
         return secret
 
-    def is_valid(self, text: str) -> bool:
-        """Return whether the text is one of the secrets and has not expired."""
-        return self._clock.now() < self._expiries.get(digest_of(text), 0)
-
     def use_up(self, text: str) -> bool:
         """Remove the secret, so that it works only once, and return whether it was valid."""
         return self._clock.now() < self._expiries.pop(digest_of(text), 0)
@@ -132,15 +115,45 @@ class Authenticator:
         self._local_node = local_node
         self._clock = clock
         self._owner_digest = digest_of(owner_token)
+        self.local_token = secrets.token_hex(32)
+        """The credential that the node gives its web app for the local user; see `routes.LOCAL_USER`."""
+        self.unsaved: list[Token] = []
+        """The logins that are not in the lock yet, and so are valid only at this node; see `sessions.py`."""
         self._link_codes = ExpiringSecrets(clock, LINK_LIFETIME_S)
-        self._proofs = ExpiringSecrets(clock, PROOF_LIFETIME_S)
-        self._last_lock = self.lock
-        local_node.watch_access(self._end_links_with_lock)
+        self._first_link_codes = ExpiringSecrets(clock, FIRST_LINK_LIFETIME_S)
+        self._password_hash = self.lock.password_hash
+        self._watchers: list[Callable[[], None]] = []
+        local_node.watch_access(self._follow_lock)
 
     @property
-    def lock(self) -> Lock | None:
-        """The lock that this node enforces; None if it serves an open cluster."""
+    def lock(self) -> Lock:
+        """The lock that this node enforces."""
         return self._local_node.lock
+
+    @property
+    def trusts_local_user(self) -> bool:
+        """Whether the user who runs this node needs no token on its machine."""
+        return not self._local_node.has_password
+
+    def watch(self, callback: Callable[[], None]) -> None:
+        """Call `callback` whenever a credential may have ended."""
+        self._watchers.append(callback)
+
+    def tokens(self) -> list[Token]:
+        """Return the valid tokens of programs and logins, the oldest first."""
+        now, lock = self._clock.now(), self.lock
+        return [token for token in (*lock.tokens, *self.unsaved) if not token.is_login or now < expiry_of(token, lock)]
+
+    def token_of(self, secret: str) -> Token | None:
+        """Return the valid token that has this secret, if any."""
+        digest = digest_of(secret)
+        return next((token for token in self.tokens() if hmac.compare_digest(digest, token.digest)), None)
+
+    def end_unsaved(self, name: str) -> bool:
+        """End the login with this name if it is not in the lock yet, and return whether it was such a login."""
+        before, self.unsaved = self.unsaved, [token for token in self.unsaved if token.name != name]
+        self._follow_lock()
+        return len(self.unsaved) < len(before)
 
     def is_owner_token(self, secret: str) -> bool:
         """Return whether the secret is this node's owner token. The comparison takes constant time."""
@@ -154,74 +167,65 @@ class Authenticator:
         """Return the holder of a token or session. `secret` is empty if the request has none."""
         if self.is_owner_token(secret):
             return OWNER
-        lock = self.lock
-        if self._proofs.is_valid(secret):
-            return Principal("admin", lock.login_digest if lock else ANONYMOUS, has_proof=True)
-        if lock is None:
-            return Principal("admin", ANONYMOUS)
-        digest = digest_of(secret)
-        for token in lock.tokens:
-            if hmac.compare_digest(digest, token.digest):
-                return Principal(token.scope, digest, token_name=token.name)
-        return Principal("admin", lock.login_digest) if self._is_session(secret, lock) else STRANGER
+        if hmac.compare_digest(digest_of(secret), digest_of(self.local_token)):
+            return LOCAL_USER if self.trusts_local_user else STRANGER
+        if not secret or (token := self.token_of(secret)) is None:
+            return STRANGER
+        # The state machine doesn't know an unsaved login, but it can tell whether the password has changed since.
+        credential = self.lock.login_digest if token in self.unsaved else token.digest
+        return Principal(token.scope, credential, token_name=token.name)
 
     def is_credential(self, secret: str) -> bool:
         """Return whether the text is a valid token or session of this cluster."""
-        sender = self.identify(secret)
-        return sender.scope is not None and sender.credential != ANONYMOUS
+        return self.identify(secret).scope is not None
+
+    def is_still_valid(self, sender: Principal) -> bool:
+        """Return whether a sender that `identify` has returned earlier still has its rights."""
+        if sender.is_local_user:
+            return self.trusts_local_user
+        has_token = not sender.token_name or any(token.name == sender.token_name for token in self.tokens())
+        return has_token and accepts(self.lock, sender.credential)
 
     def check_again(self) -> None:
         """Raise `Unauthorized` if the current request's credential was revoked or replaced while the request waited."""
         if not accepts(self.lock, CREDENTIAL.get()):
             raise Unauthorized("auth.token_needed")
 
-    def create_session(self, lock: Lock) -> SessionResource:
-        """Return a session for the password of `lock`: `EXPIRY.NONCE.SIGNATURE`, with the expiry in ms since the epoch."""
-        expires_at = self._clock.now() + SESSION_LIFETIME_S * 1000
-        content = f"{expires_at}.{secrets.token_hex(8)}"
-        return SessionResource(session=f"{content}.{_sign(content, lock)}", expires_at=to_datetime(expires_at))
-
     def create_link_code(self) -> Secret:
-        """Return the secret of a one-time link for an owner's browser."""
+        """Return the secret of a one-time link, with which a browser logs in."""
         return self._link_codes.create()
 
-    def log_in_with_link(self, code: str) -> SessionResource:
-        """Exchange the code of a one-time link for a session. Raises `Unauthorized` if the code is not valid.
+    def create_first_link_code(self) -> Secret | None:
+        """Return the secret of a link for the log, as the way into a machine without a screen; None if there is another way."""
+        return self._first_link_codes.create() if self._awaits_first_login() else None
 
-        If the cluster has a password, the result is a login like any other. If not, it is a proof of ownership, with which the
-        browser can lock the cluster and which is invalid afterwards.
-        """
-        if not self._link_codes.use_up(code):
+    def use_link(self, code: str) -> None:
+        """Use up the code of a one-time link. Raises `Unauthorized` if it is not valid."""
+        if not (self._link_codes.use_up(code) or self._first_link_codes.use_up(code)):
             raise Unauthorized("auth.link_invalid")
-        if self.lock and self.lock.password_hash:
-            return self.create_session(self.lock)
-        proof = self._proofs.create()
-        return SessionResource(session=proof.text, expires_at=to_datetime(proof.expires_at))
 
-    def _end_links_with_lock(self) -> None:
-        """End all links and proofs when the lock or its password changes, because somebody may have overheard them."""
-        before, self._last_lock = self._last_lock, self.lock
-        if _without_tokens(before) != _without_tokens(self.lock):
+    def _awaits_first_login(self) -> bool:
+        return self.trusts_local_user and not any(token.is_login for token in self.tokens())
+
+    def _follow_lock(self) -> None:
+        """End the links and the unsaved logins with a new password, and forget the logins that the lock has now."""
+        if self._password_hash != self.lock.password_hash:
+            self._password_hash = self.lock.password_hash
             self._link_codes.clear()
-            self._proofs.clear()
+            self.unsaved = []
+        if not self._awaits_first_login():
+            self._first_link_codes.clear()
+        saved = {token.digest for token in self.lock.tokens}
+        self.unsaved = [token for token in self.unsaved if token.digest not in saved]
+        for watcher in self._watchers:
+            watcher()
 
-    def _is_session(self, secret: str, lock: Lock) -> bool:
-        """Return whether the secret is an unexpired session that `create_session` has signed for this lock and password."""
-        content, _, signature = secret.rpartition(".")
-        is_signed = secret.isascii() and hmac.compare_digest(signature, _sign(content, lock))
-        # A lock without a password only stands in for the real one during a merge, and its key is no secret.
-        return is_signed and bool(lock.password_hash) and self._clock.now() < int(content.partition(".")[0])
+
+def expiry_of(login: Token, lock: Lock) -> int:
+    """Return when a login ends, in ms since the epoch."""
+    return login.created_at + 1000 * (PASSWORD_LOGIN_LIFETIME_S if lock.password_hash else LOGIN_LIFETIME_S)
 
 
 def digest_of(token: str) -> bytes:
     """Return the SHA-256 under which a token is stored. A token has 256 random bits, so it needs no salt and no slow hash."""
     return hashlib.sha256(token.encode(errors="replace")).digest()
-
-
-def _without_tokens(lock: Lock | None) -> Lock | None:
-    return lock and Lock(lock.password_hash, lock.signing_key)
-
-
-def _sign(content: str, lock: Lock) -> str:
-    """Return the signature of a session. It covers the password's digest, so a new password ends all sessions."""
-    return hmac.digest(lock.signing_key, b"session" + lock.login_digest + content.encode(), "sha256").hex()

@@ -1,10 +1,9 @@
-"""Lock and unlock the cluster, log in, and change the password and the tokens."""
+"""Set, check and remove the password, and create and revoke tokens."""
 
 import asyncio
 import hashlib
 import re
 import secrets
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -14,15 +13,12 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unauthorized, UnknownOutcome
 from ariacluster.domain.member import Member
-from ariacluster.domain.settings import SETTINGS, sensitive_values, setting_text
 from ariacluster.protocol.lock import (
     AccessChangeResource,
     LockMember,
     LockPlanResource,
-    LockSetting,
     NewTokenResource,
     Scope,
-    SessionResource,
     TokenResource,
     check_new_password,
 )
@@ -35,14 +31,7 @@ from ariacluster_node.lock.authentication import Authenticator, digest_of
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.peers.access import Lock, Token
 from ariacluster_node.peers.passwords import create_lock, hash_password, verify_password
-from ariacluster_node.state.commands import SetLock
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.handlers.lock_handlers import (
-    is_only_delivered,
-    review_hash,
-    risky_downloads,
-    unowned_settings,
-)
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread
@@ -50,7 +39,7 @@ from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread
 log = structlog.get_logger()
 
 MAX_TOKENS = 100
-"""The most tokens of a cluster. The lock with all its tokens must fit into one log entry."""
+"""The most tokens of programs in a cluster. The lock with all its tokens must fit into one log entry."""
 
 CONFIRM_TIMEOUT_S = 6.0
 """How long an online member is asked to confirm a change. A member that has just gone away counts as offline by then."""
@@ -58,7 +47,7 @@ CONFIRM_TIMEOUT_S = 6.0
 RETRY_DELAY_S = 0.2
 
 IDLE_INTERVAL_S = 3600.0
-"""The longest sleep of `keep_locked` in a locked cluster. A change of the lock wakes it earlier."""
+"""The longest sleep of `keep_password` in a cluster that has one. A change of the lock wakes it earlier."""
 
 MAX_TOKEN_NAME_CHARS = 32
 
@@ -67,10 +56,10 @@ _TOKEN_NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{MAX_TOKEN_NAME_CHARS -
 
 @dataclass(eq=False)
 class LockService:
-    """Locks and unlocks the cluster, checks logins, and changes the password and the tokens.
+    """Changes the password and the tokens, and checks passwords.
 
     A change needs an up-to-date state, and returns once every online member enforces it. It raises `UnknownOutcome` if a member
-    doesn't confirm that, and `Conflict` if it needs a lock and the cluster is open.
+    doesn't confirm that, and `Conflict` if it needs a password and the cluster has none.
     """
 
     replica: Replica
@@ -87,19 +76,14 @@ class LockService:
         """Held while a password is checked. Only one check runs at a time, because each takes much memory."""
         self._access_changed = WakeEvent()
         self.local_node.watch_access(self._access_changed)
-        self._changing = asyncio.Lock()
-        """Held while the lock is changed, because only one of several concurrent changes would succeed."""
 
     def plan(self) -> LockPlanResource:
-        """Return the members, settings and downloads that the owner has to check before locking the cluster."""
-        state = self.replica.committed
-        shown = (state.access_version, sorted(state.members), review_hash(state))
-        public = without_secrets(state.settings, self.credentials)
-        values, unowned = sensitive_values(public), unowned_settings(state)
-        for name in values.keys() & SETTINGS:
-            values[name] = setting_text(name, getattr(public, name))
+        """Return the members and tokens that the user has to check before setting the password."""
+        state, lock = self.replica.committed, self.authenticator.lock
+        ending = lock.program_tokens if lock.password_hash else ()
+        shown = (lock.login_digest, sorted(state.members), ending)
         return LockPlanResource(
-            locked=state.lock is not None,
+            locked=bool(lock.password_hash),
             members=[
                 LockMember(
                     id=member.id,
@@ -109,74 +93,65 @@ class LockService:
                 )
                 for member in sorted(state.members.values(), key=lambda member: member.name)
             ],
-            notify=public.notify_targets,
-            settings=[LockSetting(name=name, value=value, reset=name in unowned) for name, value in values.items()],
-            paused_downloads=sum(not is_only_delivered(task) for task in risky_downloads(state)),
-            tokens=[token.name for token in self.tokens()],
+            notify=without_secrets(state.settings, self.credentials).notify_targets,
+            tokens=[token.name for token in ending],
             confirm=hashlib.sha256(msgspec.json.encode(shown)).hexdigest(),
         )
 
     async def lock(self, password: str, confirm: str) -> AccessChangeResource:
-        """Lock the cluster with this password, and reset the settings and pause the downloads that `plan` lists.
+        """Set the password and a new key, which ends all logins and share links, and the tokens that `plan` lists.
 
-        The new lock ends all logins, tokens and share links. Raises `Conflict` if `confirm` is not that of the current plan.
+        Raises `Conflict` if `confirm` is not that of the current plan.
         """
         check_new_password(password)
-        lock = await finish_in_thread(create_lock, password)
-        if confirm != self.plan().confirm:
-            raise Conflict("auth.plan_changed")
-        state = self.replica.committed
-        await self.replica.change(SetLock(lock, state.access_version, expected_review=review_hash(state)))
-        return await self._wait_for_members()
+        new = await finish_in_thread(create_lock, password)
 
-    async def keep_locked(self, password: str) -> None:
-        """Lock the cluster whenever it is open, with the password from this node's settings. Runs until cancelled."""
-        local_node = self.local_node
+        def renewed(lock: Lock) -> Lock:
+            if confirm != self.plan().confirm:
+                raise Conflict("auth.plan_changed")
+            return new if lock.password_hash else replace(new, tokens=lock.program_tokens)
+
+        await self.local_node.change_lock(renewed)
+        return await self.wait_for_members()
+
+    async def keep_password(self, password: str) -> None:
+        """Set the password from this node's settings whenever the cluster has none. Runs until cancelled."""
         while True:
-            if local_node.access.lock:
+            if self.local_node.lock.password_hash:
                 await self._access_changed.wait(IDLE_INTERVAL_S)
                 continue
-            # Enforce a local lock until the cluster has one, so that logins work even without a majority for weeks.
-            local_node.own_lock = await finish_in_thread(create_lock, password)
-            while local_node.access.lock is None:
+            if self.replica.has_leader and self.local_node.has_registered:
                 with suppress(AriaClusterError):
-                    await self._lock_unasked(local_node.own_lock)
-                await self._access_changed.wait(RETRY_DELAY_S)
-            # Discard the local lock's key, so that its logins don't become valid again if the cluster is ever unlocked.
-            local_node.own_lock = create_lock(None)
+                    await self._set_first_password(password)
+            await self._access_changed.wait(RETRY_DELAY_S)
 
-    async def _lock_unasked(self, lock: Lock) -> None:
-        """Lock an open cluster without a user's confirmation, and log a warning. Do nothing if this node can't write yet."""
-        if not (self.replica.has_leader and self.local_node.has_registered):
-            return
+    async def _set_first_password(self, password: str) -> None:
         await self.replica.sync_for_write()
-        state, plan = self.replica.committed, self.plan()
-        if plan.locked:
-            return
-        await self.replica.change(SetLock(lock, state.access_version, expected_review=review_hash(state)))
-        log.warning(
-            "cluster locked with the password in the settings",
-            nodes=[member.name for member in plan.members],
-            reset=[setting.name for setting in plan.settings if setting.reset],
-            hint="these nodes keep full access; remove a stranger's with `ariacluster node rm --force NAME`",
-        )
+        new = await finish_in_thread(create_lock, password)
+
+        def with_password(lock: Lock) -> Lock:
+            if lock.password_hash:
+                return lock
+            return replace(new, tokens=lock.program_tokens, has_unconfirmed_members=lock.has_unconfirmed_members)
+
+        await self.local_node.change_lock(with_password)
+        log.info("cluster locked with the password in the settings")
 
     async def unlock(self) -> AccessChangeResource:
-        """Remove the lock with its password and tokens, so that the cluster is open again."""
-        servers: list[str] = []
+        """Remove the password. Raises `Conflict` if a member would set it again."""
+        if names := sorted(member.name for member in self.replica.committed.members.values() if member.has_password):
+            raise Conflict("auth.has_password", nodes=names)
+        await self.local_node.change_lock(lambda lock: replace(_require_password(lock), password_hash=""))
+        return await self.wait_for_members()
 
-        def remove(_: Lock) -> None:
-            servers[:] = self.replica.state.settings.logins
+    async def check_password(self, password: str, address: str) -> None:
+        """Raise `Unauthorized` or `TooManyGuesses` unless this is the cluster's password. This needs no leader.
 
-        await self._change(remove)
-        return replace(await self._wait_for_members(), forgotten_logins=servers)
-
-    async def login(self, password: str, address: str) -> SessionResource:
-        """Return a session for the cluster's password. This needs no leader.
-
-        A wrong password counts against the IP `address`. Raises `Unauthorized` or `TooManyGuesses`.
+        A wrong password counts against the IP `address`.
         """
-        return self.authenticator.create_session(await self._verify(password, address, field="password"))
+        verified = await self._verify(password, address, field="password")
+        if verified.password_hash != self.authenticator.lock.password_hash:
+            raise Unauthorized("auth.wrong_password", field="password")
 
     async def change_password(self, password: str, old_password: str | None, address: str) -> AccessChangeResource:
         """Set a new password, which ends all logins but keeps tokens and share links.
@@ -190,19 +165,22 @@ class LockService:
         def change(lock: Lock) -> Lock:
             if verified and verified.password_hash != lock.password_hash:
                 raise Unauthorized("auth.wrong_password", field="old_password")
-            return replace(lock, password_hash=password_hash)
+            return replace(_require_password(lock), password_hash=password_hash, tokens=lock.program_tokens)
 
-        await self._change(change)
-        return await self._wait_for_members()
+        await self.local_node.change_lock(change)
+        return await self.wait_for_members()
 
-    def tokens(self) -> list[TokenResource]:
-        """Return the tokens, the oldest first."""
-        lock = self.authenticator.lock
-        if lock is None:
-            return []
+    def tokens(self, current: str = "") -> list[TokenResource]:
+        """Return the tokens of programs and logins, the oldest first. `current` is the name of the asking client's own."""
         return [
-            TokenResource(name=token.name, scope=token.scope, created_at=to_datetime(token.created_at))
-            for token in lock.tokens
+            TokenResource(
+                name=token.name,
+                scope=token.scope,
+                created_at=to_datetime(token.created_at),
+                kind="login" if token.is_login else "program",
+                is_current=token.name == current,
+            )
+            for token in self.authenticator.tokens()
         ]
 
     async def create_token(self, name: str, scope: Scope) -> NewTokenResource:
@@ -217,18 +195,21 @@ class LockService:
         def add(lock: Lock) -> Lock:
             if any(token.name == name for token in lock.tokens):
                 raise Conflict("auth.name_taken", name=name, field="name")
-            if len(lock.tokens) >= MAX_TOKENS:
+            if len(lock.program_tokens) >= MAX_TOKENS:
                 raise Conflict("auth.many_tokens", most=MAX_TOKENS)
             return replace(lock, tokens=(*lock.tokens, Token(name, digest_of(secret), scope, now)))
 
-        await self._change(add)
+        await self.local_node.change_lock(add)
         # Return the token even if a member doesn't confirm it: it exists, and its secret can be shown only now.
         with suppress(UnknownOutcome):
-            await self._wait_for_members()
+            await self.wait_for_members()
         return NewTokenResource(name=name, scope=scope, created_at=to_datetime(now), token=secret)
 
     async def revoke_token(self, name: str) -> AccessChangeResource:
         """Remove the token with this name. Raises `NotFound` if there is none."""
+        if self.authenticator.end_unsaved(name):
+            return AccessChangeResource(locked=bool(self.authenticator.lock.password_hash), offline=[])
+        await self.replica.sync_for_write()
 
         def remove(lock: Lock) -> Lock:
             kept = tuple(token for token in lock.tokens if token.name != name)
@@ -236,8 +217,8 @@ class LockService:
                 raise NotFound("auth.unknown_token", name=repr(name))
             return replace(lock, tokens=kept)
 
-        await self._change(remove)
-        return await self._wait_for_members()
+        await self.local_node.change_lock(remove)
+        return await self.wait_for_members()
 
     async def confirm(self) -> None:
         """Return once this node enforces all committed changes, and would do so after a restart."""
@@ -254,7 +235,7 @@ class LockService:
 
         Raises `Unauthorized` for the request's `field`, or `TooManyGuesses`.
         """
-        lock = _require_lock(self.authenticator.lock)
+        lock = _require_password(self.authenticator.lock)
 
         async def is_right() -> bool:
             async with self._hashing:
@@ -265,17 +246,7 @@ class LockService:
             raise Unauthorized("auth.wrong_password", field=field)
         return lock
 
-    async def _change(self, change: Callable[[Lock], Lock | None]) -> None:
-        """Commit the result of applying `change` to the current lock; None unlocks. Raises `Conflict` in an open cluster."""
-
-        def command() -> SetLock:
-            state = self.replica.committed
-            return SetLock(change(_require_lock(state.lock)), state.access_version)
-
-        async with self._changing:
-            await self.replica.change_current(command)
-
-    async def _wait_for_members(self) -> AccessChangeResource:
+    async def wait_for_members(self) -> AccessChangeResource:
         """Wait until all online members enforce the committed lock. Raises `UnknownOutcome` if one doesn't confirm that."""
         members = sorted(self.replica.committed.members.values(), key=lambda member: member.name)
         confirmed = await asyncio.gather(*map(self._ask_to_confirm, members))
@@ -286,7 +257,7 @@ class LockService:
                 raise UnknownOutcome("auth.unconfirmed_no_path", nodes=online, node=me)
             raise UnknownOutcome("auth.unconfirmed", nodes=online)
         return AccessChangeResource(
-            locked=self.authenticator.lock is not None, offline=[member.name for member in missing]
+            locked=bool(self.authenticator.lock.password_hash), offline=[member.name for member in missing]
         )
 
     async def _ask_to_confirm(self, member: Member) -> bool:
@@ -310,7 +281,7 @@ class LockService:
         return False
 
 
-def _require_lock(lock: Lock | None) -> Lock:
-    if lock is None:
+def _require_password(lock: Lock) -> Lock:
+    if not lock.password_hash:
         raise Conflict("auth.open")
     return lock

@@ -1,4 +1,4 @@
-"""Remembered logins: passwords, tokens and cookies that a locked cluster keeps for a server, and gives to its downloads.
+"""Remembered logins: passwords, tokens and cookies that the cluster keeps for a server, and gives to its downloads.
 
 Entry point: `remembered.RememberedLogins`. The logins are a cluster setting, which `changes.py` edits.
 

@@ -72,7 +72,7 @@ async def retry_failed(replica: Replica, addresses: Collection[str]) -> None:
     retries: list[Command] = []
     async for task_id in in_turns(list(state.by_state[TaskState.FAILED].values())):
         task = state.tasks.get(task_id)
-        if task and _lacks_login_of(task, servers) and trust.may_use_logins(task, state.members, is_locked=True):
+        if task and _lacks_login_of(task, servers) and trust.may_use_logins(task, state.members):
             retries.append(Retry(task.id))
     await replica.propose_many(retries, at_once=MAX_IN_FLIGHT)
 

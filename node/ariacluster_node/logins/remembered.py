@@ -98,7 +98,7 @@ class RememberedLogins:
     def spec_of(self, task: Task) -> TaskSpec:
         """Return the task's spec with `may_use_logins` filled in. Its secrets stay encrypted."""
         state = self._replica.state
-        may_use = trust.may_use_logins(task, state.members, is_locked=state.lock is not None)
+        may_use = trust.may_use_logins(task, state.members)
         return msgspec.structs.replace(task.spec, may_use_logins=may_use)
 
     def find(self, link: str) -> Login | None:
@@ -177,8 +177,7 @@ class RememberedLogins:
 
     @property
     def _stored(self) -> Mapping[str, RememberedLogin]:
-        state = self._replica.state
-        return state.settings.logins if state.lock else {}
+        return self._replica.state.settings.logins
 
     def _is_unreported(self, refusal: RefuseLogin) -> bool:
         stored = self._stored.get(refusal.server)

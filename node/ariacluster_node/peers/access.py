@@ -6,32 +6,49 @@ from typing import Literal
 import msgspec
 
 ANONYMOUS = b""
-"""The credential of a request that has shown none, which only an open node allows; see `accepts`."""
+"""The credential of a request that has shown none; see `accepts`."""
 
 
 class Token(msgspec.Struct, frozen=True):
-    """The stored record of a token, with which a program uses a locked cluster."""
+    """The stored record of a token, with which a program or a browser uses the cluster."""
 
     name: str
     digest: bytes
     """The SHA-256 of the token's secret."""
-    scope: Literal["downloads", "admin"]
+    scope: Literal["read", "downloads", "admin"]
     created_at: int
     """When the token was created, in ms since the epoch."""
 
+    @property
+    def is_login(self) -> bool:
+        """Whether a browser or a command line has got the token by logging in. Its name is then `PROGRAM@ADDRESS`."""
+        return "@" in self.name
 
-class Lock(msgspec.Struct, frozen=True):
-    """The credentials of a locked cluster: its password and its tokens."""
+
+class Lock(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The credentials of a cluster: its key, its tokens, and its password if it has one."""
 
     password_hash: str
-    """The password's Argon2id hash as a PHC string; empty in a placeholder lock that no password opens."""
+    """The password's Argon2id hash as a PHC string; empty if the cluster has no password."""
     signing_key: bytes
-    """The key that signs logins and share links."""
+    """The key that signs share links and tickets."""
     tokens: tuple[Token, ...] = ()
+    has_unconfirmed_members: bool = False
+    """Whether a node has joined by pairing, and no admin has said since that all members are theirs."""
+
+    @property
+    def program_tokens(self) -> tuple[Token, ...]:
+        """The tokens that an admin has created for programs."""
+        return tuple(token for token in self.tokens if not token.is_login)
+
+    @property
+    def guards_users_files(self) -> bool:
+        """Whether somebody may add downloads who must not read the user's other files in the download folders."""
+        return bool(self.password_hash) or any(token.scope == "downloads" for token in self.tokens)
 
     @property
     def login_digest(self) -> bytes:
-        """The credential that all logins share. It changes whenever the password is set, because each hash has its own salt."""
+        """The credential of a login that is not in the lock yet. It changes whenever the password is set."""
         return hashlib.sha256(self.password_hash.encode()).digest()
 
     # The text leaves out the secrets, which must never be logged.
@@ -58,7 +75,7 @@ class Access(msgspec.Struct, frozen=True):
     certificates: dict[str, bytes] = {}
     """The TLS certificate (DER) of each member, by node id."""
     lock: Lock | None = None
-    """The password and tokens; None in an open cluster."""
+    """The password and tokens; None in a cluster that version 0.1.0 has left open."""
 
 
 class Invitation(msgspec.Struct, frozen=True):

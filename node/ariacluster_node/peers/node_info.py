@@ -42,7 +42,7 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     created_at: int = 0
     """When the node's cluster was created, in ms since the epoch; 0 if unknown."""
     single_node: bool = False
-    """Whether the node's cluster joins another cluster without being asked; see `cluster_choice.joins_by_itself`."""
+    """Whether the node's cluster has never had another member, and has no downloads."""
     recovered_from: Word = ""
     """The id of the cluster from which the node's cluster was recovered, if any."""
     invited: bool = False
@@ -52,15 +52,24 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     temporary: bool = False
     """Whether the node runs only for one command, such as the quick start."""
     locked: bool = False
-    """Whether the node's cluster is locked."""
+    """Whether the node's cluster has a password."""
     standalone: bool = False
     """Whether the node has had no leader for a few seconds, and so admits no other nodes."""
     downloads_log2: int = 0
-    """The `cluster_choice.amount_of_use` of an open cluster. Unlike a count, it rarely has to be announced again."""
+    """The `cluster_choice.amount_of_use` of a cluster without a password. Unlike a count, it rarely has to be announced again."""
     unreachable: Annotated[tuple[Word, ...], msgspec.Meta(max_length=MAX_UNREACHABLE)] = ()
     """The ids of the clusters that the node should join, but can't connect to. They may be able to join it instead."""
     firewall: Word = "linux"
     """The node's `Member.firewall`."""
+    is_new: bool = False
+    """Whether the node's cluster is young and empty, and so may pair; see `LocalNode.is_new`."""
+    inviting: bool = False
+    """Whether the node's cluster has an invitation that has not expired. Only then does a lone node offer it its code."""
+
+    @property
+    def shows_code(self) -> bool:
+        """Whether the node is alone in its cluster, or waits for one, and so has a code."""
+        return self.members == 1 or self.invited
 
     @property
     def api_address(self) -> str:
@@ -84,7 +93,11 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The proof that the node knows an invitation code if it is `invited`, or else the join secret; see `join_proofs`."""
     invited: bool = False
     locked: bool = False
-    """Whether the node must not end up in an open cluster."""
+    """Whether the node must not end up in a cluster that version 0.1.0 has left open."""
+    is_new: bool = False
+    """Whether the node asks to pair."""
+    has_secrets: bool = False
+    """Whether the node brings downloads with a password, a cookie or a token."""
     from_cluster: str = ""
     """The cluster that the node belongs to and whose tasks it brings along; empty for a new node."""
     disconnected: bool = False
@@ -118,12 +131,11 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     The version is None if the node left alone.
     """
     is_locked_out: bool = False
-    """Whether a member has refused this node because the cluster is locked, or announces a lock and can't be asked.
-
-    The node was then removed or cut off before it could learn the lock.
-    """
+    """Not used. Log entries of version 0.1.0 have it."""
     addresses: dict[str, tuple[str, ...]] = {}
     """Each member's `Member.api_addresses` by node id, for a node that has not read the log yet."""
+    is_new: bool = False
+    """Whether the cluster may still pair. Once cleared, it stays so, whatever the clock or a replaying log says."""
 
     def __post_init__(self) -> None:
         if not _CLUSTER_ID.fullmatch(self.cluster_id) or len(self.key) < 2 or not bytes.fromhex(self.key):

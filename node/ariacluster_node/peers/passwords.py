@@ -14,7 +14,7 @@ ITERATIONS = 2
 
 
 def create_lock(password: str | None) -> Lock:
-    """Return a lock with a new signing key and no tokens. With None, no password opens it, and the call doesn't block."""
+    """Return a lock with a new signing key and no tokens. With None, it has no password, and the call doesn't block."""
     return Lock("" if password is None else hash_password(password), secrets.token_bytes(32))
 
 

@@ -97,6 +97,15 @@ class Flow(msgspec.Struct, frozen=True, array_like=True):
         return cls(sum(speeds.values()), tuple(fastest(speeds, MAX_FLOW_TASKS)))
 
 
+class WaitingClient(msgspec.Struct, frozen=True, array_like=True):
+    """A browser or a command line that shows a code, with the fields of its `LoginRequest`."""
+
+    name: str
+    address: str
+    proof: str
+    dialed: str
+
+
 class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True, omit_defaults=True):
     """The status that a node sends to the leader once a second. It is not replicated, and a lost report doesn't matter."""
 
@@ -158,6 +167,8 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True, o
 
     If the task's progress is not `seeding`, the message names the obstacle. Otherwise it is a remark about the seeding.
     """
+    waiting: tuple[WaitingClient, ...] = ()
+    """The clients that have recently asked this node whether their code is allowed."""
 
     @property
     def lan_speed(self) -> int:

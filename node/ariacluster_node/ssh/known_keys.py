@@ -12,7 +12,7 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.url_parser import Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.task_resources import ServerKeysResult
-from ariacluster_node.state import proposals, trust
+from ariacluster_node.state import proposals
 from ariacluster_node.state.commands import AcceptServerKeys, LearnServerKeys, Retry
 from ariacluster_node.state.commands.cluster_commands import ServerKeys
 from ariacluster_node.state.handlers.server_key_handlers import MAX_FINGERPRINTS, has_room, is_unowned
@@ -91,13 +91,9 @@ class KnownKeys:
         async with self._turns.setdefault(server, asyncio.Lock()):
             await self._load_unsent()
             name = f"{server} via {proxy}" if proxy and not self._keys_of(server) else server
-            known, new = self._keys_of(name), self._with_sender((fingerprint,), task_id)
-            if known is None:
-                must_learn = has_room(self._replica.state, new, len(self._unsent or ()))
-            else:
-                must_learn = not (proxy and name == server) and self._confirms(new, known)
-            if must_learn:
-                await self._learn(name, self._with_sender((fingerprint, *await fetch_others()), task_id))
+            known, new = self._keys_of(name), ServerKeys((fingerprint,))
+            if known is None and has_room(self._replica.state, new, len(self._unsent or ())):
+                await self._learn(name, ServerKeys((fingerprint, *await fetch_others())))
             # Another node may have been first, so the result in the state counts.
             known = self._keys_of(name)
             if known and fingerprint in known.fingerprints:
@@ -134,7 +130,7 @@ class KnownKeys:
         syncs = sorted(task.id for task in restarted if task and task.state is not TaskState.FAILED)[
             : proposals.MAX_COMMANDS
         ]
-        keys = self._with_sender(tuple(fingerprints), "")
+        keys = ServerKeys(tuple(fingerprints))
         key_type = self._type_of(server, fingerprints[0], restarted) if len(fingerprints) == 1 else ""
         await self._replica.change(AcceptServerKeys(server, keys, tuple(syncs), key_type))
         outcomes = await self._replica.propose([Retry(task_id) for task_id in failed]) if failed else []
@@ -168,24 +164,6 @@ class KnownKeys:
         state = self._replica.state
         keys = state.server_keys.get(name) or (self._unsent or {}).get(name)
         return None if keys and state.lock and is_unowned(state, keys) else keys
-
-    def _confirms(self, new: ServerKeys, known: ServerKeys) -> bool:
-        """Return whether an owner's download has met a key that only a stranger's had met, so that locking may keep it."""
-        state = self._replica.state
-        is_same = new.fingerprints[0] in known.fingerprints
-        return is_same and is_unowned(state, known) and not is_unowned(state, new) and not self._replica.standalone
-
-    def _with_sender(self, fingerprints: tuple[str, ...], task_id: str) -> ServerKeys:
-        """Return the keys with a note of who has caused the connection: the task's sender, or else the current request's."""
-        state, me = self._replica.state, self._replica.node_id
-        if state.lock:
-            return ServerKeys(fingerprints)
-        if task := state.tasks.get(task_id):
-            nodes = tuple(sorted({me, *trust.owner_nodes(task)}))
-            return ServerKeys(fingerprints, trust.is_unowned(task, state.members), nodes)
-        # A scheduled sync has no request, so it counts as a stranger's.
-        is_owners_request = bool(proposals.CLIENT.get()) and proposals.IS_TRUSTED.get()
-        return ServerKeys(fingerprints, not is_owners_request, (me,))
 
     async def _learn(self, name: str, keys: ServerKeys) -> None:
         try:

@@ -14,7 +14,6 @@ from ariacluster.domain.task import (
     TaskState,
     after_transition,
 )
-from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.standalone import ownership
 from ariacluster_node.standalone.ownership import Reach
 from ariacluster_node.state.cluster_state import Change, ClusterState
@@ -254,8 +253,7 @@ class LocalTable:
     def _note_sender(self, proposal: Proposal, changes: Iterable[Change]) -> None:
         """Add the credential of the proposal's client to the records of the tasks that it has changed."""
         credential = proposal.credential
-        is_owner = credential is None or (credential == ANONYMOUS and not proposal.is_anonymous)
-        sender = frozenset[bytes]() if is_owner else frozenset({credential or ANONYMOUS})
+        sender = frozenset[bytes]() if credential is None else frozenset({credential})
         for before, after in changes:
             task = after or before
             assert task is not None

@@ -7,7 +7,6 @@ reveal them. Encryption is deterministic, so that a repeated submission is recog
 import base64
 import binascii
 from collections.abc import Callable
-from contextvars import ContextVar
 from functools import lru_cache
 
 import msgspec
@@ -32,40 +31,20 @@ PURPOSE = b"ariacluster secrets of tasks 1"
 """A label that enters the key derivation and the encryption, so that this key differs from others of the same cluster."""
 
 
-class SecretTracker:
-    """Detects whether an API request brings a new secret, such as a password.
-
-    An edit decrypts a task's secrets and encrypts them again. So a secret is new if it is encrypted without having been
-    decrypted.
-    """
-
-    def __init__(self) -> None:
-        self.decrypted: set[str] = set()
-        self.has_new_secret = False
-
-
-TRACKER: ContextVar[SecretTracker | None] = ContextVar("secret_tracker", default=None)
-"""The tracker of the current API request, if it has one."""
-
-
-def note_new_secret() -> None:
-    """Record that the current API request stores a secret in a document, where `CredentialStore` doesn't see it."""
-    if tracker := TRACKER.get():
-        tracker.has_new_secret = True
-
-
 class CredentialStore:
     """Encrypts and decrypts the secrets in task specs and settings with the cluster's key.
 
     The function `key` returns that key, or None while this node belongs to no cluster. The methods then raise `NotReady`.
+    `check_storing` raises an error if the cluster must not store a secret now.
     """
 
-    def __init__(self, key: Callable[[], bytes | None]) -> None:
+    def __init__(self, key: Callable[[], bytes | None], check_storing: Callable[[], None] = lambda: None) -> None:
         self._key = key
+        self.check_storing = check_storing
 
     def encrypt(self, spec: TaskSpec) -> TaskSpec:
         """Return the spec with encrypted secrets. Raises `InvalidInput` if it becomes too large or ambiguous."""
-        encrypted = credential_detection.map_secrets(spec, lambda secret: _encrypt_secret(self._own_key(), secret))
+        encrypted = credential_detection.map_secrets(spec, self.encrypt_secret)
         if encrypted is not spec:
             check_stored(encrypted, spec)
         return encrypted
@@ -76,6 +55,7 @@ class CredentialStore:
 
     def encrypt_secret(self, secret: str) -> str:
         """Encrypt one secret, and add the prefix that marks a value as encrypted."""
+        self.check_storing()
         return _encrypt_secret(self._own_key(), secret)
 
     def decrypt_secret(self, secret: str) -> str:
@@ -145,8 +125,6 @@ def _reencrypt_secret(old: bytes, new: bytes, secret: str) -> str:
 
 
 def _encrypt_secret(key: bytes, secret: str) -> str:
-    if (tracker := TRACKER.get()) and secret not in tracker.decrypted:
-        tracker.has_new_secret = True
     return credential_detection.MARK + encrypt_text(key, secret)
 
 
@@ -155,12 +133,9 @@ def _decrypt_secret(key: bytes, secret: str) -> str:
     if not credential_detection.is_encrypted(secret):
         return secret
     try:
-        text = decrypt_text(key, secret.removeprefix(credential_detection.MARK))
+        return decrypt_text(key, secret.removeprefix(credential_detection.MARK))
     except Unavailable:
         raise InvalidInput("input.foreign_secret") from None
-    if tracker := TRACKER.get():
-        tracker.decrypted.add(text)
-    return text
 
 
 def encrypt_text(key: bytes, text: str) -> str:

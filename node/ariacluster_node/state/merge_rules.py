@@ -7,6 +7,7 @@ import msgspec
 
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.listing import StoredListing
+from ariacluster.domain.member import STAY, Member, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Seeding, Task, TaskState, after_transition
 from ariacluster.domain.task_spec import SyncSchedule, TaskSpec
@@ -135,13 +136,23 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
     )
 
 
+def made_harmless(state: ClusterState, task: Task, at: int) -> Task:
+    """Return a risky task paused. If only its delivery is left, return it without the right to overwrite files instead.
+
+    Resuming such a task would download its file again, and its link may have expired.
+    """
+    if task.result is not None and not task.is_group:
+        return msgspec.structs.replace(task, spec=without_replacing(task.spec))
+    return paused_for_review(state, task, at)
+
+
 def waits_for_review(task: Task) -> bool:
     """Return whether `paused_for_review` has paused the task."""
     return task.state is TaskState.PAUSED and cause_of(task.reason) is Cause.NEEDS_REVIEW
 
 
 def from_stranger(state: ClusterState, task: Task) -> Task:
-    """Return an imported task, which a stranger may have added, in the harmless form that a locked cluster accepts.
+    """Return an imported task, which was added without a valid credential, in the harmless form that the cluster accepts.
 
     The task may no longer overwrite files, and is paused. If it has already ended, only its seeding is paused.
     """
@@ -210,6 +221,24 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
         elif known.created_at < shared_until and state.lock:
             restricted.note_removed(task_id, with_data)
     return restricted
+
+
+def after_removal(state: ClusterState, me: Member) -> ClusterState:
+    """Return the part of a state that the removed node `me` keeps: the finished tasks whose files it has.
+
+    It must not go on with the downloads, notifications and logins of its former cluster.
+    """
+    kept = ClusterState()
+    known = state.members.get(me.id, me)
+    kept.members, kept.server_keys = {me.id: known}, state.server_keys
+    kept.settings = ClusterSettings(torrent_nodes=state.settings.torrent_nodes)
+    for member in state.members.values():
+        if member.id != me.id:
+            kept.put_removed_member(msgspec.structs.replace(RemovedMember.of(member, state.latest_at), deliver_to=STAY))
+    for task in state.tasks.values():
+        if task.result is not None and known.folder in folders_with_files(task):
+            kept.load(task)
+    return kept
 
 
 def export_commands(

@@ -6,7 +6,6 @@ from contextvars import ContextVar
 from ariacluster.domain.errors import (
     InvalidInput,
 )
-from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import (
@@ -29,7 +28,7 @@ CREDENTIAL: ContextVar[bytes | None] = ContextVar("credential", default=None)
 """The credential with which the current API request was authenticated; None in background tasks."""
 
 IS_TRUSTED: ContextVar[bool] = ContextVar("is_trusted", default=True)
-"""Whether the API request comes from an owner or `admin`; see `Principal.is_trusted`. True in background tasks."""
+"""Whether the API request comes from an owner or `admin`. True in background tasks."""
 
 HEAD_BYTES = 512
 """The bytes that are reserved in a proposal for everything but its commands."""
@@ -73,7 +72,6 @@ def _build_proposal(commands: tuple[Command, ...], node_id: str, clock: Clock) -
         node=node_id,
         requested_by=CLIENT.get(),
         credential=CREDENTIAL.get(),
-        is_anonymous=CREDENTIAL.get() == ANONYMOUS and not IS_TRUSTED.get(),
         is_untrusted=not IS_TRUSTED.get(),
         commands=commands,
         version=required_version(commands),

@@ -268,7 +268,7 @@ class Replica:
     @property
     def was_removed(self) -> bool:
         """Whether another node has reported that this node was removed from the cluster."""
-        return cause_of(self.exclusion) in (Cause.REMOVED, Cause.REMOVED_FROM_LOCKED)
+        return cause_of(self.exclusion) is Cause.REMOVED
 
     @property
     def unsynced(self) -> Collection[str]:

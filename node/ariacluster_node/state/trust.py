@@ -1,7 +1,7 @@
 """Record who has added or changed a task, and decide from that whether it can be trusted.
 
-Anybody can add or change a task while the cluster is open. `Task.provenance` notes what a stranger may have done, so that
-locking the cluster can pause a risky task. Only this module reads or writes that record.
+`Task.provenance` notes a token's own proxy, a change with a token that had been revoked, and what anybody may have done while
+version 0.1.0 left the cluster open. Only this module reads that record.
 """
 
 from collections.abc import Container
@@ -84,12 +84,17 @@ def owner_nodes(task: Task) -> tuple[str, ...]:
     return tuple(filter(None, (*provenance.owner_nodes, provenance.plain_link_node)))
 
 
+def is_from_open_cluster(task: Task) -> bool:
+    """Return whether the task has any note. Before a cluster has a lock, all notes are about the time in which it was open."""
+    return task.provenance is not None
+
+
 def needs_review(task: Task, members: Container[str]) -> bool:
     """Return whether the task may be a stranger's, and the locked cluster has not checked it yet."""
     return not _provenance_of(task).is_reviewed and is_unowned(task, members)
 
 
-def may_use_logins(task: Task, members: Container[str], *, is_locked: bool) -> bool:
+def may_use_logins(task: Task, members: Container[str]) -> bool:
     """Return whether the task gets remembered logins.
 
     The hub mirror's groups don't, because it may serve strangers. An uploaded torrent or Metalink doesn't, because its author
@@ -98,12 +103,12 @@ def may_use_logins(task: Task, members: Container[str], *, is_locked: bool) -> b
     if task.is_for_hub_mirror or task.spec.document:
         return False
     is_from_members = all(node in members for node in owner_nodes(task))
-    return is_locked and is_from_members and not is_unowned(task, members)
+    return is_from_members and not is_unowned(task, members)
 
 
-def may_be_forged(group: Task, members: Container[str], *, is_locked: bool) -> bool:
+def may_be_forged(group: Task, members: Container[str]) -> bool:
     """Return whether an untrusted party may have supplied the group's listing and its checksums, and so its files."""
-    return _provenance_of(group).had_untrusted_route or (is_locked and is_unowned(group, members))
+    return _provenance_of(group).had_untrusted_route or is_unowned(group, members)
 
 
 def is_risky(task: Task) -> bool:

@@ -36,6 +36,7 @@ from ariacluster.domain.errors import (
     TaskExists,
     TaskNotFound,
     TaskRemoved,
+    UnconfirmedNodes,
     by_code,
 )
 from ariacluster.domain.hub_links import to_content_link
@@ -59,16 +60,15 @@ from ariacluster.protocol.task_resources import BatchItem, BatchResult
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.logins.remembered import RememberedLogins
-from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.state.api_resources import proxy_warning
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, StopSeeding, Submit
-from ariacluster_node.state.credential_encryption import CredentialStore, note_new_secret
+from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_pin, check_target, resolve_here
 from ariacluster_node.state.file_locations import copies_with_files, folders_of
 from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, blocking_duplicates
 from ariacluster_node.state.handlers.private_torrents import outdated_task
-from ariacluster_node.state.proposals import CREDENTIAL, IS_TRUSTED
+from ariacluster_node.state.proposals import IS_TRUSTED
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.state.retry import awaited_login
 from ariacluster_node.system.clock import Clock
@@ -276,14 +276,6 @@ class Submissions:
         """Return the task's spec with its passwords decrypted. The result must never appear in a response."""
         return self.credentials.decrypt(task.spec)
 
-    @property
-    def may_be_stranger(self) -> bool:
-        """Whether the current request has no credential, and this node can't know if the cluster has been locked meanwhile.
-
-        That is the case while the node has no leader. The value is valid only after `Replica.sync_for_write`.
-        """
-        return self.replica.standalone and CREDENTIAL.get() == ANONYMOUS and not IS_TRUSTED.get()
-
     async def relink(self, task: Task, request: RelinkRequest, *, by_admin: bool) -> None:
         """Give a task another link to the same file.
 
@@ -299,8 +291,7 @@ class Submissions:
         def command() -> Relink:
             current = self.replica.state.tasks.get(task.id, task)
             old = self.request_of(current)
-            is_admin = by_admin and not self.may_be_stranger
-            drops_secrets = not is_admin and not set(urls) <= set(old.urls)
+            drops_secrets = not by_admin and not set(urls) <= set(old.urls)
             spec = with_links(old, urls, drops_secrets=drops_secrets)
             spec = msgspec.structs.replace(spec, headers=spec.headers if headers is None else headers, document=None)
             stored = self._encrypt(spec, current, entered)
@@ -408,6 +399,8 @@ class Submissions:
                 await self._end_lost_seeds(spec)
                 await self._replace_trackers(spec, force=create.force)
                 submits[position] = self._command(task_id, spec, create, key)
+            except UnconfirmedNodes:
+                raise  # The client asks its user, and sends the whole request again.
             except TrackersReplaced as replaced:
                 results.append(BatchItem(id=replaced.task_id, line=line, replaced_trackers=True))
                 continue
@@ -485,9 +478,8 @@ class Submissions:
         [(kind, text)] = uploads.items()
         await self._catch_up()
         document = await self.documents.add(kind, text, spec.options, is_strict=is_strict)
-        # Every private torrent counts as having secrets, even one without a passkey, so a warning might be wrong there.
-        if kind == "metalink" and document.has_secrets:
-            note_new_secret()
+        if document.has_secrets:
+            self.credentials.check_storing()
         return msgspec.structs.replace(spec, urls=(document.link,), document=document)
 
     def validate(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:

@@ -121,7 +121,7 @@ class GroupPeers:
         It does only if the server of both has listed it. In a named list, a user has entered it.
         """
         state = self._replica.state
-        is_forged = trust.may_be_forged(self._group, state.members, is_locked=state.lock is not None)
+        is_forged = trust.may_be_forged(self._group, state.members)
         return bool(self._group.spec.urls) and not is_forged
 
     def _senders(self) -> list[Member]:
@@ -243,9 +243,12 @@ class GroupContent:
     async def _may_take_users_file(self, entry: Entry) -> bool:
         """Return whether the group may take a file of the user that has this entry's path and checksum.
 
-        A token gives no access to the user's files. So in a locked cluster, a trusted hub must be ready to send the same file.
+        A token gives no access to the user's files. So with a password or such a token, and for the mirror, which may serve
+        strangers, a trusted hub must be ready to send the same file.
         """
-        if self._context.replica.state.lock is None:
+        state = self._context.replica.state
+        serves_strangers = self._group.is_for_hub_mirror and state.settings.public_mirror
+        if not (serves_strangers or (state.lock and state.lock.guards_users_files)):
             return True
         return bool(self._repository()) and await self._hub_access.would_send(file_spec(self._group.spec, entry))
 

@@ -126,7 +126,7 @@ class RelayServer:
     async def _send(self, task: Task, request: RelayRequest | FileRequest, begin: Begin) -> None:
         """Check that the requested link belongs to the task, and then relay the file or the range."""
         state = self.replica.state
-        may_use_logins = trust.may_use_logins(task, state.members, is_locked=state.lock is not None)
+        may_use_logins = trust.may_use_logins(task, state.members)
         spec = replace(self.credentials.decrypt(task.spec), may_use_logins=may_use_logins)
         task_validation.check_before_download(task.id, spec)
         task_validation.check_link(request.link)

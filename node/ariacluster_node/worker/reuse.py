@@ -129,8 +129,9 @@ class ContentSearch:
         if await _has_partial_download(self.storage, task):
             return None
         # A token gives access to the downloads, but not to the other files in their folder.
-        is_open = self.replica.state.lock is None
-        paths = {checksum: posixpath.join(task.spec.dir, name_without_server(task.spec))} if is_open else None
+        lock = self.replica.state.lock
+        is_guarded = lock is not None and lock.guards_users_files
+        paths = None if is_guarded else {checksum: posixpath.join(task.spec.dir, name_without_server(task.spec))}
         turn = self.turns[task.id] = Turn(task, origins_of(task.spec))
         tried: set[Holding] = set()
         try:

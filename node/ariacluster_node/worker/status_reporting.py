@@ -28,7 +28,7 @@ from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, Rep
 from ariacluster_node.cluster.report_stream import ReportStream
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.peer_transfers import Bandwidth
-from ariacluster_node.peers.status_report import Flow, StatusReport, fastest
+from ariacluster_node.peers.status_report import Flow, StatusReport, WaitingClient, fastest
 from ariacluster_node.scheduler.relay_choice import uses_relays
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.state.replica import Replica
@@ -164,6 +164,7 @@ class OwnReport:
     reserve: ReserveKeeper
     member_links: MemberLinks
     cache_problem: Callable[[], str]
+    waiting_clients: Callable[[], tuple[WaitingClient, ...]]
 
     def __post_init__(self) -> None:
         self._started_at = self.clock.monotonic()
@@ -198,6 +199,7 @@ class OwnReport:
             undeleted=next(iter(self.reconciler.removals.undeleted.values()), ""),
             cache_problem=self.cache_problem(),
             routes=self.member_links.routes(),
+            waiting=self.waiting_clients(),
         )
         return self.speeds.add_to(report, now)
 

@@ -103,7 +103,12 @@ async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
             web_app = webapp_process.WebAppProcess(
                 command, webapp_process.Timings(idle_timeout_s=0.5), token=node.token
             )
-            proxy = webapp_proxy.make_app(web_app, Admission(), is_private=lambda: asyncio.sleep(0, False))
+            proxy = webapp_proxy.make_app(
+                web_app,
+                Admission(),
+                is_private=lambda: asyncio.sleep(0, False),
+                local_credential=lambda _: asyncio.sleep(0, ""),
+            )
             await stack.enter_async_context(running_server(proxy, listener))
             await stack.enter_async_context(background_tasks(web_app.run()))
             locked.tokens[port] = lambda: node.token

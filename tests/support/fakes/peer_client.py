@@ -58,7 +58,9 @@ class FakePeerClient:
         return await (await self._call("ask_way_back", api_address)).bootstrap.find_way_back(own)
 
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
-        return await (await self._call("request_join", api_address)).join_requests.answer(join_request)
+        return await (await self._call("request_join", api_address)).join_requests.answer(
+            join_request, (join_request.member.address, 1), (api_address, 1)
+        )
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
         return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)

@@ -114,7 +114,7 @@ class ServedSite(FakeSite):
         await node.join_log()
         await node.downloader.start()
         await self.settled()
-        await self.commit(Register(node.me))
+        await self.register(node)
         self.apis[name] = ServedApi(node, port)
         await self.start(name)
         status = self.leader().node_status

@@ -27,11 +27,12 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.extras.all import set_up_extras
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
+from ariacluster_node.peers.access import Lock
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import Identity, PeerTls, create_identity
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.peers.status_report import StatusReport
-from ariacluster_node.state.commands import COMMAND_VERSION, Command, Register, Submit
+from ariacluster_node.state.commands import COMMAND_VERSION, Admit, Command, Register, SetLock, Submit
 from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.disk_space import DiskSpace
@@ -43,6 +44,7 @@ from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast
 from tests.support.fakes.download_storage import FakeDownloadStorage
 from tests.support.fakes.downloader import FakeDownloader
 from tests.support.fakes.lister import FakeLister
+from tests.support.fakes.locality import FakeLocality
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
@@ -51,6 +53,7 @@ from tests.support.fakes.small_files import FakeSmallFiles
 from tests.support.waiting import until
 
 WELCOME = Membership(cluster_id="c" * 16, cluster_name="default", key="00" * 32, peers={})
+FIRST_LOCK = Lock("", bytes(range(32)))
 SPEC = TaskSpec(urls=("http://origin/file.bin",))
 ROOM = 10**12
 
@@ -138,6 +141,7 @@ class SiteNode(Wiring):
             peer_client=site.peers,
             peer_tls=PeerTls(identity_of(me.id)),
             peer_addresses=PeerAddresses(),
+            locality=site.locality,
             discovery=self.discovery,
             notification_sender=site.notification_sender,
             cluster_key=self._key,
@@ -211,6 +215,7 @@ class FakeSite:
         self.notification_sender = FakeNotificationSender()
         self.fake_multicast = FakeMulticast()
         self.peers = FakePeerClient()
+        self.locality = FakeLocality()
         self.nodes: dict[str, SiteNode] = {}
 
     @classmethod
@@ -228,8 +233,17 @@ class FakeSite:
             await node.downloader.start()
             self.nodes[node.me.name] = node
         await self.settled()
-        await self.commit(*(Register(node.me) for node in nodes))
+        await self.register(*nodes)
         return nodes
+
+    async def register(self, *nodes: SiteNode) -> None:
+        """Make these nodes members. The first ones also give the cluster its lock."""
+        for node in nodes:
+            if self.leader().replica.committed.lock:
+                await self.commit(Admit(node.me, knows_secret=True))
+        await self.commit(*(Register(node.me) for node in nodes))
+        if (state := self.leader().replica.committed).lock is None:
+            await self.commit(SetLock(FIRST_LOCK, state.access_version))
 
     def report_from(self, *names: str, problem: str = "") -> None:
         """Give all nodes a fresh report with plenty of free space from these nodes."""

@@ -65,7 +65,12 @@ async def site() -> AsyncIterator[Site]:
         web_app.bind(path)
         server = await asyncio.start_unix_server(lambda *streams: site.forwarded.put_nowait(streams), sock=web_app)
         stack.callback(server.close)
-        app = webapp_proxy.make_app(site, site.admission, is_private=lambda: asyncio.sleep(0, False))
+        app = webapp_proxy.make_app(
+            site,
+            site.admission,
+            is_private=lambda: asyncio.sleep(0, False),
+            local_credential=lambda _: asyncio.sleep(0, ""),
+        )
         await stack.enter_async_context(running_server(app, listener))
         yield site
 

@@ -20,7 +20,7 @@ WITHOUT_BANNER = (Cause.BACKING_OFF, Cause.NEEDS_ATTENTION)
 MISSING_TARGETS = {Cause.NO_DEFAULT_TARGET: "deliver_to", Cause.NO_RULE_TARGET: "delivery_rules"}
 """The setting that the user has to correct, for each problem about a missing target for files."""
 
-JOIN_PROBLEMS = (Cause.NOT_JOINED, Cause.REMOVED, Cause.REMOVED_FROM_LOCKED, Cause.NEEDS_INVITATION, Cause.WRONG_SECRET)
+JOIN_PROBLEMS = (Cause.NOT_JOINED, Cause.REMOVED, Cause.NEEDS_INVITATION, Cause.WRONG_SECRET)
 """The problems that get a Join button: there is another cluster, or this node was removed from its own."""
 
 MAX_NEWCOMERS = 5

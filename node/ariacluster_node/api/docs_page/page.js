@@ -77,7 +77,7 @@ const operationEntry = (path, method, operation) => {
   const body = make("div");
   const addPart = (title, content) => body.append(make("h3", title), content);
   const scope = operation.security[0]?.token[0];
-  addPart("In a locked cluster", make("p", scope ? `Needs a token with the scope ${scope}.` : "Needs no token."));
+  addPart("Access", make("p", scope ? `Needs a token with the scope ${scope}.` : "Needs no token."));
   if (operation.parameters.length) addPart("Parameters", make("table", "", ...operation.parameters.map(parameterRow)));
   if (operation.requestBody) {
     const media = operation.requestBody.content["application/json"];

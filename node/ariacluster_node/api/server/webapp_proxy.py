@@ -26,7 +26,7 @@ from ariacluster.protocol.browser_headers import (
     SECURITY_HEADERS,
     proxy_proof,
 )
-from ariacluster.protocol.routes import SERVER_NAME
+from ariacluster.protocol.routes import LOCAL_USER, SERVER_NAME
 from ariacluster_node.api.server import client_limits
 
 log = structlog.get_logger()
@@ -55,6 +55,11 @@ WAITING_PAGE = """<!doctype html>
 
 WAITING_PAGE_POLICY = "script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src 'self'"
 
+LocalCredential = Callable[[web.Request], Awaitable[str]]
+"""A function that returns the credential for `LOCAL_USER` if the local user sends the request, and otherwise an empty string."""
+
+_LOCAL_CREDENTIAL: web.RequestKey[str] = web.RequestKey("local_credential")
+
 
 class WebApp(Protocol):
     """The part of `WebAppProcess` that the proxy uses."""
@@ -63,7 +68,9 @@ class WebApp(Protocol):
         """Wait for the web app, yield the path of its socket, and keep it running during the block."""
 
 
-def make_app(web_app: WebApp, admission: Admission, is_private: Callable[[], Awaitable[bool]]) -> web.Application:
+def make_app(
+    web_app: WebApp, admission: Admission, is_private: Callable[[], Awaitable[bool]], local_credential: LocalCredential
+) -> web.Application:
     """Return the application for the web app's port. While `is_private` returns true, it serves only this machine."""
 
     async def handle(request: web.Request) -> web.StreamResponse:
@@ -74,6 +81,7 @@ def make_app(web_app: WebApp, admission: Admission, is_private: Callable[[], Awa
             return _text_response(request, reason, 403)
         if await is_private() and not is_this_machine(address):
             return _text_response(request, message("security.private"), 403)
+        request[_LOCAL_CREDENTIAL] = await local_credential(request)
         return await _forward_when_started(request, web_app)
 
     async def leave_to_web_app(_: web.Request) -> None:
@@ -225,6 +233,8 @@ def _forwarded_head(request: web.Request, secret: str) -> h11.Request:
     own = {b"x-forwarded-for": (request.remote or "").encode()}
     if secret:
         own[PROXY_SECRET_HEADER] = secret.encode()
+    if credential := request[_LOCAL_CREDENTIAL]:
+        own[LOCAL_USER.lower().encode()] = credential.encode()
     if request.secure:
         own[b"x-forwarded-proto"] = b"https"
     # Some health checks use HTTP/1.0 without `Host`, but h11 requires that header.
@@ -234,7 +244,7 @@ def _forwarded_head(request: web.Request, secret: str) -> h11.Request:
         own[b"transfer-encoding"] = b"chunked"
     if request.headers.get("Upgrade", "").lower() == "websocket":
         own |= {b"connection": b"upgrade", b"upgrade": b"websocket"}
-    dropped = HOP_BY_HOP | own.keys()
+    dropped = HOP_BY_HOP | own.keys() | {LOCAL_USER.lower().encode()}
     kept = [(name, value) for name, value in request.raw_headers if name.lower() not in dropped]
     target = request.raw_path.encode(errors="surrogateescape")
     return h11.Request(method=request.method, target=target, headers=[*kept, *own.items()])

@@ -91,6 +91,8 @@ def to_txt(own: NodeInfo) -> dict[str, bytes]:
         "locked": int(own.locked),
         "alone": int(own.standalone),
         "temp": int(own.temporary),
+        "new": int(own.is_new),
+        "inviting": int(own.inviting),
         "size": own.downloads_log2,
     }
     for key, number in numbers.items():
@@ -158,6 +160,8 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
         downloads_log2=downloads_log2,
         unreachable=tuple(_CLUSTER_ID.findall(_text(txt, b"unreachable") or "")[:MAX_UNREACHABLE]),
         firewall=firewall,
+        is_new=_number(txt, b"new", 1) == 1,
+        inviting=_number(txt, b"inviting", 1) == 1,
     )
 
 

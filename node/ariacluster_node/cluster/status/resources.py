@@ -30,7 +30,7 @@ from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status.flows import Traffic
-from ariacluster_node.cluster.status.problems import ClusterProblems, removal_command
+from ariacluster_node.cluster.status.problems import ClusterProblems
 from ariacluster_node.cluster.status.reachability import Reachability
 from ariacluster_node.cluster.voter_selection import (
     REPLACE_S,
@@ -324,7 +324,7 @@ class ClusterStatus:
         return ClusterResource(
             id=membership.cluster_id if membership else "",
             name=self.local_node.cluster_name,
-            mode="locked" if self.local_node.lock else "open",
+            mode="locked" if self.local_node.has_password else "private",
             access_version=self.local_node.access.version,
             leader=NamedId(leader.id, leader.name) if leader else None,
             term=consensus.term if consensus else 0,
@@ -359,25 +359,15 @@ class ClusterStatus:
         if missing:
             consequences.append(message("recover.loses", node=me, nodes=[node.name for node in missing]))
         consequences.append("recover.others")
-        if self.local_node.access.lock:
-            consequences.append(message("recover.lock", node=me))
-        elif self.local_node.own_lock is None:  # A password in this node's settings would lock the new cluster.
-            consequences.append(message("recover.open", node=me))
+        consequences.append(message("recover.lock", node=me))
         return RecoveryResource(
             confirm=membership.cluster_id,
             missing=missing,
             consequences=[to_text(consequence) for consequence in consequences],
             consequence_codes=[code for code, _ in map(split, consequences)],
             consequence_values=[values for _, values in map(split, consequences)],
+            tokens=[token.name for token in self.local_node.lock.tokens],
         )
-
-    def recovery_refusal(self, gone: NamedId | None = None) -> str:
-        """Return the message that only an owner may recover the cluster, with the command for the owner.
-
-        `gone` is the dead node that the user has tried to remove, if any.
-        """
-        command = removal_command(self.replica.state, gone)
-        return message("recover.owner_needed", node=self.local_node.member.name, command=command)
 
     def _missing(self) -> list[NamedId]:
         """Return the voters that this node can't reach."""

@@ -127,7 +127,7 @@ class Method(NamedTuple):
     sync: bool = True
     """Whether this node must first catch up with all writes that the cluster has confirmed."""
     scope: Scope = "downloads"
-    """The permission that the caller needs in a locked cluster."""
+    """The scope that the caller needs, unless the method only reads."""
 
 
 class Call(NamedTuple):
@@ -144,8 +144,6 @@ class Caller(NamedTuple):
     """The sender's IP address."""
     received_at: float
     """When the request arrived, in seconds of the boot clock. On Windows, only that clock is fine enough for this."""
-    may_change: bool
-    """Whether methods that change something are allowed."""
     identify: Callable[[], Principal]
     """Returns who the sender is according to the request's HTTP headers."""
     act_as: Callable[[Principal], None]
@@ -155,7 +153,7 @@ class Caller(NamedTuple):
 class Aria2Methods:
     """Authenticate and answer the calls of aria2's RPC.
 
-    Clients send `secret` as the parameter `token:…`. A locked cluster also accepts its own tokens there.
+    Clients send `secret` as the parameter `token:…`. The cluster's tokens work there, too.
     """
 
     def __init__(self, services: Services, lists: TaskLists, status_reader: StatusReader, secret: Secret) -> None:
@@ -210,10 +208,9 @@ class Aria2Methods:
             "system.listNotifications": Method(self._list_notifications, sync=False),
         }
 
-    @property
-    def needs_secret(self) -> bool:
-        """Whether each call needs a token or the secret."""
-        return self._secret.is_set or self._services.authenticator.lock is not None
+    def accepts(self, principal: Principal) -> bool:
+        """Return whether this sender may call methods. A secret in the node's settings also applies to the local user."""
+        return principal.scope is not None and not (principal.is_local_user and self._secret.is_set)
 
     def cost_of(self, name: str) -> int:
         """Return the number of calls that a method counts as in the budget of a request."""
@@ -231,12 +228,10 @@ class Aria2Methods:
         method = self.methods.get(name)
         if method is None:
             raise RpcError(f"No such method: {name}")
-        if not caller.may_change and not name.startswith(READING):
-            raise RpcError("This GET request can only read. Use POST or a WebSocket.")
         arguments = check_parameters(parameters, method.parameters)
         try:
             if not is_public:
-                principal.require(method.scope)
+                principal.require("read" if name.startswith(READING) else method.scope)
             result = await self._run(method, arguments, caller.received_at, is_write=not name.startswith(READING))
             if name.startswith(READING):
                 self._services.authenticator.check_again()
@@ -248,14 +243,19 @@ class Aria2Methods:
 
     async def _identify(self, token: str, caller: Caller) -> Principal:
         """Return who sends a call, by its token or else by the HTTP headers. Raises `RpcError` if the credential is invalid."""
-        authenticator = self._services.authenticator
-        principal = authenticator.identify(token) if token else caller.identify()
-        if self._secret.is_set and (authenticator.lock is None or principal.scope is None):
-            await self._secret.check(token, caller.address)
-            return Principal("admin")
+        await self._services.wake_check.wait()
+        principal = self._services.authenticator.identify(token)
         if principal.scope is None:
+            by_headers = caller.identify()
+            # Some clients insist on a secret, so the local user may send any.
+            if not token or by_headers.is_local_user:
+                principal = by_headers
+        if self.accepts(principal):
+            return principal
+        if not self._secret.is_set:
             raise RpcError("Unauthorized")
-        return principal
+        await self._secret.check(token, caller.address)
+        return Principal("admin")
 
     async def _run(self, method: Method, arguments: Sequence[Any], received_at: float, *, is_write: bool) -> Any:
         """Run a method once this node has all writes that any node had confirmed at `received_at`.
@@ -310,14 +310,10 @@ class Aria2Methods:
         wanted = aria2_options.normalized(options or {})
         task_id = self._new_id(wanted.get("gid", "").lower())
         urls: list[str] = source.get("urls", [])
-        may_be_stranger = self._services.submissions.may_be_stranger
         if repeats := await self._find_repeated(urls, wanted):
-            if may_be_stranger:
-                raise RpcError("Stored secrets need the other nodes, which are out of reach. Enter the secrets again.")
             request = self._services.submissions.request_of(repeats)
             urls[:], wanted = aria2_options.restore_secrets(urls, wanted, repeats, request)
-        is_admin = _IS_ADMIN.get() and not may_be_stranger
-        merged = self._global_options.add_to(wanted, urls, is_admin=is_admin, is_retry=repeats is not None)
+        merged = self._global_options.add_to(wanted, urls, is_admin=_IS_ADMIN.get(), is_retry=repeats is not None)
         fields = aria2_options.task_fields(merged, has_checksums=not urls or urls[0].startswith("magnet:"))
         place, paths = path_fields(wanted, self._replica.state, has_names=names_its_files(urls, merged))
         create = TaskCreate(**source, **fields, **place, paused=wanted.get("pause") == "true", force=True)

@@ -11,7 +11,6 @@ from typing import NamedTuple
 from aiohttp import web
 
 from ariacluster.domain.task import FINAL, Task, TaskState
-from ariacluster.protocol.host_check import same_origin
 from ariacluster_node.api.server.client_limits import abort_connection, is_authorized
 from ariacluster_node.extras.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.extras.aria2_rpc.json_rpc import notification
@@ -121,22 +120,17 @@ class Notifier:
 class Client:
     """One WebSocket with its queue of notifications.
 
-    A web page gets no notifications until it has authenticated, because with DNS rebinding any website can have this
-    node's origin.
+    It gets none until it has authenticated, by its headers or with a call.
     """
 
     def __init__(self, request: web.Request, socket: web.WebSocketResponse) -> None:
         self._request = request
         self._socket = socket
         self._waiting: asyncio.Queue[str] = asyncio.Queue(MAX_WAITING)
-        # aria2p listens without a token and sends this node as its origin. Unlike every browser, it has no User-Agent.
-        origin, host = request.headers.get("Origin"), request.headers.get("Host", "")
-        is_browser = "Mozilla" in request.headers.get("User-Agent", "")
-        self._is_page = origin is not None and (is_browser or not same_origin(origin, host))
 
     def put(self, message: str) -> None:
         """Queue a message. Disconnect the client if its queue is full."""
-        if self._is_page and not is_authorized(self._request):
+        if not is_authorized(self._request):
             return
         try:
             self._waiting.put_nowait(message)

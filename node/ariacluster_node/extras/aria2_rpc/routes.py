@@ -1,6 +1,6 @@
 """The paths `/jsonrpc` (POST, GET with JSONP, WebSocket) and `/rpc` (XML-RPC).
 
-The routes are public, because each call has its own token. Notifications need none, as in aria2, except for other websites.
+The routes are public, because each call has its own token. A WebSocket gets notifications after its first valid one.
 """
 
 import asyncio
@@ -14,11 +14,10 @@ from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.task_spec import MAX_TEXT
 from ariacluster.host.clocks import boot_time
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
-from ariacluster_node.api.authorization import act_as, end_with_lock, principal_of
+from ariacluster_node.api.authorization import act_as, principal_of
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, read_body
 from ariacluster_node.api.route_declarations import needs
 from ariacluster_node.api.server import client_limits
-from ariacluster_node.api.services import SERVICES
 from ariacluster_node.extras.aria2_rpc import json_rpc, xml_rpc
 from ariacluster_node.extras.aria2_rpc.bounded_response import Response, Syntax
 from ariacluster_node.extras.aria2_rpc.methods import Aria2Methods, Caller
@@ -73,9 +72,7 @@ async def get(request: web.Request) -> web.StreamResponse:
     )
     if socket.can_prepare(request):
         return await _serve_socket(request, socket)
-    has_secret = request.app[METHODS].needs_secret
-    # Anybody can make a browser or a node send a GET, so it may change things only with the secret or a checked Origin.
-    response = _new_response(request, json_rpc.SYNTAX, may_change=has_secret or "Origin" in request.headers)
+    response = _new_response(request, json_rpc.SYNTAX)
     status = await json_rpc.answer(response, json_rpc.request_of(request.query))
     callback = request.query.get("jsoncallback", "")
     if not re.fullmatch(r"[\w$.]+", callback):
@@ -83,8 +80,7 @@ async def get(request: web.Request) -> web.StreamResponse:
     response.body[:0] = callback.encode() + b"("
     response.body += b")"
     script = _respond(request, response.body, "text/javascript", status)
-    if has_secret:
-        script.headers["Cross-Origin-Resource-Policy"] = "cross-origin"
+    script.headers["Cross-Origin-Resource-Policy"] = "cross-origin"
     return await client_limits.send_now(request, script)
 
 
@@ -115,23 +111,18 @@ async def post_xml(request: web.Request) -> web.StreamResponse:
 
 
 def _follow_lock(request: web.Request) -> None:
-    """Tie a request to the cluster's lock, so that it is cut off if the lock changes or the token in its header is revoked.
-
-    A locked cluster accepts requests from other websites. Such a request must not go on after the cluster has been unlocked.
-    """
-    if request.app[SERVICES].authenticator.lock:
-        end_with_lock(request)
-        if (principal := principal_of(request)).scope:
-            act_as(request, principal)
-    elif request.app[METHODS].needs_secret:
-        client_limits.set_authorized(request, False)  # The cluster is open, but its RPC needs the secret.
+    """Tie a request to the credential in its headers, if it has one, so that it is cut off when that ends."""
+    principal = principal_of(request)
+    if request.app[METHODS].accepts(principal):
+        act_as(request, principal)
+    else:
+        client_limits.set_authorized(request, False)
 
 
-def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
+def _new_response(request: web.Request, syntax: Syntax) -> Response:
     caller = Caller(
         request.remote or "",
         boot_time(),
-        may_change,
         partial(principal_of, request),
         partial(act_as, request),
     )
@@ -149,8 +140,6 @@ async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> 
 
     An anonymous socket counts against the limit of open streams only from its first authenticated call.
     """
-    if not request.app[METHODS].needs_secret:
-        end_with_lock(request)  # The socket must close when the cluster is locked, or a stranger would keep it.
     with ExitStack() as stack:
         if is_counted := client_limits.is_authorized(request):
             stack.enter_context(client_limits.stream_of(request))

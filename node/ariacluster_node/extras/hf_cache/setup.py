@@ -14,7 +14,7 @@ def set_up(node: Wiring) -> None:
     node.hooks.problems.append(lambda: links.problem)
 
     async def is_public(kind: str, name: str) -> bool | None:
-        return await node.hub_access.is_public(HubFolder(hub_choice.trusted_address(), kind, name, "main", ""))
+        return await node.hub_access.is_public(HubFolder(hub_choice.address(), kind, name, "main", ""))
 
     blobs = CachedBlobs(settings.hf_cache_folder, settings.data_folder / "public-repositories", is_public)
     node.content_lookup.outside_files = blobs

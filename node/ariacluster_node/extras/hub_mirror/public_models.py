@@ -1,4 +1,4 @@
-"""Decide whether a locked cluster with the setting `public_mirror` serves a repository to a caller without a token."""
+"""Decide whether a cluster with the setting `public_mirror` serves a repository to a caller without a token."""
 
 from dataclasses import dataclass
 

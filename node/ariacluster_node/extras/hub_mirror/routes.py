@@ -43,7 +43,6 @@ from ariacluster_node.extras.hub_mirror.request_paths import STORED_VIEWS, HubRo
 from ariacluster_node.groups.model_commits import oid_of
 from ariacluster_node.lock.authentication import digest_of
 from ariacluster_node.sources.page_requests import next_link_in
-from ariacluster_node.state.handlers.lock_handlers import unowned_settings
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread
 
@@ -148,18 +147,17 @@ def add_routes(app: web.Application, hub_mirror: HubMirror, public_models: Publi
 async def identify(request: web.Request) -> Caller:
     """Return the sender of a request to the hub mirror, once this node's state is current.
 
-    Raises `Unauthorized` if the cluster is locked, unless the sender has a token or the setting `public_mirror` is on.
+    Raises `Unauthorized` unless the sender may use downloads, or the setting `public_mirror` is on.
     """
     principal = principal_of(request)
-    if principal.scope is None:
-        state = request.app[SERVICES].replica.state
-        if not state.settings.public_mirror or "public_mirror" in unowned_settings(state):
-            raise Unauthorized("hub_mirror.token_needed")
-    else:
+    is_user = principal.scope in ("downloads", "admin")
+    if is_user:
         act_as(request, principal)
+    elif not request.app[SERVICES].replica.state.settings.public_mirror:
+        raise Unauthorized("hub_mirror.token_needed")
     await read_services(request)
     own_token = _OWN_TOKEN.fullmatch(request.headers.get("Authorization", ""))
-    return Caller(is_user=principal.scope is not None, own_token=own_token[1] if own_token else "")
+    return Caller(is_user=is_user, own_token=own_token[1] if own_token else "")
 
 
 @contextmanager
@@ -245,7 +243,7 @@ async def _refusal_response(request: web.Request, route: HubRoute, answer: Answe
     is_hidden = answer.status == 401 and not answer.error_code and route.name is not None
     code = "RepoNotFound" if is_hidden else answer.error_code
     # The hub advises to log in, which doesn't help where the client's token must be one of the cluster.
-    if request.app[SERVICES].authenticator.lock and code in ("GatedRepo", "RepoNotFound"):
+    if not principal_of(request).is_local_user and code in ("GatedRepo", "RepoNotFound"):
         return _error(answer.status, code, "hub_mirror.gated" if code == "GatedRepo" else "hub_mirror.no_repository")
     response = await _passed_response(request, route, answer)
     if code:

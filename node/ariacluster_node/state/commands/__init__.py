@@ -141,8 +141,8 @@ Command = (
 OLDEST_COMMAND_VERSION = 3
 """The lowest command version that a node must have to be in one cluster with this program."""
 
-COMMAND_VERSION = 3
-"""Newest command version that this program understands. Version 3 is that of the first release.
+COMMAND_VERSION = 4
+"""Newest command version that this program understands. Version 3 is that of 0.1.0, and 4 adds to the lock.
 
 After a release, raise it and add the command to `COMMAND_SINCE` when you add a command, or a field to a command or to a
 struct inside one. The command is refused until all members understand it.
@@ -154,7 +154,14 @@ COMMAND_SINCE: dict[type, int] = {}
 
 def required_version(commands: Iterable[Command]) -> int:
     """Return the command version that a node must understand to apply these commands."""
-    return max((COMMAND_SINCE.get(type(command), 1) for command in commands), default=1)
+    return max(map(_version_of, commands), default=1)
+
+
+def _version_of(command: Command) -> int:
+    if isinstance(command, SetLock) and (lock := command.lock):
+        has_additions = lock.has_unconfirmed_members or any(token.scope == "read" for token in lock.tokens)
+        return 4 if has_additions else 1
+    return COMMAND_SINCE.get(type(command), 1)
 
 
 class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -174,9 +181,9 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     credential: bytes | None = None
     """The API client's credential. All commands are refused unless the cluster's lock `accepts` it."""
     is_anonymous: bool = False
-    """Whether the request came to a node that demands no password, from a client that has not shown that it is an owner."""
+    """Whether the request had no credential. Only version 0.1.0 accepted such requests."""
     is_untrusted: bool = False
-    """Whether the client is neither an owner nor `admin`. Unlike `is_anonymous`, this includes tokens with fewer rights."""
+    """Whether the client is neither an owner nor `admin`."""
 
 
 class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -12,17 +12,14 @@ class SetLock(msgspec.Struct, frozen=True, tag="set_lock"):
     """Replace the cluster's lock, which holds its password and tokens. A new password ends all invitations."""
 
     lock: Lock | None
-    """The new lock; None opens the cluster."""
+    """The new lock. Only version 0.1.0 proposes None, which opens the cluster."""
     expected_version: int
     """The `access_version` that the change is based on.
 
     With another version the command is refused, so that no concurrent change is lost and no node joins unnoticed.
     """
     expected_review: int | None = None
-    """The `review_hash` of the settings that the owner has seen before locking; None if only a password or token changes.
-
-    If it is set, the command also resets the settings and pauses the risky tasks that strangers may have left behind.
-    """
+    """Set only by version 0.1.0; see `open_cluster_replay.py`."""
 
 
 class Invite(msgspec.Struct, frozen=True, tag="invite"):

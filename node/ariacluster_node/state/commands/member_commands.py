@@ -8,14 +8,14 @@ from ariacluster.domain.member import Member, NodeLimits
 class Admit(msgspec.Struct, frozen=True, tag="admit"):
     """Add a member that has asked to join, so that the other members accept its certificate.
 
-    A locked cluster requires either `invitation` or `knows_secret`.
+    It requires either `invitation` or `knows_secret`.
     """
 
     member: Member
     invitation: bytes = b""
     """The key of the invitation that the node has presented, if any. An invitation works only once."""
     knows_secret: bool = False
-    """Whether the node has proved that it knows the secret with which nodes join the locked cluster."""
+    """Whether the node has proved the join secret, or may join unasked; see `cluster/unasked_joins.py`."""
     companions: tuple[Member, ...] = ()
     """The other members of the node's cluster, if a user merges the two clusters. The invitation admits them, too."""
 
@@ -28,7 +28,7 @@ class SetRemoving(msgspec.Struct, frozen=True, tag="set_removing"):
 
 
 class Register(msgspec.Struct, frozen=True, tag="register"):
-    """Update a member's record with what the node says about itself. An open cluster also adds an unknown member."""
+    """Update a member's record with what the node says about itself. Only a state without a lock adds an unknown one."""
 
     member: Member
 

@@ -1,0 +1,22 @@
+"""Where the other end of a connection is, as a test decides it."""
+
+
+class FakeLocality:
+    """By default, every client is the local user, and every node is another machine of the LAN."""
+
+    def __init__(self):
+        self.has_local_user = True
+        self.is_one_lan = True
+        self.is_one_user = False
+
+    async def is_local_user(self, remote, local):
+        return self.has_local_user
+
+    async def is_own_user(self, remote, local):
+        return self.is_one_user
+
+    async def own_user_listens(self, api_address):
+        return self.is_one_user
+
+    async def is_on_lan(self, host):
+        return self.is_one_lan
