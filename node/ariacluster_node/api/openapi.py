@@ -68,8 +68,8 @@ programs, `detail` for people, and `field` if one is invalid. Bodies are JSON. U
 A 2xx response to a write means that a majority of the voting nodes has the change on disk. A node without a leader has
 it only on its own disk: it answers 202 for a new download, and sets `unsynced` in a task that it has changed.
 
-Send `Authorization: Bearer TOKEN`, unless you run the node, call it as `localhost`, and the cluster has no password. Each request
-names the scope that it needs; `admin` includes `downloads`, which includes `read`."""
+Send `Authorization: Bearer TOKEN`, unless you run the node, call it as `localhost`, and the cluster has no password.
+Each request names the scope that it needs; `admin` includes `downloads`, which includes `read`."""
 
 SECURITY_SCHEMES: Json = {
     "token": {"type": "http", "scheme": "bearer", "description": "From `ariacluster token create`."}

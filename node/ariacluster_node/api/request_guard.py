@@ -88,8 +88,8 @@ class RequestGuard:
         """Raise `Forbidden` if another website, or a download of a node, may have caused the request."""
         if OUTGOING in request.headers and (request.method not in SAFE_METHODS or "Origin" in request.headers):
             raise Forbidden("security.outgoing", field=OUTGOING)
-        # An RPC call needs a secret unless the local user makes it, whose check includes these headers. So its client may be any
-        # website, and may use any name, such as that of a container.
+        # An RPC call needs a secret unless the local user makes it, whose check includes these headers. So its client may be
+        # any website, and may use any name, such as that of a container.
         host = self._host(request, may_be_unknown=is_rpc)
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         if origins := request.headers.getall("Origin", []):

@@ -83,8 +83,8 @@ def is_empty(state: ClusterState, longest_code_ms: int) -> bool:
 def moves_into(own: NodeInfo, other: NodeInfo) -> bool:
     """Return whether the cluster of `own` moves when the two are joined, and not that of `other`.
 
-    A cluster without a password moves into one with it, and a cluster into the one that was recovered from it. Otherwise `_rank`
-    decides. Both sides reach the same result.
+    A cluster without a password moves into one with it, and a cluster into the one that was recovered from it. Otherwise
+    `_rank` decides. Both sides reach the same result.
     """
     if own.locked != other.locked:
         return other.locked
@@ -113,7 +113,7 @@ def join_advice(own: NodeInfo, other: NodeInfo) -> str:
     moving, staying = (own, other) if moves_into(own, other) else (other, own)
     if staying.standalone:
         return message("join.no_majority", node=staying.node_name)
-    # Anybody can announce a cluster and its ports, so a cluster with a password leaves advice about firewalls to `ariacluster join`.
+    # Anybody can announce a cluster and its ports, so a locked cluster leaves advice about firewalls to `ariacluster join`.
     if own.locked or staying.cluster_id not in moving.unreachable:
         return _advise_move(moving, staying)
     if may_move_instead(staying, moving) and moving.cluster_id not in staying.unreachable:

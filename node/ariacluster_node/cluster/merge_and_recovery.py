@@ -206,7 +206,7 @@ class ClusterMerge:
         return self._go_on_alone()
 
     def _go_on_alone(self) -> Membership | None:
-        """Return a new cluster for this node if it was removed. A node with the join secret returns at its next start instead."""
+        """Return a new cluster for this node if it was removed. With the join secret, it returns at its next start instead."""
         if not self.replica.was_removed or self.bootstrap.unasked.has_join_secret:
             return None
         self._move = _Move(is_alone=True, is_after_removal=True)

@@ -8,7 +8,6 @@ from ariacluster.domain.task import Task
 from ariacluster.messages import message
 from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.handlers.lock_handlers import unowned_settings
 from ariacluster_node.storage.interface import ManifestFile
 
 

@@ -12,8 +12,8 @@ Where each rule is (some lie in lower packages, because the CLI or the state mac
 - A cluster that version 0.1.0 has left open: `upgrade.py`.
 
 Invariants:
-- Each node checks credentials by itself, without a leader, against `LocalNode.access`. After a sleep, it first tries to learn of
-  revocations (`wake_check.py`).
+- Each node checks credentials by itself, without a leader, against `LocalNode.access`. After a sleep, it first tries to learn
+  of revocations (`wake_check.py`).
 - The state machine checks a write's credential again, because the node that accepted it may have missed a change.
 - Neither the sender's address nor the cluster key grants anything.
 - A node stores the newest member list and lock that it has seen, and enforces them after a restart and during a merge, too.

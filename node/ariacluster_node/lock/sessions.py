@@ -76,7 +76,7 @@ class Sessions:
             await self._has_unsaved.wait(RETRY_DELAY_S if self.authenticator.unsaved else IDLE_INTERVAL_S)
 
     def create_ticket(self, secret: str) -> TicketResource:
-        """Return a ticket for this token or session. With an empty `secret`, which is the owner's case, it opens a new login."""
+        """Return a ticket for this token or session. With an empty `secret`, as for the owner, it opens a new login."""
         expires_at = self.clock.now() + TICKET_LIFETIME_MS
         ticket = encrypt_text(self._ticket_key(), f"{expires_at} {secrets.token_hex(8)} {secret}")
         return TicketResource(ticket=ticket, expires_at=to_datetime(expires_at))

@@ -56,7 +56,7 @@ async def _close(replica: Replica, local_node: LocalNode) -> None:
 
 
 async def _adopt(replica: Replica) -> None:
-    """Clear the notes that anybody may have added a task or met a server's key. With a lock, they would stop syncs and logins."""
+    """Clear the notes that anybody may have added a task or met a server's key. They would stop syncs and logins."""
     state = replica.committed
     keys = [
         LearnServerKeys(server, ServerKeys(known.fingerprints))

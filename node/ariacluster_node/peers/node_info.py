@@ -56,7 +56,7 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     standalone: bool = False
     """Whether the node has had no leader for a few seconds, and so admits no other nodes."""
     downloads_log2: int = 0
-    """The `cluster_choice.amount_of_use` of a cluster without a password. Unlike a count, it rarely has to be announced again."""
+    """The `cluster_choice.amount_of_use` of a cluster without a password. Unlike a count, it rarely changes."""
     unreachable: Annotated[tuple[Word, ...], msgspec.Meta(max_length=MAX_UNREACHABLE)] = ()
     """The ids of the clusters that the node should join, but can't connect to. They may be able to join it instead."""
     firewall: Word = "linux"

@@ -56,7 +56,7 @@ WAITING_PAGE = """<!doctype html>
 WAITING_PAGE_POLICY = "script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src 'self'"
 
 LocalCredential = Callable[[web.Request], Awaitable[str]]
-"""A function that returns the credential for `LOCAL_USER` if the local user sends the request, and otherwise an empty string."""
+"""A function that returns the credential for `LOCAL_USER` if the local user sends the request, and else an empty string."""
 
 _LOCAL_CREDENTIAL: web.RequestKey[str] = web.RequestKey("local_credential")
 
