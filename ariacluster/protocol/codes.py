@@ -17,7 +17,7 @@ ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 """Crockford's base 32, which leaves out the letters that people take for digits."""
 
 CODE_CHARS = 12
-"""That is 60 bits. A code needs so many, because anybody who gets a proof can test guesses against it offline."""
+"""The length of a code. It needs these 60 bits, because anybody who gets a proof can test guesses against it offline."""
 
 _LOOKALIKES = str.maketrans("OIL", "011")
 
@@ -70,7 +70,7 @@ class WaitingResource(msgspec.Struct, frozen=True, kw_only=True):
     newcomers: list[Newcomer]
     """The nodes and clients that wait to be allowed into this cluster."""
     code: str
-    """This node's own code, with which another cluster allows it in. Empty unless the node is alone."""
+    """The code of this node, with which another cluster allows it in. Empty unless the node is alone."""
     hosts: list[str]
     """The names of the nodes whose cluster this node should join with its `code`; empty if it knows none."""
     unconfirmed: list[NamedId]

@@ -373,8 +373,7 @@ class Wiring:
             self.discovered,
             adapters.data_folder,
             adapters.peer_tls,
-            links,
-            clock=clock,
+            clock,
             observe_machine=adapters.observe_machine,
             is_temporary=adapters.is_temporary,
         )

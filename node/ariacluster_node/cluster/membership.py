@@ -16,7 +16,6 @@ from ariacluster.node_settings import Settings
 from ariacluster_node.cluster.cluster_choice import amount_of_use, is_empty
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
-from ariacluster_node.links.table import LinkTable
 from ariacluster_node.peers.access import Access, Lock
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership, NodeInfo
@@ -62,9 +61,8 @@ class LocalNode:
         discovered: DiscoveredNodes,
         data_folder: DataFolder,
         peer_tls: PeerTls,
-        links: LinkTable,
-        *,
         clock: Clock,
+        *,
         observe_machine: ObserveMachine | None,
         is_temporary: bool,
     ) -> None:
@@ -92,7 +90,6 @@ class LocalNode:
         self._record_changed = WakeEvent()
         self._invited = settings.only_joins
         self._is_temporary = is_temporary
-        self._links = links
         self._learned: Membership | None = None
         """The membership that another member has last sent. It has the addresses of nodes that joined in this one's absence."""
         # This can't be an argument of `DiscoveredNodes`, because the two objects need each other.
@@ -479,7 +476,7 @@ class LocalNode:
             return {}
         answered_at = dict(self.membership.api_addresses)
         for node in self.access.certificates:
-            if link := self._links.dialed(node):
+            if link := self._discovered.links.dialed(node):
                 answered_at[node] = host_port(*link.socket.remote)
         if not is_current or me.id not in members:
             return {"api_addresses": answered_at}

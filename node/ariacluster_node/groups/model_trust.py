@@ -57,8 +57,5 @@ def _distrust(group: Task, repository: HubFolder, state: ClusterState, default_h
 
 
 def trusted_hubs(state: ClusterState, default_hub: str) -> set[str]:
-    """Return the addresses of Hugging Face itself and of the hubs that an owner has chosen."""
-    hubs = {DEFAULT_HUB, normalize_hub(default_hub)}
-    if "hf_endpoint" not in unowned_settings(state):
-        hubs.add(state.settings.hf_endpoint)
-    return hubs
+    """Return the addresses of Hugging Face itself and of the hubs that an admin has chosen."""
+    return {DEFAULT_HUB, normalize_hub(default_hub), state.settings.hf_endpoint}
