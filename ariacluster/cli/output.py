@@ -31,9 +31,11 @@ TOKEN_ADVICE = (
 class Animation(Protocol):
     """A spinner or a progress bar, which redraws its line until it is stopped."""
 
-    def start(self) -> None: ...
+    def start(self) -> None:
+        """Begin to draw the line."""
 
-    def stop(self) -> None: ...
+    def stop(self) -> None:
+        """Stop drawing the line."""
 
 
 def exit_code(error: AriaClusterError) -> int:

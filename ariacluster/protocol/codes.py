@@ -70,7 +70,7 @@ class WaitingResource(msgspec.Struct, frozen=True, kw_only=True):
     newcomers: list[Newcomer]
     """The nodes and clients that wait to be allowed into this cluster."""
     code: str
-    """The code of this node, with which another cluster allows it in. Empty unless the node is alone."""
+    """The code with which another cluster allows this node in. Empty unless the node is alone."""
     hosts: list[str]
     """The names of the nodes whose cluster this node should join with its `code`; empty if it knows none."""
     unconfirmed: list[NamedId]

@@ -600,7 +600,6 @@ class Wiring:
     def _create_status_reports(self) -> None:
         """Create the services that tell the leader this node's progress and load."""
         own_report = OwnReport(
-            replica=self.replica,
             node_status=self.node_status,
             clock=self.clock,
             machine=self.adapters.create_machine(self.settings.download_folder),

@@ -58,7 +58,10 @@ async def _list_waiting(invocation: Invocation) -> None:
         output.document(waiting)
         return
     if waiting.newcomers:
-        rows = [[Text(plain(one.name)), Text(one.kind), Text(plain(one.address))] for one in waiting.newcomers]
+        rows = [
+            [Text(plain(newcomer.name)), Text(newcomer.kind), Text(plain(newcomer.address))]
+            for newcomer in waiting.newcomers
+        ]
         output.lines(table([Column("NAME"), Column("KIND"), Column("ADDRESS")], rows, output.width))
         output.note("Each shows its code. To let one in, run `ariacluster allow CODE`.")
     else:

@@ -42,7 +42,9 @@ async def create(
     """Print a new token for a program. It allows downloads, files, events, metrics and aria2's RPC."""
     if admin and read:
         raise typer.BadParameter("Give either `--read` or `--admin`.", param_hint="--read")
-    scope: Scope = "admin" if admin else "read" if read else "downloads"
+    scope: Scope = "read" if read else "downloads"
+    if admin:
+        scope = "admin"
     output = invocation.output
     async with invocation.client() as client:
         await ask_beforehand(output, client)

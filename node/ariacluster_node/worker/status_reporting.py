@@ -154,7 +154,6 @@ class OwnSpeeds:
 class OwnReport:
     """Asks the services of this node for the fields of its `StatusReport`."""
 
-    replica: Replica
     node_status: NodeStatuses
     clock: ClusterClock
     machine: Machine
@@ -167,6 +166,7 @@ class OwnReport:
     waiting_clients: Callable[[], tuple[WaitingClient, ...]]
 
     def __post_init__(self) -> None:
+        self._replica = self.speeds.replica
         self._started_at = self.clock.monotonic()
         self._stats: SystemStats | None = None
         self._stats_index = 0
@@ -179,7 +179,7 @@ class OwnReport:
         now = self.clock.monotonic()
         files = self.reconciler.fetcher.context.files
         report = StatusReport(
-            node=self.replica.node_id,
+            node=self._replica.node_id,
             disk_free=stats.disk_free,
             disk_total=stats.disk_total,
             disk_reserved=await files.account.reserved_besides_tasks(),
@@ -208,7 +208,7 @@ class OwnReport:
 
         The values may be a few seconds old while the node is idle and unwatched.
         """
-        index = self.replica.consensus.status().applied
+        index = self._replica.consensus.status().applied
         is_busy = last is None or last.tasks or last.copies or last.problem or index != self._stats_index
         self._stats_index = index
         self._idle_reports = 0 if is_busy or self.node_status.is_watched else self._idle_reports + 1

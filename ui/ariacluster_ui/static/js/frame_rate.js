@@ -15,7 +15,7 @@ let held = []; // the pushes that have not been applied yet
 for (const name of ["pointermove", "pointerdown", "keydown", "wheel"])
   addEventListener(name, () => (lastInput = performance.now()), { passive: true, capture: true });
 
-// Whether the cluster has started or stopped downloading, somebody waits to be allowed in, or the problems have changed,
+// Whether the cluster has started or stopped downloading, somebody waits to get in, or the problems have changed,
 // as in a failover's countdown.
 function isNewSummary({ down, codes, problems }) {
   const shown = updates.state.summary;
