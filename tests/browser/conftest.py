@@ -38,5 +38,5 @@ async def small() -> AsyncIterator[BusySite]:
 
 @pytest.fixture
 async def watched(cluster: BusySite, browser: Browser, tmp_path: Path) -> AsyncIterator[Watched]:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as tab:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url) as tab:
         yield tab

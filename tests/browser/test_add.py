@@ -32,7 +32,7 @@ async def test_user_chooses_files_of_a_torrent(cluster: BusySite, browser: Brows
     torrent = await asyncio.to_thread(make_torrent, content, "http://127.0.0.1:9/announce")
     file = tmp_path / "album.torrent"
     file.write_bytes(torrent.data)
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/?add=")
         await page.locator("dialog input[type=file]").set_input_files(file)
         await page.get_by_text("3 of 3 files selected").click()

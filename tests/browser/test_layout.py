@@ -25,7 +25,7 @@ async def cluster() -> AsyncIterator[BusySite]:
 async def watched(cluster: BusySite, tmp_path: Path) -> AsyncIterator[Watched]:
     async with (
         chromium() as browser,
-        webapp(tmp_path, cluster.url) as (url, _),
+        webapp(tmp_path, cluster) as (url, _),
         visiting(browser, url, calm=False) as tab,
     ):
         yield tab

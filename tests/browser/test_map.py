@@ -95,7 +95,7 @@ async def test_delivery_lights_exactly_its_two_arrows(tmp_path: Path, browser: B
 async def test_many_links_touch_their_nodes_and_keep_their_labels_apart(tmp_path: Path, browser: Browser) -> None:
     async with (
         busy_site(nodes=12, tasks=0) as site,
-        webapp(tmp_path, site.url) as (url, _),
+        webapp(tmp_path, site) as (url, _),
         visiting(browser, url) as watched,
     ):
         first, *others = names = [node.me.name for node in site.nodes]

@@ -50,7 +50,7 @@ async def test_invalid_setting_keeps_other_changes(watched: Watched, cluster: Bu
 
 
 async def test_relays_are_turned_off(still: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, still.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, still) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings?focus=relay")
         await page.get_by_label("Combine uplinks").uncheck()
         await page.get_by_role("button", name="Save").click()
@@ -62,7 +62,7 @@ async def test_relays_are_turned_off(still: BusySite, browser: Browser, tmp_path
 
 @pytest.mark.slow
 async def test_link_in_url_fills_dialog(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings?program=extension")
         bookmarklet = await page.get_by_role("link", name="Add to Aria Cluster").get_attribute("href")
         assert bookmarklet
@@ -79,7 +79,7 @@ async def test_magnet_links_and_shared_links_fill_dialog(cluster: BusySite, tmp_
     """Private windows, which the other tests use, can neither register protocols nor install apps."""
     magnet, program = f"magnet:?xt=urn:btih:{'a' * 40}&dn=a+b&tr=http%3A%2F%2F127.0.0.1%2F", find_chromium()
     async with (
-        webapp(tmp_path, cluster.url) as (url, _),
+        webapp(tmp_path, cluster) as (url, _),
         async_playwright() as playwright,
         await playwright.chromium.launch_persistent_context("", executable_path=program, args=FLAGS) as profile,
     ):

@@ -67,7 +67,7 @@ async def test_pages_are_accessible_and_free_of_errors(
     await cluster.download(HOSTILE)
     await cluster.record_a_year()
     await cluster.site.update(cluster.nodes[1].me.name, address="127.0.0.1", ui_port=8080)  # for a link to its web app
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
         for path in (
             "/",
             "/nodes",
@@ -144,7 +144,7 @@ async def test_pages_update_live(watched: Watched, cluster: BusySite) -> None:
 
 
 async def test_lost_connections_are_reported_and_restored(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, app), visiting(browser, url) as watched:
+    async with webapp(tmp_path, cluster) as (url, app), visiting(browser, url) as watched:
         page = await watched.open("/activity?show=failed")
         chosen = page.locator(".ac-filter[aria-pressed=true]")
         await expect(chosen).to_have_text("Failed")
@@ -159,7 +159,7 @@ async def test_lost_connections_are_reported_and_restored(cluster: BusySite, bro
         await app.wait()
         await expect(banner).to_contain_text("Connection lost")
         port = int(url.rpartition(":")[2])
-        async with webapp(tmp_path, cluster.url, port=port):
+        async with webapp(tmp_path, cluster, port=port):
             await expect(banner).to_have_count(0)
             await expect(chosen).to_have_text("Failed")
             assert page.url.endswith("/activity?show=failed")
@@ -169,8 +169,8 @@ async def test_lost_connections_are_reported_and_restored(cluster: BusySite, bro
 @pytest.mark.slow
 async def test_page_continues_on_another_node(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with (
-        webapp(tmp_path, cluster.url) as (url, app),
-        webapp(tmp_path, cluster.url) as (other, _),
+        webapp(tmp_path, cluster) as (url, app),
+        webapp(tmp_path, cluster) as (other, _),
         visiting(browser, url) as watched,
     ):
         port = int(other.rpartition(":")[2])
@@ -193,7 +193,7 @@ async def test_page_continues_on_another_node(cluster: BusySite, browser: Browse
 @pytest.mark.slow
 async def test_app_works_below_a_path(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with (
-        webapp(tmp_path, cluster.url) as (url, _),
+        webapp(tmp_path, cluster) as (url, _),
         stripping_proxy(url, "/aria", ports.free_port()) as outside,
         visiting(browser, outside) as watched,
     ):
@@ -221,7 +221,7 @@ async def test_numbers_look_like_those_of_the_command_line(cluster: BusySite, br
         86_399: "23 h 59 min",
         4e5: "4 d 15 h",
     }
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")
         shown = await page.evaluate(
             "([a, b]) => [a.map(ariacluster.format.size), b.map(ariacluster.format.duration)]", [sizes, [*durations]]
@@ -230,7 +230,7 @@ async def test_numbers_look_like_those_of_the_command_line(cluster: BusySite, br
 
 
 async def test_user_chooses_a_language(still: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, still.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, still) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")
         await page.locator("select[name=language]").select_option("de")
         await expect(page.locator("h1")).to_have_text("Einstellungen")

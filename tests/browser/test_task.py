@@ -26,7 +26,7 @@ async def test_page_and_dialog_are_accessible_and_update_live(
     small: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
 ) -> None:
     row = await small.download(HOSTILE)
-    async with webapp(tmp_path, small.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
+    async with webapp(tmp_path, small) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
         page = await watched.open(f"/downloads/{row.id}")
         await expect(page.locator("h1")).to_contain_text("onerror")
         await expect(page.locator(".ac-pieces i").first).to_be_visible()
@@ -59,7 +59,7 @@ async def test_page_shows_the_share_of_each_node(
     ]
     fetch = AsyncMock(return_value=LiveResource(id=task.id, running=True, nodes=nodes))
     monkeypatch.setattr(LiveDetails, "fetch", fetch)
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url, phone=True) as watched:
         page = await watched.open(f"/downloads/{task.id}")
         shares = page.get_by_role("list", name="Share per node")
         await expect(shares.get_by_role("link")).to_have_text([own.name, relay.name])
@@ -73,7 +73,7 @@ async def test_page_shows_the_share_of_each_node(
 
 
 async def test_links_and_files_are_added_from_any_page(still: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, still.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, still) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/nodes")
         await page.evaluate(
             """() => { const data = new DataTransfer(); data.setData("text/plain", "http://pasted.example/x");
@@ -101,7 +101,7 @@ async def test_links_and_files_are_added_from_any_page(still: BusySite, browser:
 
 @pytest.mark.slow
 async def test_invalid_field_is_focused(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url, phone=True) as watched:
         page = await watched.open("/downloads?add=1")
         await page.locator("textarea[name=text]").fill("http://a.example/x\n" + "no link\n" * 12)
         await page.locator(".ac-add-more-options").click()
@@ -123,7 +123,7 @@ async def test_invalid_field_is_focused(cluster: BusySite, browser: Browser, tmp
 @pytest.mark.slow
 async def test_failed_download_has_advice(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     row = cluster.state.tasks[cluster.ids("failed")[0]]
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/downloads?show=failed&sort=name")
         await page.locator(f"[data-task='{row.id}'] a").first.click()
         await expect(page).to_have_url(f"{url}/downloads/{row.id}")
@@ -143,7 +143,7 @@ async def test_failed_download_has_advice(cluster: BusySite, browser: Browser, t
 async def test_links_are_copied_without_the_clipboard_api(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     """Browsers only have it on https and localhost, not on a plain http address in the LAN."""
     row = await cluster.download("a.iso")
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url) as watched:
         await watched.page.add_init_script("delete Navigator.prototype.clipboard")
         page = await watched.open(f"/downloads/{row.id}")
         await page.get_by_role("button", name="Copy link").click()

@@ -38,7 +38,7 @@ async def test_hostile_names_are_harmless(
 ) -> None:
     await small.download(ARABIC)
     await small.download(HOSTILE, **{"<b>": "{{1}}", ":x": "alert(1)", "long": "x" * 200})
-    async with webapp(tmp_path, small.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
+    async with webapp(tmp_path, small) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
         page = await watched.open("/downloads?show=downloading")
         await expect(page.get_by_text("onerror")).to_be_visible()
         await expect(page.get_by_text(ARABIC)).to_be_visible()
@@ -122,7 +122,7 @@ def names_of(cluster: BusySite, status: str) -> list[str]:
 async def test_actions_on_selected_downloads(browser: Browser, tmp_path: Path) -> None:
     async with (
         busy_site(nodes=2, tasks=240) as cluster,  # The search for "iso" needs more than one page.
-        webapp(tmp_path, cluster.url) as (url, _),
+        webapp(tmp_path, cluster) as (url, _),
         visiting(browser, url) as watched,
     ):
         page = await watched.open("/downloads?show=downloading&sort=name")
@@ -163,7 +163,7 @@ async def test_actions_on_selected_downloads(browser: Browser, tmp_path: Path) -
 
 
 async def test_removal_is_undone_or_sent(still: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, still.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, still) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/downloads?show=paused&sort=name")
         first, second = [await rows(page).nth(i).get_attribute("data-task") or "" for i in range(2)]
         await page.keyboard.press("j")
@@ -189,7 +189,7 @@ async def test_removal_is_undone_or_sent(still: BusySite, browser: Browser, tmp_
 
 @pytest.mark.slow
 async def test_pending_removal_is_sent_when_the_app_stops(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, app), visiting(browser, url) as watched:
+    async with webapp(tmp_path, cluster) as (url, app), visiting(browser, url) as watched:
         page = await watched.open("/downloads?show=paused&sort=name")
         victim = await rows(page).nth(0).get_attribute("data-task") or ""
         await page.keyboard.press("j")
@@ -220,7 +220,7 @@ async def test_rows_keep_their_places_while_some_are_selected(watched: Watched, 
 @pytest.mark.slow
 async def test_view_is_in_the_url(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     node = cluster.nodes[2].me.name
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/downloads")
         await page.get_by_role("button", name="Completed").click()
         await page.get_by_label("Filter by node").select_option(node)
@@ -242,7 +242,7 @@ async def test_view_is_in_the_url(cluster: BusySite, browser: Browser, tmp_path:
 
 @pytest.mark.slow
 async def test_long_press_opens_the_menu(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url, phone=True) as watched:
         page = await watched.open("/downloads?show=downloading")
         row = rows(page).nth(1)
         await expect(row).to_be_visible()
@@ -263,7 +263,7 @@ async def test_long_press_opens_the_menu(cluster: BusySite, browser: Browser, tm
 
 @pytest.mark.slow
 async def test_actions_and_errors_fit_on_a_phone(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
-    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
+    async with webapp(tmp_path, cluster) as (url, _), visiting(browser, url, phone=True) as watched:
         page = await watched.open("/downloads?show=downloading&sort=name")
         await expect(rows(page).first.get_by_role("button", name="Pause")).to_be_in_viewport(ratio=1)
         await rows(page).first.get_by_role("checkbox").check()
@@ -284,7 +284,7 @@ async def test_actions_and_errors_fit_on_a_phone(cluster: BusySite, browser: Bro
 async def test_empty_list_explains_how_to_add_downloads(browser: Browser, tmp_path: Path) -> None:
     async with (
         busy_site(nodes=2, tasks=0, running=True) as cluster,
-        webapp(tmp_path, cluster.url) as (url, _),
+        webapp(tmp_path, cluster) as (url, _),
         visiting(browser, url) as watched,
     ):
         page = await watched.open("/downloads")

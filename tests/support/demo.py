@@ -8,6 +8,7 @@ import argparse
 import asyncio
 import math
 import random
+import re
 import sys
 import tempfile
 from collections.abc import AsyncIterator
@@ -22,6 +23,7 @@ from tests.support import locked, ports, processes
 
 if TYPE_CHECKING:
     from ariacluster_node.cluster.node_liveness import NodeStatuses
+    from tests.support.fakes.busy_site import BusySite
 
 WEB_APP = "tests.support.web_app"
 
@@ -46,19 +48,28 @@ async def show(work: Path, *, nodes: int = 8, tasks: int = 2000, lost: int = 0, 
     try:
         await cluster.wait_for_text("serving the API", timeout=300)
         node = f"http://127.0.0.1:{node_port}"
-        async with webapp(work, node, port=port) as (url, app):
+        [token] = re.findall(r"owner token (\w+)", await cluster.text())
+        async with webapp(work, node, port=port, token=token) as (url, app):
             yield Show(url, node, app, cluster)
     finally:
         await cluster.stop()
 
 
 @asynccontextmanager
-async def webapp(work: Path, node: str, *, port: int = 0) -> AsyncIterator[tuple[str, processes.Process]]:
-    """Run only the web app, for the node at that URL. Returns when it has the state of the cluster."""
+async def webapp(
+    work: Path, node: str | BusySite, *, port: int = 0, token: str = ""
+) -> AsyncIterator[tuple[str, processes.Process]]:
+    """Run only the web app, for a simulated site or the node at a URL. Returns when it has the state of the cluster.
+
+    `token` is the owner token of a simulated node in another process.
+    """
     port = port or ports.free_port()
     url = f"http://127.0.0.1:{port}"
-    token = locked.token_for(urlsplit(node).port) if locked.ENABLED else ""
-    locked.tokens[port] = lambda: token
+    if not isinstance(node, str):
+        node, token = node.url, node.api.node.services.owner_token
+    admin_token = locked.token_for(urlsplit(node).port) if locked.ENABLED else ""
+    locked.tokens[port] = lambda: admin_token
+    token = token or admin_token
     app = await processes.start(
         [sys.executable, "-m", WEB_APP, node, str(port), work],
         work,
@@ -118,7 +129,7 @@ async def _cluster(nodes: int, tasks: int, lost: int, port: int) -> None:
         await asyncio.sleep(7)  # until all have measured and reported their speeds
         _invent_past_speeds(cluster.nodes[0].node_status)
         await cluster.api.start()
-        print("serving the API", flush=True)  # noqa: T201
+        print(f"owner token {cluster.api.node.services.owner_token}, serving the API", flush=True)  # noqa: T201
         await asyncio.Event().wait()
 
 

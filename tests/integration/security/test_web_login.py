@@ -175,6 +175,9 @@ async def test_stranger_gets_nothing_from_any_route_without_a_password(site: Sit
         assert "private-name" in (await site.call("GET /ui/state", {"Cookie": "ariacluster_login_test-login=old"})).text
         for headers in (PROXIED, PROXIED | {LOCAL_USER: "1"}, {"Host": "nas.local"}):
             await assert_refused(site, paths, headers, 401)
+        # The node ignores such a token of the local user, so it must not take its web app for that user.
+        for headers in (bearer("hf_abc"), {"Cookie": "ariacluster_login_test-login=hf_abc"}):
+            assert (await site.call("GET /ui/state", PROXIED | headers)).status == 401
         await assert_refused(
             site, paths, bearer((await site.owner.create_token("reader", "read")).token) | PROXIED, 403
         )
