@@ -50,7 +50,7 @@ nav:
           - Tags: tags.md
           - Speed limits: limits.md
           - Firewalls and Tailscale: networks.md
-          - Password: security.md
+          - Codes, tokens and password: security.md
           - HTTPS: https.md
           - Notifications: monitoring.md
           - Updates and backups: maintenance.md

@@ -65,6 +65,12 @@ PLACEHOLDERS = {
     "--user ann": "--user ann <<< password",
 }
 
+EXAMPLE_CODE = "7KQ2-M9XD-4HTB"
+"""The code in the examples of `ariacluster allow`."""
+
+CONFIRM_NODES = "ariacluster cluster confirm --yes"
+"""Answer the question that nodes which have paired ask before their first secret."""
+
 SINGLE_DOWNLOAD = "scripts/run https://www.apache.org/licenses/LICENSE-2.0.txt"
 """Start a node, download a file with it, and stop it."""
 
@@ -90,6 +96,7 @@ REFUSED = {
     r"rm debian.iso --from": "(last|no) copy",
     r"cluster recover": "nothing to recover",
     r"cluster home": "Only a laptop",
+    r"token revoke firefox@": "firefox@",
 }
 """Commands that a healthy cluster refuses, and the reason. `test_merge.py` and `test_away.py` use them where they apply."""
 
@@ -99,8 +106,8 @@ CHANGES_THE_SYSTEM = r"ariacluster service|/etc/ariacluster|pipx|loginctl|sudo m
 OF_OLLAMA = r"^ollama "
 """Commands that `test_real_ollama.py` runs."""
 
-ABOUT_THE_LOCK = r"ariacluster (token|cluster (lock|unlock|password|invite)|login .*--(remember|forget))"
-"""Commands that `test_security_guide` runs. The other examples are for an open cluster."""
+ABOUT_THE_LOCK = r"ariacluster (allow|token|cluster (lock|unlock|password|invite)|login .*--(remember|forget))"
+"""Commands that `test_security_guide` runs. The other examples are for a cluster without a password."""
 
 ABOUT_THE_EXAMPLE = (
     r"1f2e3d4c|(?<!/)debian\.iso|"
@@ -178,6 +185,15 @@ class Home:
         terminal.enter("scripts/run")
         await terminal.shows("Press Ctrl-C")
         return terminal
+
+    async def code_of(self, host: Host) -> str:
+        """Return the code of the node on this host, once it has found a cluster that it can't join unasked."""
+
+        async def shows_code() -> bool:
+            return bool((await host.get("/cluster/allow"))["hosts"])
+
+        await until(shows_code, f"{host.name} shows its code")
+        return str((await host.get("/cluster/allow"))["code"])
 
     async def wait_for_three_nodes(self) -> None:
         """A node says that it is ready before its first status report has reached the others."""
@@ -323,6 +339,8 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
         assert "=" not in node.output, "no structured log in a terminal"
         await terminal.run("scripts/client.py rm slow.bin")  # The README shows idle nodes.
         await asyncio.gather(home.start_node(home.nas), home.start_node(home.workstation))
+        for host in (home.nas, home.workstation):  # The first download has ended the pairing.
+            await terminal.run(f"scripts/client.py allow {await home.code_of(host)}")
         await home.wait_for_three_nodes()
         terminal = await home.terminal(home.nas)  # The examples with curl need the usual port.
         await terminal.run("source .venv/bin/activate")
@@ -427,6 +445,7 @@ async def test_guides(home: Home) -> None:
     await home.wait_for_three_nodes()
     terminal = await home.terminal(home.workstation)
     await terminal.run("source .venv/bin/activate; echo https://example.org/a.iso > list.txt")
+    await terminal.run(CONFIRM_NODES)
     await terminal.run("echo --compat-options no-certifi > yt-dlp.conf")  # trust SSL_CERT_FILE
     await terminal.run("export HF_HUB_DISABLE_UPDATE_CHECK=1")  # Otherwise `hf` prints a hint once a day.
     for name in ("ubuntu", "old"):
@@ -461,6 +480,8 @@ async def test_examples_of_the_reference(home: Home) -> None:
     third = await home.terminal(home.nas)  # of two nodes, only one has a vote and can lead
     third.enter(".venv/bin/ariacluster up --drained --name third --data third --dir third-files --port 9000 --no-ui")
     await third.shows("is ready")
+    await home.wait_for_three_nodes()
+    await terminal.run(CONFIRM_NODES)
     await terminal.run("mkdir -p Videos .config/fish/completions")
     await terminal.run("echo https://example.org/a.iso > list.txt; echo https://example.org/b.iso > links.txt")
     torrent = make_torrent(home.lab.folder / "content", "https://example.org/failed")
@@ -487,6 +508,9 @@ async def test_security_guide(home: Home) -> None:
     await terminal.run(f"echo {PASSWORD} > password.txt")
     own_certificate(home.pi.facts.files / "fullchain.pem", "example.org")
     await elsewhere.run("mv fullchain.key privkey.pem")
+    await terminal.run("ariacluster add --watch https://example.org/first.zip")  # This ends the pairing.
+    await home.start_node(home.workstation)
+    code = await home.code_of(home.workstation)
 
     reference = [
         command for page in REFERENCE_PAGES for command in commands_of(page) if re.search(ABOUT_THE_LOCK, command)
@@ -496,7 +520,9 @@ async def test_security_guide(home: Home) -> None:
     guide = [command.replace("service install", "up") for command in guide]
     for command in dict.fromkeys(guide + reference):
         shell = elsewhere if command.startswith("ariacluster up") else terminal
-        output = await run_example(shell, command, "docs/security.md")
+        output = await run_example(shell, command.replace(EXAMPLE_CODE, code), "docs/security.md")
+        if EXAMPLE_CODE in command:
+            compare(outputs_of("docs/security.md")[command], shell)
         if "cluster invite" in command:
             await run_example(elsewhere, re.findall(r"ariacluster join \S+", output)[0])
         if "--tls-cert" in command:
@@ -506,13 +532,13 @@ async def test_security_guide(home: Home) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_locked", [False, True], ids=["open", "locked"])
+@pytest.mark.parametrize("is_locked", [False, True], ids=["private", "locked"])
 async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
     """The Pi stands in for the laptop, and the workstation for the new NAS."""
     page = "docs/replace-a-machine.md"
-    remove, invite, *rest = commands_of(page)
-    hosts = (home.nas, home.pi, home.pi, home.workstation, home.workstation)
-    old_node, laptop_node, laptop, new_node, new_nas = shells = [await home.terminal(host) for host in hosts]
+    remove, allow, *rest = commands_of(page)
+    hosts = (home.nas, home.pi, home.pi, home.workstation)
+    old_node, laptop_node, laptop, new_node = shells = [await home.terminal(host) for host in hosts]
     for shell in shells:
         await shell.run("source .venv/bin/activate")
     for shell, machine in ((old_node, "server"), (laptop_node, "laptop")):
@@ -534,15 +560,12 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
 
     laptop.enter(remove)
     await laptop.shows("Your choice")
-    if not is_locked:  # The guide shows the text for an open cluster.
-        compare(outputs_of(page)[remove], laptop)
+    compare(outputs_of(page)[remove], laptop)
     laptop.answer("3")
     assert f"`{rest[-1]}`" in await laptop.ends(0)
     new_node.enter("ariacluster up --name nas")
-    if is_locked:
-        await new_node.shows("invit")
-        await new_nas.run(re.findall(r"ariacluster join \S+", await laptop.run(invite))[0])
     await new_node.shows("is ready")
+    await laptop.run(allow.replace(EXAMPLE_CODE, await home.code_of(home.workstation)))
     for command in rest:
         await laptop.run(command)
 

@@ -141,7 +141,8 @@ for programs (OpenAPI 3.1). In paths and fields, a *task* is a download, and a *
 - **Reads** include all confirmed writes, whichever node you ask: you can add a task on one node and pause it on another
   right away. If a node can't guarantee that within half a second, it answers with `X-AriaCluster-Stale: true`. With
   `fresh=true` it returns an error instead; with `fresh=false` it doesn't wait.
-- **Secrets.** A request that stores a cookie, login or token in an open cluster gets `X-AriaCluster-Exposed-Secret: true`.
+- **Secrets.** If a node has joined by pairing, a request that stores a cookie, login or token fails with 409, until an admin
+  confirms the nodes with `POST /cluster/confirm`.
 - **Errors** are problem documents (RFC 9457): `code` for programs, `detail` for people, and `field` if one is invalid.
 - **Texts** such as `detail` and `reason` are in English. `reason_code` has their key in the
   language files (`ariacluster/lang`), and
@@ -158,15 +159,21 @@ for programs (OpenAPI 3.1). In paths and fields, a *task* is a download, and a *
 
 ## Tokens
 
-In a [locked cluster](../security.md), send `Authorization: Bearer TOKEN` with a token from `ariacluster token create NAME`.
-[All requests](#all-requests) lists the scope that each one needs; `admin` includes `downloads`.
+Send `Authorization: Bearer TOKEN` with a token from `ariacluster token create NAME`. The
+[local user](security.md#the-local-user) needs none. [All requests](#all-requests) lists the scope that each one needs;
+`admin` includes `downloads`, which includes `read`.
 
 - 401 means that the token is missing or not valid, and 403 that its scope is too small. `GET /access` shows what yours allows.
-- `POST /login` exchanges the password for a session, which works like an `admin` token for 30 days or until the password
-  changes. After three wrong passwords, you get 429 for a time that doubles each time.
+- `POST /login` exchanges the password, a one-time link, the proof of a code or a ticket for a session. That works like
+  an `admin` token on all nodes, until it [expires](security.md#codes-and-logins), the password changes, or you send
+  `POST /logout`.
+  After three wrong passwords, you get 429 for a time that doubles each time.
   Addresses that have never logged in count as one client.
-- Locking needs the node's owner token (`DATA/owner-token`), and the `confirm` value from `GET /cluster/lock`.
-- A change of the lock returns once every online node enforces it, and names the `offline` ones. Streams and file transfers
+- `GET /cluster/allow` lists who is waiting, and `POST /cluster/allow` lets in the one that shows a code.
+- `POST /login/tickets` creates a ticket, which continues a session at another node.
+- Setting the password needs the `confirm` value from `GET /cluster/lock`. Repeating that needs the node's owner token
+  (`DATA/owner-token`).
+- A change of access returns once every online node enforces it, and names the `offline` ones. Streams and file transfers
   that are no longer allowed break off.
 - The history shows the token's name in brackets: `cli@laptop 192.168.1.7 [laptop]`.
 

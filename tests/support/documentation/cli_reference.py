@@ -50,10 +50,15 @@ With `-o json`, the result is one JSON document on standard output, and an error
 error. With `-o ndjson`, each line is an object, written as soon as it is known. Wrong usage is always reported as text.
 Colors appear only on terminals; `NO_COLOR` turns them off.
 
-In a [locked cluster](../security.md), commands need no token on a node's machine. Run them as the user who runs the node, with
-`sudo` for the system service, or with `docker exec` for a container. Elsewhere, set `ARIACLUSTER_TOKEN` to a token from
-`ariacluster token create NAME`, and `ARIACLUSTER_URL` to a node: one that is only found on the LAN gets no token, because
-anybody could pose as it. If `ARIACLUSTER_TOKEN` is set, you have only its rights, also on a node's machine.
+Commands need no token on a node's machine. Run them as the user who runs the node, or with `docker exec` for a container. For
+the system service, use `sudo`, unless you are its `owner` and the cluster has no password.
+
+Elsewhere, a command shows a [code](../security.md). In a terminal, it waits up to 15 minutes for you to enter that. Otherwise
+it exits with 1, and the next command uses the code. The login is kept in `~/.local/share/ariacluster-logins/`.
+
+A script can instead set `ARIACLUSTER_TOKEN` to a token from `ariacluster token create NAME`, and `ARIACLUSTER_URL` to a node:
+one that is only found on the LAN gets no token, because anybody could pose as it. If `ARIACLUSTER_TOKEN` is set, you have only
+its rights, also on a node's machine.
 """
 
 GLOBAL_OPTIONS = ("--output", "--url", "--debug", "--help")
