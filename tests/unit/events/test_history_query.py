@@ -29,13 +29,13 @@ async def test_entries_are_newest_first_and_filtered(site: FakeSite, node: SiteN
     await site.commit(Assign(A, 1, node.me.id, "n: free"), Assign(B, 1, site.nodes["m"].me.id, "m: free"))
     ask = node.services.history.query
     whole = ask()
-    assert [entry.seq for entry in whole] == [6, 5, 4, 3, 2, 1]
+    assert [entry.seq for entry in whole] == [7, 6, 5, 4, 3, 2, 1]
     assert [entry.kind for entry in ask(limit=1)] == ["task_assigned"]
     assert [entry.seq for entry in ask(before=4, limit=2)] == [3, 2]
     assert ask(before=1) == [] and ask(before=99) == whole
-    assert [entry.seq for entry in ask(task=A)] == [5, 3]
-    assert [entry.seq for entry in ask(task="b")] == [6, 4]
-    assert [entry.seq for entry in ask(node="n")] == [entry.seq for entry in ask(node=node.me.id)] == [5, 2]
+    assert [entry.seq for entry in ask(task=A)] == [6, 4]
+    assert [entry.seq for entry in ask(task="b")] == [7, 5]
+    assert [entry.seq for entry in ask(node="n")] == [entry.seq for entry in ask(node=node.me.id)] == [6, 2]
     assert [entry.seq for entry in ask(kinds=["node_joined"])] == [2, 1]
     with pytest.raises(InvalidInput, match="download_submitted") as caught:
         ask(kinds=["node_joined", "nonsense"])
@@ -45,9 +45,9 @@ async def test_entries_are_newest_first_and_filtered(site: FakeSite, node: SiteN
 
 async def test_reader_gets_later_entries_or_learns_of_gap(site: FakeSite, node: SiteNode) -> None:
     history_service = node.services.history
-    assert history_service.newest == 2
-    assert [entry.seq for entry in history_service.since(1) or ()] == [2]
-    assert (history_service.since(2), history_service.since(3), history_service.since(-1)) == ([], None, None)
+    assert history_service.newest == 3
+    assert [entry.seq for entry in history_service.since(1) or ()] == [2, 3]
+    assert (history_service.since(3), history_service.since(4), history_service.since(-1)) == ([], None, None)
     node.replica.state.history.entries.popleft()
     assert history_service.since(0) is None
 
@@ -59,7 +59,7 @@ async def test_new_entries_are_passed_once(site: FakeSite, node: SiteNode) -> No
     await site.commit(RecordLeader(node.me.id, 0))
     assert [entry.kind for entry in known] == [Kind.TASK_SUBMITTED]
     await site.commit(RecordLeader(node.me.id, 3))
-    assert [entry.seq for entry in known] == [3, 4]
+    assert [entry.seq for entry in known] == [4, 5]
     end()
     await site.commit(RecordLeader(node.me.id, 4))
     assert len(known) == 2
@@ -81,7 +81,7 @@ async def test_missed_entries_follow_after_snapshot(site: FakeSite, node: SiteNo
     received: list[Entry] = []
     other.services.history.watch(received.extend)
     other.replica.load(leader.snapshot()())()
-    assert [entry.seq for entry in received] == [2, 3, 4, 5, 6], "only newer entries"
+    assert [entry.seq for entry in received] == [3, 4, 5, 6, 7], "only newer entries"
     other.replica.clear()
     assert len(received) == 5, "another cluster's history starts over"
 

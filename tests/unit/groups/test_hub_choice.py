@@ -10,19 +10,18 @@ import pytest
 
 from ariacluster.cli.commands.add_models import HubLinks
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import Conflict, InvalidInput, ListingFailed
+from ariacluster.domain.errors import Forbidden, InvalidInput, ListingFailed
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import SettingsPatch, TaskCreate
-from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state import snapshot
-from ariacluster_node.state.commands import Register, SetLock, Submit, Unregister, UpdateSettings
+from ariacluster_node.state.commands import Admit, Register, SetLock, Submit, Unregister, UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
 from tests.support.fakes.served_site import ServedApi, served_site
-from tests.support.waiting import until
+from tests.support.models.copy_cluster import CopyCluster
 
 pytestmark = pytest.mark.medium
 
@@ -45,7 +44,7 @@ HEADERS = (f"Authorization: Bearer {TOKEN}",)
 @pytest.fixture
 async def api() -> AsyncIterator[ServedApi]:
     async with served_site("alpha", scheduling=False) as site:
-        await site.apis["alpha"].node.replica.change(Register(NAS))
+        await site.commit(Admit(NAS, knows_secret=True), Register(NAS))
         yield site.apis["alpha"]
 
 
@@ -53,12 +52,6 @@ async def api() -> AsyncIterator[ServedApi]:
 async def owner(api: ServedApi) -> AsyncIterator[NodeClient]:
     async with NodeClient(api.url, token=api.node.services.owner_token) as owner:
         yield owner
-
-
-async def set_lock(api: ServedApi) -> None:
-    """Lock the cluster without waiting for the member that is offline."""
-    await api.node.replica.change(SetLock(create_lock(None), api.node.replica.state.access_version))
-    await until(lambda: api.node.services.authenticator.lock is not None)
 
 
 async def change(client: NodeClient, **settings: Any) -> ClusterSettings:
@@ -92,17 +85,19 @@ async def test_own_mirror_is_refused_as_setting(owner: NodeClient) -> None:
         await change(owner, hf_endpoint=OWN)
 
 
-async def test_open_cluster_stores_no_token(api: ServedApi, owner: NodeClient) -> None:
-    async with NodeClient(api.url) as stranger:
-        for client in (stranger, owner):
-            with pytest.raises(InvalidInput, match="cluster lock"):
-                await change(client, hf_token=TOKEN)
-    with pytest.raises(Conflict, match="cluster lock"):
-        await api.node.replica.change(UpdateSettings(ClusterSettings(hf_token="checked while it was locked")))
+async def test_only_an_admin_stores_a_token(api: ServedApi, owner: NodeClient) -> None:
+    async with NodeClient(api.url, token=(await owner.create_token("laptop")).token) as program:
+        with pytest.raises(Forbidden):
+            await change(program, hf_token=TOKEN)
+    async with NodeClient(api.url) as local_user:
+        assert (await change(local_user, hf_token=TOKEN)).hf_token == "***"
 
 
-async def test_token_is_hidden_and_kept_until_the_cluster_is_unlocked(api: ServedApi, owner: NodeClient) -> None:
-    await set_lock(api)
+def test_log_of_an_open_cluster_stores_no_token() -> None:
+    assert CopyCluster("a").apply(UpdateSettings(ClusterSettings(hf_token=TOKEN))) == ["conflict"]
+
+
+async def test_token_is_hidden_and_kept_until_an_old_node_opens_the_cluster(api: ServedApi, owner: NodeClient) -> None:
     replica, choice = api.node.replica, api.node.services.groups.hub_choice
     assert (await change(owner, hf_token=TOKEN)).hf_token == "***" and choice.hub_mirror_headers() == HEADERS
     shown = msgspec.json.encode([await owner.settings(), await owner.lock_plan(), await owner.history()]).decode()
@@ -127,7 +122,6 @@ async def test_token_is_hidden_and_kept_until_the_cluster_is_unlocked(api: Serve
 
 
 async def test_other_server_gets_the_token_only_if_it_is_entered_again(api: ServedApi, owner: NodeClient) -> None:
-    await set_lock(api)
     await change(owner, hf_token=TOKEN)
     for kept in ("***", msgspec.UNSET):
         with pytest.raises(InvalidInput, match="previous server"):
@@ -137,14 +131,12 @@ async def test_other_server_gets_the_token_only_if_it_is_entered_again(api: Serv
     assert (await change(owner, hf_endpoint=None, hf_token=None)).hf_token == ""
 
 
-async def test_server_of_a_removed_node_gets_no_token(api: ServedApi, owner: NodeClient) -> None:
+async def test_server_stays_trusted_after_its_node_is_removed(api: ServedApi, owner: NodeClient) -> None:
     await api.node.replica.change(UpdateSettings(ClusterSettings(hf_endpoint=MIRROR), owners={"hf_endpoint": NAS.id}))
-    await set_lock(api)
     await api.node.replica.change(Unregister(NAS.id))
     await change(owner, hf_token=TOKEN)
-    assert api.node.services.groups.hub_choice.hub_mirror_headers() == ()
-    await change(owner, hf_endpoint=MIRROR)
-    assert api.node.services.groups.hub_choice.hub_mirror_headers() == HEADERS
+    choice = api.node.services.groups.hub_choice
+    assert (choice.address(), choice.hub_mirror_headers()) == (MIRROR, HEADERS)
 
 
 @pytest.mark.parametrize("is_cluster_token", [True, False])
@@ -158,7 +150,6 @@ async def test_hub_gets_its_own_token_but_not_that_of_the_cluster(
         raise ListingFailed("The test needs only the request.")
 
     monkeypatch.setattr(api.node.engine.lister, "list_files", list_files)
-    await set_lock(api)
     await change(owner, hf_token="hf_only_for_the_mirror")
     token = (await owner.create_token("laptop")).token if is_cluster_token else TOKEN
     defaults = TaskCreate(headers=[f"Authorization: Bearer {token}"])

@@ -16,7 +16,6 @@ from ariacluster_node.state.state_machine import apply
 from ariacluster_node.storage.interface import ManifestFile
 from tests.support.models.copy_cluster import CopyCluster
 from tests.support.models.group_cluster import GROUP, listed
-from tests.unit.lock.test_restarts import lock
 
 MIRROR = "http://mirror"
 ROUTES = [{"options": {"all-proxy": "http://thief"}}, {"headers": ("Host: thief",)}]
@@ -53,12 +52,10 @@ def test_endpoint_of_the_node_is_trusted() -> None:
     assert repository_of(added(model(MIRROR)), f"{MIRROR}/")
 
 
-@pytest.mark.parametrize(("owner", "is_trusted"), [("a", True), ("removed", False)])
-def test_endpoint_of_the_cluster_is_trusted_while_its_owner_is_a_member(owner: str, is_trusted: bool) -> None:
+def test_endpoint_of_the_cluster_is_trusted() -> None:
     cluster = added(model(MIRROR))
     cluster.state.settings = ClusterSettings(hf_endpoint=MIRROR)
-    cluster.state.setting_owners = {"hf_endpoint": owner}
-    assert bool(repository_of(cluster)) == is_trusted
+    assert repository_of(cluster)
 
 
 @pytest.mark.parametrize("route", ROUTES)
@@ -77,11 +74,8 @@ def test_edit_without_admin_counts_only_if_it_changes_the_route(route: dict[str,
     assert repository_of(send(cluster, c.Edit("t", other, spec_hash(cluster.task.spec)), is_untrusted=True)) is None
 
 
-def test_anonymous_model_is_not_trusted_after_the_lock() -> None:
-    cluster = added(model(), is_anonymous=True, is_untrusted=True)
-    assert repository_of(cluster)
-    lock(cluster)
-    assert repository_of(cluster) is None
+def test_anonymous_model_is_not_trusted() -> None:
+    assert repository_of(added(model(), is_anonymous=True, is_untrusted=True)) is None
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from ariacluster.client.client import NodeClient
 from ariacluster.domain.causes import Cause, causes_in
-from ariacluster.domain.errors import Forbidden, InvalidInput
+from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.settings import ClusterSettings, RememberedLogin
 from ariacluster.domain.task import FailureKind, Provenance, Task, TaskState
@@ -22,14 +23,13 @@ from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.logins.remembered import RememberedLogins
-from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import Assign, Fail, ImportCluster, RecordSyncCheck, RefuseLogin, SetLock, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.proposals import IS_TRUSTED
 from ariacluster_node.state.retry import LOGIN_FAILED
 from ariacluster_node.tasks.listings import file_spec
 from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.served_site import ServedApi
 from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.servers.proxies import proxying
 from tests.support.servers.scripted import Request, Response, Server, redirect, scripted
@@ -41,7 +41,7 @@ LOGIN_PAGE = b'<html><title>Log in</title><form method="post"><input type="passw
 
 @dataclass
 class Home:
-    """A locked node that remembers `ADA` for `server`. A path below `/to` on either server redirects to its query."""
+    """A node that remembers `ADA` for `server`. A path below `/to` on either server redirects to its query."""
 
     site: FakeSite
     node: SiteNode
@@ -57,11 +57,7 @@ class Home:
         self.logins = self.network.logins = RememberedLogins(self.node.replica, self.node.credentials, is_away)
 
     async def change(self, logins: dict[str, ServerLogin | None]) -> ClusterSettings:
-        token = IS_TRUSTED.set(True)
-        try:
-            return await self.node.services.cluster_settings.change(SettingsPatch(logins=logins))
-        finally:
-            IS_TRUSTED.reset(token)
+        return await self.node.services.cluster_settings.change(SettingsPatch(logins=logins))
 
     def session(self, *links: str, **fields: Any) -> OriginSession:
         spec = replace(TaskSpec(urls=links, may_use_logins=True), **fields)
@@ -89,7 +85,6 @@ def answer(request: Request) -> Response:
 async def home() -> AsyncIterator[Home]:
     site = FakeSite()
     [node] = await site.up("m")
-    await site.commit(SetLock(create_lock(None), node.replica.state.access_version))
     async with scripted(answer) as server, scripted(answer) as other:
         home = Home(site, node, server, other)
         await home.change({f"{server.url}/any/path": ADA})
@@ -314,18 +309,20 @@ async def test_download_that_may_be_a_strangers_gets_none(home: Home, fields: di
     assert home.node.logins.spec_of(replace(task, **fields)).may_use_logins == may_use
 
 
-async def test_open_cluster_has_no_logins(home: Home) -> None:
+async def test_cluster_that_an_old_node_has_opened_has_no_logins(home: Home) -> None:
     await home.site.commit(SetLock(None, home.node.replica.state.access_version))
     assert not home.node.replica.state.settings.logins
-    with pytest.raises(InvalidInput, match="locked"):
+    with pytest.raises(Conflict):
         await home.change({home.server.url: ADA})
 
 
-async def test_only_an_admin_changes_logins(home: Home) -> None:
-    token = IS_TRUSTED.set(False)
-    with pytest.raises(Forbidden):
-        await home.node.services.cluster_settings.change(SettingsPatch(logins={home.server.url: None}))
-    IS_TRUSTED.reset(token)
+async def test_only_an_admin_changes_logins(api: ServedApi, client: NodeClient) -> None:
+    server = "https://files.example"
+    await client.update_settings(SettingsPatch(logins={server: ADA}))
+    async with NodeClient(api.url, token=(await client.create_token("laptop")).token) as program:
+        with pytest.raises(Forbidden):
+            await program.update_settings(SettingsPatch(logins={server: None}))
+    assert len(api.node.replica.state.settings.logins) == 1
 
 
 async def test_merged_cluster_brings_no_login(home: Home) -> None:

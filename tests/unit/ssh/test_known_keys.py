@@ -12,14 +12,14 @@ from ariacluster.domain.errors import Forbidden, ListingFailed
 from ariacluster.domain.task_spec import TaskSpec, spec_hash
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.error_documents import error_from, problem_of
-from ariacluster_node.peers.access import ANONYMOUS, Lock
+from ariacluster_node.peers.access import Lock
 from ariacluster_node.ssh import known_keys
 from ariacluster_node.standalone import mode_switch
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import proposals, snapshot
 from ariacluster_node.state.commands.cluster_commands import ServerKeys
 from ariacluster_node.state.handlers import server_key_handlers
-from ariacluster_node.state.handlers.lock_handlers import review_hash
+from ariacluster_node.state.handlers.open_cluster_replay import review_hash
 from ariacluster_node.state.merge_rules import export_commands, restrict_import
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.cli import Run
@@ -30,34 +30,25 @@ from tests.support.waiting import until
 
 SERVER = "sftp://nas:22"
 OLD, NEW = ("SHA256:" + letter * 43 for letter in "on")
-OWNERS, STRANGERS = "a" * 16, "b" * 16
+TASK = "a" * 16
 
 
-async def is_refused(
-    node: SiteNode, fingerprint: str, server: str = SERVER, task_id: str = OWNERS, key_type: str = "RSA"
-) -> bool:
+async def is_refused(node: SiteNode, fingerprint: str, server: str = SERVER, key_type: str = "RSA") -> bool:
     async def no_others() -> list[str]:
         return []
 
     return bool(
         await node.known_keys.objection(
-            server, fingerprint, key_type=key_type, proxy="", task_id=task_id, fetch_others=no_others
+            server, fingerprint, key_type=key_type, proxy="", task_id=TASK, fetch_others=no_others
         )
     )
 
 
 @pytest.fixture
 async def cluster() -> FakeSite:
-    """Three nodes of an open cluster, with one download of an owner and one of a stranger."""
+    """Three nodes with one download."""
     site = await FakeSite.with_nodes("abc")
-
-    async def submit_as_stranger() -> None:
-        proposals.CREDENTIAL.set(ANONYMOUS)
-        proposals.IS_TRUSTED.set(False)
-        await site.commit(c.Submit(STRANGERS, TaskSpec(urls=("sftp://nas/b",))))
-
-    await site.commit(c.Submit(OWNERS, TaskSpec(urls=("sftp://nas/a",))))
-    await asyncio.create_task(submit_as_stranger())
+    await site.commit(c.Submit(TASK, TaskSpec(urls=("sftp://nas/a",))))
     return site
 
 
@@ -68,28 +59,32 @@ async def test_two_nodes_that_learn_at_once_agree_on_one_key(cluster: FakeSite) 
     assert [await is_refused(cluster.nodes["c"], key) for key in (OLD, NEW)] == list(refused)
 
 
-async def test_locking_keeps_only_the_keys_that_an_owner_has_met(cluster: FakeSite) -> None:
-    node = cluster.leader()
-    for server, tasks in {"owner": [OWNERS], "stranger": [STRANGERS], "both": [STRANGERS, OWNERS]}.items():
-        for task_id in tasks:
-            assert not await is_refused(node, OLD, f"sftp://{server}:22", task_id)
-    await cluster.commit(c.LearnServerKeys("removed node", ServerKeys((OLD,), owner_nodes=("gone",))))
-    state = node.replica.state
-    await cluster.commit(c.SetLock(Lock("hash", b"key"), state.access_version, review_hash(state)))
-    await cluster.commit(c.LearnServerKeys("handed over late", ServerKeys((OLD,), is_anonymous=True)))
-    assert snapshot.restore(snapshot.parts(snapshot.take(state))).server_keys.keys() == {
-        "sftp://owner:22",
-        "sftp://both:22",
-    }
+def test_locking_an_open_cluster_keeps_only_the_keys_that_an_owner_has_met() -> None:
+    cluster = CopyCluster("ab")
+    owners, strangers = ServerKeys((OLD,), owner_nodes=("a",)), ServerKeys((OLD,), is_anonymous=True)
+    for server, met in {"owner": [owners], "stranger": [strangers], "both": [strangers, owners]}.items():
+        cluster.apply(*(c.LearnServerKeys(server, keys) for keys in met))
+    cluster.apply(c.LearnServerKeys("removed node", ServerKeys((OLD,), owner_nodes=("gone",))))
+    state = cluster.state
+    cluster.apply(c.SetLock(Lock("hash", b"key"), state.access_version, review_hash(state)))
+    cluster.apply(c.LearnServerKeys("handed over late", strangers))
+    assert snapshot.restore(snapshot.parts(snapshot.take(state))).server_keys.keys() == {"owner", "both"}
 
 
-async def test_flood_of_strangers_servers_pushes_no_key_out(cluster: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_key_handlers, "MAX_FOR_STRANGERS", 2)
+def test_strangers_of_an_open_cluster_leave_room_for_owners(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_key_handlers, "MAX_FOR_STRANGERS", 1)
+    cluster = CopyCluster("ab")
+    cluster.apply(*(c.LearnServerKeys(server, ServerKeys((OLD,), is_anonymous=True)) for server in "xy"))
+    cluster.apply(c.LearnServerKeys("z", ServerKeys((OLD,))))
+    assert list(cluster.state.server_keys) == ["x", "z"]
+
+
+async def test_flood_of_servers_pushes_no_key_out(cluster: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_key_handlers, "MAX_LEARNED", 2)
     node = cluster.leader()
     assert not await is_refused(node, OLD)
-    assert [await is_refused(node, OLD, f"sftp://{server}:22", STRANGERS) for server in "xy"] == [False, True]
-    assert await is_refused(node, NEW)
-    assert not await is_refused(node, OLD, "sftp://z:22")
+    assert [await is_refused(node, OLD, f"sftp://{server}:22") for server in "xy"] == [False, True]
+    assert [await is_refused(node, key) for key in (OLD, NEW)] == [False, True]
 
 
 @pytest.mark.parametrize("host", ["a;reboot", "$(id)", "a" * 300])
@@ -173,13 +168,14 @@ def test_accepting_makes_a_failed_scheduled_sync_due() -> None:
     assert cluster.task.last_sync_check.must_repeat
 
 
-async def test_only_an_owner_of_an_open_cluster_accepts_a_key(
+async def test_only_an_admin_accepts_a_key(
     site: ServedSite, api: ServedApi, client: NodeClient, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     [task_id] = await site.put("pending")
     await site.fail(task_id, message("failure.server_key_changed", server=SERVER, fingerprint=NEW, type="RSA"))
-    with pytest.raises(Forbidden):
-        await client.accept_server_keys(SERVER, [NEW])
+    async with NodeClient(api.url, token=(await client.create_token("laptop")).token) as program:
+        with pytest.raises(Forbidden):
+            await program.accept_server_keys(SERVER, [NEW])
     monkeypatch.setenv("ARIACLUSTER_TOKEN", api.node.services.owner_token)
     assert "43 characters" in (await run("login", SERVER, "--accept-key", NEW[:-1])).err
     assert "1 download continues" in (await run("login", "sftp://NAS./folder/", "--accept-key", NEW)).out

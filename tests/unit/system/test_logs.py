@@ -197,8 +197,14 @@ def test_text_without_secrets_is_unchanged(known: str, monkeypatch: pytest.Monke
 @pytest.mark.parametrize("on_loopback", [True, False])
 def test_start_message_says_who_can_reach_the_node(on_loopback: bool) -> None:
     member = Member(id="a", name="nas", address="127.0.0.1", port=8000, raft_address="127.0.0.1:8001")
-    text = terminal_messages.start_message(member, "home", Path("/srv"), locked=False, on_loopback=on_loopback)
-    assert ("Only this machine" in text, "Anyone on this network" in text) == (on_loopback, not on_loopback)
+    text = terminal_messages.start_message(member, "home", Path("/srv"), link="", on_loopback=on_loopback)
+    assert ("Only this machine" in text, "is private" in text) == (on_loopback, not on_loopback)
+
+
+def test_start_message_has_the_link_for_the_first_browser() -> None:
+    member = Member(id="a", name="nas", address="192.0.2.7", port=8000, raft_address="192.0.2.7:8001")
+    link = "http://192.0.2.7:8080/login#secret"
+    assert link in terminal_messages.start_message(member, "home", Path("/srv"), link=link, on_loopback=False)
 
 
 def test_terminal_does_not_repeat_own_warnings_as_events(capsys: pytest.CaptureFixture[str]) -> None:

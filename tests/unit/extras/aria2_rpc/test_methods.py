@@ -111,16 +111,17 @@ async def test_batch_answers_in_order_and_skips_other_values(rpc: RpcClient) -> 
     assert await rpc.post([]) == (200, [])
 
 
-async def test_get_answers_one_call_a_batch_and_jsonp(rpc: RpcClient) -> None:
-    parameters = base64.b64encode(json.dumps([[URL]]).encode()).decode()
-    query = {"method": "aria2.addUri", "id": "q", "params": parameters}
-    async with rpc.session.get(f"{rpc.url}/jsonrpc", params=query, headers={"Origin": "http://nas"}) as response:
-        gid = json.loads(await response.read())["result"]
-    batch = base64.b64encode(json.dumps([{"id": 1, "method": "aria2.tellStatus", "params": [gid, ["gid"]]}]).encode())
-    query = {"params": batch.decode(), "jsoncallback": "on.done"}
-    async with rpc.session.get(f"{rpc.url}/jsonrpc", params=query) as response:
-        text = await response.text()
-        assert (response.status, response.content_type) == (200, "text/javascript")
+async def test_get_answers_one_call_a_batch_and_jsonp(site: FakeSite) -> None:
+    async with served(site, secret="hidden") as rpc:
+        parameters = base64.b64encode(json.dumps(["token:hidden", [URL]]).encode()).decode()
+        query = {"method": "aria2.addUri", "id": "q", "params": parameters}
+        async with rpc.session.get(f"{rpc.url}/jsonrpc", params=query, headers={"Origin": "http://nas"}) as response:
+            gid = json.loads(await response.read())["result"]
+        batch = [{"id": 1, "method": "aria2.tellStatus", "params": ["token:hidden", gid, ["gid"]]}]
+        query = {"params": base64.b64encode(json.dumps(batch).encode()).decode(), "jsoncallback": "on.done"}
+        async with rpc.session.get(f"{rpc.url}/jsonrpc", params=query) as response:
+            text = await response.text()
+            assert (response.status, response.content_type) == (200, "text/javascript")
     assert text.startswith("on.done([") and json.loads(text[8:-1])[0]["result"] == {"gid": gid}
 
 
@@ -398,25 +399,27 @@ async def test_secret_is_required_in_every_inner_call(site: FakeSite) -> None:
 
 
 @pytest.mark.parametrize(
-    ("origin", "status"),
+    ("origin", "is_trusted"),
     [
-        ("chrome-extension://mpkodccbngfoacfalldjimigbofkhgjn", 200),
-        ("http://nas:8081", 200),
-        ("http://192.168.1.5", 200),
-        ("http://[fd00::5]:80", 200),
-        ("http://ariang.example.org", 403),
-        ("http://203.0.113.5", 403),
-        ("http://[2001:db8::5]", 403),
-        ("null", 403),
+        ("chrome-extension://mpkodccbngfoacfalldjimigbofkhgjn", True),
+        ("http://localhost:8081", False),
+        ("http://nas:8081", False),
+        ("http://192.168.1.5", False),
+        ("http://[fd00::5]:80", False),
+        ("http://ariang.example.org", False),
+        ("http://203.0.113.5", False),
+        ("http://[2001:db8::5]", False),
+        ("null", False),
     ],
 )
-async def test_open_cluster_trusts_extensions_and_local_pages(rpc: RpcClient, origin: str, status: int) -> None:
+async def test_extension_of_the_local_user_needs_no_secret_but_a_page_does(
+    rpc: RpcClient, origin: str, is_trusted: bool
+) -> None:
     headers = {"Origin": origin, "Access-Control-Request-Headers": "content-type"}
     async with rpc.session.options(f"{rpc.url}/jsonrpc", headers=headers) as response:
-        assert response.status == status
-        if status == 200:
-            assert response.headers["Access-Control-Allow-Headers"] == "content-type"
-    assert (await rpc.post({"id": 1, "method": "aria2.tellActive"}, Origin=origin))[0] == status
+        assert (response.status, response.headers["Access-Control-Allow-Headers"]) == (200, "content-type")
+    status, answer = await rpc.post({"id": 1, "method": "aria2.tellActive"}, Origin=origin)
+    assert (status, answer.get("error", {}).get("message")) == ((200, None) if is_trusted else (400, "Unauthorized"))
 
 
 async def test_web_page_cannot_change_anything_with_a_get(rpc: RpcClient) -> None:

@@ -203,7 +203,7 @@ async def test_cleared_task_keeps_its_copies(site: FakeSite, rpc: RpcClient) -> 
     assert site.nodes["m"].task(T).hidden
 
 
-@pytest.mark.parametrize(("secret", "status"), [("", 403), ("hidden", 200)])
+@pytest.mark.parametrize(("secret", "status"), [("", 400), ("hidden", 200)])
 async def test_any_host_name_works_only_with_a_secret(site: FakeSite, secret: str, status: int) -> None:
     async with served(site, secret=secret) as rpc:
         call = {"id": 1, "method": "aria2.tellActive", "params": ["token:hidden"]}
