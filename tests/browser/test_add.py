@@ -9,7 +9,7 @@ from playwright.async_api import Browser, expect
 
 from tests.integration.files.steps import ask, completed
 from tests.support.browser import visiting
-from tests.support.demo import webapp
+from tests.support.demo import actions_sent_to, webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.nodes import Node
 from tests.support.servers.torrent import make_torrent
@@ -41,7 +41,7 @@ async def test_user_chooses_files_of_a_torrent(cluster: BusySite, browser: Brows
         assert await watched.violations() == []
         await page.get_by_role("button", name="Add", exact=True).click()
         await expect(page.locator(".ac-toast")).to_contain_text("1 download added")
-        assert cluster.api.writes == ["POST /tasks/batch"]
+        assert actions_sent_to(cluster) == ["POST /tasks/batch"]
         assert cluster.site.tasks()[-1].options == {"select-file": "1,3"}
         watched.clean()
 

@@ -8,7 +8,7 @@ import pytest
 from playwright.async_api import Browser, Locator, Page, expect
 
 from tests.support.browser import Theme, Watched, visiting
-from tests.support.demo import webapp
+from tests.support.demo import actions_sent_to, webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.waiting import until
 
@@ -176,7 +176,7 @@ async def test_removal_is_undone_or_sent(still: BusySite, browser: Browser, tmp_
         await page.reload()
         await page.get_by_role("button", name="Undo").click()
         await expect(page.locator(f"[data-task='{first}']")).to_be_visible()
-        assert still.api.writes == ["POST /tasks/bulk"], "only the dry run"
+        assert actions_sent_to(still) == ["POST /tasks/bulk"], "only the dry run"
         await page.locator(f"[data-task='{second}'] a").first.focus()
         await page.keyboard.press("Delete")
         await page.keyboard.press("g")

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from ariacluster.protocol.routes import LOGIN_TICKETS
 from tests.support import locked, ports, processes
 
 if TYPE_CHECKING:
@@ -90,6 +91,11 @@ async def webapp(
         yield url, app
     finally:
         await app.stop()
+
+
+def actions_sent_to(site: BusySite) -> list[str]:
+    """Return the writes that the site has got, without those with which each tab asks for its ticket."""
+    return [write for write in site.api.writes if write != f"POST {LOGIN_TICKETS}"]
 
 
 def _invent_past_speeds(node_status: NodeStatuses) -> None:

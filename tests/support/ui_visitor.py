@@ -178,6 +178,8 @@ def _simulation() -> Iterator[None]:
         patch("nicegui.testing.general.gc"),
         nicegui_reset_globals(),
         patch("ariacluster_ui.live_updates.PERIOD", 0.25),
+        # A tab asks for its ticket at any time, which would mix with the writes and faults of a test.
+        patch("ariacluster_ui.app.keep_ticket"),
     ):
         os.environ["NICEGUI_USER_SIMULATION"] = "true"
         try:

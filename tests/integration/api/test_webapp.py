@@ -18,7 +18,7 @@ from ariacluster_node.api.server import webapp_process, webapp_proxy
 from ariacluster_node.api.server.client_limits import running_server
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.integration.files.steps import download, edit
-from tests.support import locked, ports
+from tests.support import ports
 from tests.support.nodes import Node
 from tests.support.servers import origin
 from tests.support.waiting import guard, until
@@ -111,8 +111,8 @@ async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
             )
             await stack.enter_async_context(running_server(proxy, listener))
             await stack.enter_async_context(background_tasks(web_app.run()))
-            locked.tokens[port] = lambda: node.token
-            async with aiohttp.ClientSession() as session, session.ws_connect(socket_url) as tab:
+            login = {"Authorization": f"Bearer {node.token}"}
+            async with aiohttp.ClientSession(headers=login) as session, session.ws_connect(socket_url) as tab:
                 await tab.receive_str()
                 with pytest.raises(TimeoutError):  # a silent tab is not closed
                     await tab.receive(timeout=1.5)

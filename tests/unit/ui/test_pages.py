@@ -180,7 +180,7 @@ class TestActivity:
         await visitor.open("/activity")
         await visitor.emit(Activity, "older", {"show": "settings", "node": "", "before": None, "key": "settings|"})
         message = await visitor.message("older_events")
-        assert [row["kind"] for row in message["rows"]] == ["settings_changed"]
+        assert [row["kind"] for row in message["rows"]] == ["settings_changed", "cluster_locked"]
         assert message["ended"]
 
 
