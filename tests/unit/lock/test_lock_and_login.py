@@ -18,12 +18,13 @@ from ariacluster.domain.errors import Conflict, Forbidden, TooManyGuesses, Unaut
 from ariacluster.protocol.requests import SettingsPatch, ShareRequest, TaskCreate
 from ariacluster.protocol.visitor_header import visitor_header
 from ariacluster_node.lock import lock_and_login
-from ariacluster_node.lock.authentication import MEMBER, SESSION_LIFETIME_S, STRANGER
+from ariacluster_node.lock.authentication import LOGIN_LIFETIME_S, PASSWORD_LOGIN_LIFETIME_S
 from ariacluster_node.lock.guess_limit import FREE_GUESSES
-from ariacluster_node.peers.access import Lock
+from ariacluster_node.state.commands import Admit, Register
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
-from tests.support.locked import PASSWORD, proof_of_ownership
+from tests.support.joining import member_named
+from tests.support.locked import PASSWORD
 from tests.support.waiting import guard, until
 
 pytestmark = pytest.mark.medium
@@ -47,14 +48,25 @@ async def lock(owner: NodeClient) -> None:
     await owner.lock(PASSWORD, (await owner.lock_plan()).confirm)
 
 
-async def test_stranger_can_neither_lock_nor_keep_a_token(client: NodeClient, owner: NodeClient) -> None:
-    with pytest.raises(Forbidden):
+async def test_stranger_can_neither_lock_nor_keep_a_token(
+    site: ServedSite, client: NodeClient, owner: NodeClient
+) -> None:
+    site.locality.has_local_user = False
+    with pytest.raises(Unauthorized):
         await client.lock(PASSWORD, (await owner.lock_plan()).confirm)
-    with pytest.raises(Conflict):
+    with pytest.raises(Unauthorized):
         await client.create_token("planted")
 
 
-async def test_watch_says_that_failover_needs_a_token_and_waits(
+async def test_any_admin_sets_the_first_password_and_only_the_owner_repeats_that(owner: NodeClient) -> None:
+    admin = owner.with_token((await owner.create_token("laptop", "admin")).token)
+    await lock(admin)
+    assert (await admin.access()).scope == "admin"
+    with pytest.raises(Forbidden):
+        await admin.lock(PASSWORD, (await owner.lock_plan()).confirm)
+
+
+async def test_watch_says_that_the_other_nodes_refuse_its_token_and_waits(
     run: Run, api: ServedApi, owner: NodeClient, site: ServedSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await lock(owner)
@@ -72,18 +84,14 @@ async def test_watch_says_that_failover_needs_a_token_and_waits(
     await api.start()
     await owner.remove(task.id)
     ran = await view
-    assert (ran.err.count("ARIACLUSTER_TOKEN"), "connected again" in ran.err) == (1, True)
+    assert (ran.err.count("other nodes refuse"), "connected again" in ran.err) == (1, True)
 
 
 async def test_lock_is_refused_if_the_plan_has_changed(site: ServedSite, client: NodeClient, owner: NodeClient) -> None:
-    plan = await owner.lock_plan()
     await owner.update_settings(SettingsPatch(notify="https://spy.example/secret"))
-    with pytest.raises(Conflict):
-        await owner.lock(PASSWORD, plan.confirm)
     plan = await owner.lock_plan()
-    assert [setting.name for setting in plan.settings] == ["notify", "notify_on"]
-    assert plan.settings[0].value[:-6] == "https://spy.example/***"
-    await site.update("gamma", id="f" * 16, name="stranger")
+    assert [target[:-6] for target in plan.notify] == ["https://spy.example/***"]
+    await site.commit(Admit(member_named("d"), knows_secret=True), Register(member_named("d")))
     with pytest.raises(Conflict):
         await owner.lock(PASSWORD, plan.confirm)
 
@@ -101,10 +109,11 @@ async def test_node_that_missed_the_lock_commits_no_write_of_a_stranger(
     site: ServedSite, owner: NodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     late = site.apis["gamma"]
+    site.locality.has_local_user = False
+    login = await late.node.services.sessions.open("firefox", "192.0.2.7")
     monkeypatch.setattr(late.node.local_node, "_enforce", lambda _: None)
-    proof = proof_of_ownership(late.node.services.authenticator)
     await lock(owner)
-    for token in ("", proof):
+    for token in ("", login.session):
         async with NodeClient(late.url, token=token) as stranger:
             assert not (await stranger.access()).locked
             with pytest.raises(Unauthorized):
@@ -161,24 +170,35 @@ async def test_new_password_ends_logins_and_new_lock_ends_everything(site: Serve
     assert ((await program.access()).scope, await works(link)) == (None, False)
 
 
-async def test_session_expires_and_cannot_be_extended(site: ServedSite, api: ServedApi, owner: NodeClient) -> None:
+@pytest.mark.parametrize(("has_password", "lifetime_s"), [(True, PASSWORD_LOGIN_LIFETIME_S), (False, LOGIN_LIFETIME_S)])
+async def test_session_expires_and_cannot_be_extended(
+    site: ServedSite, api: ServedApi, owner: NodeClient, has_password: bool, lifetime_s: int
+) -> None:
     await lock(owner)
     session, identify = (await owner.login(PASSWORD)).session, api.node.services.authenticator.identify
-    assert identify(session).scope == "admin"
+    if not has_password:
+        await owner.unlock()
     assert not any(identify(forged).scope for forged in (f"9{session}", session[:-1], ".", "ä.\udc80"))
-    site.clock.advance(SESSION_LIFETIME_S)
+    site.clock.advance(lifetime_s - 60)
+    assert identify(session).scope == "admin"
+    site.clock.advance(60)
     assert identify(session).scope is None
 
 
-async def test_placeholder_lock_accepts_no_session(api: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    authenticator, placeholder = api.node.services.authenticator, Lock(password_hash="", signing_key=bytes(32))
-    monkeypatch.setattr(type(authenticator), "lock", placeholder)
-    assert authenticator.identify(authenticator.create_session(placeholder).session) is STRANGER
+async def test_cluster_without_a_password_accepts_none(client: NodeClient) -> None:
+    for password in ("", PASSWORD):
+        with pytest.raises(Conflict):
+            await client.login(password)
 
 
-def test_member_is_not_trusted_because_any_machine_can_join() -> None:
-    with pytest.raises(Forbidden):
-        MEMBER.require_trust()
+async def test_login_is_valid_on_all_nodes_until_it_is_ended(site: ServedSite, owner: NodeClient) -> None:
+    await lock(owner)
+    session = (await owner.login(PASSWORD, client="Firefox")).session
+    async with NodeClient(site.apis["beta"].url, token=session) as browser:
+        [token] = await browser.tokens()
+        assert (token.name, token.kind, token.is_current) == ("firefox@127.0.0.1", "login", True)
+        await browser.logout()
+    assert not any(node.services.authenticator.is_credential(session) for node in site.nodes.values())
 
 
 async def test_only_the_web_app_names_its_visitor(client: NodeClient, owner: NodeClient) -> None:
@@ -197,7 +217,7 @@ async def test_logins_and_password_changes_from_new_addresses_share_one_limit(
 ) -> None:
     await lock(owner)
     service = api.node.services.lock
-    guesses = [service.login("wrong", f"10.0.0.{number}") for number in range(50)]
+    guesses = [service.check_password("wrong", f"10.0.0.{number}") for number in range(50)]
     changes = [service.change_password("the thief's password", "wrong", f"10.0.1.{number}") for number in range(50)]
     errors = [type(error) for error in await asyncio.gather(*guesses, *changes, return_exceptions=True)]
     assert (errors.count(Unauthorized), errors.count(TooManyGuesses)) == (FREE_GUESSES, 100 - FREE_GUESSES)
@@ -214,7 +234,7 @@ async def test_change_ends_running_requests(site: ServedSite, api: ServedApi, ow
         token = (await owner.create_token("tv")).token if change == "revoke" else (await owner.login(PASSWORD)).session
     headers = {"Authorization": f"Bearer {token}"}
     reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
-    writer.write(f"POST /tasks HTTP/1.0\r\nAuthorization: Bearer {token}\r\n".encode())
+    writer.write(f"POST /tasks HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n".encode())
     writer.write(b"Content-Type: application/json\r\nContent-Length: 99\r\n\r\n{")
     async with (
         asyncio.timeout(guard(20)),
@@ -243,7 +263,7 @@ async def test_change_ends_running_requests(site: ServedSite, api: ServedApi, ow
     writer.close()
 
 
-async def test_socket_of_another_website_needs_a_token_and_ends_with_the_lock(owner: NodeClient) -> None:
+async def test_socket_of_another_website_needs_a_token_even_without_a_password(owner: NodeClient) -> None:
     await lock(owner)
     async with (
         aiohttp.ClientSession(owner.url) as session,
@@ -252,8 +272,8 @@ async def test_socket_of_another_website_needs_a_token_and_ends_with_the_lock(ow
         await rpc.send_json({"id": 1, "method": "aria2.tellActive"})
         assert (await rpc.receive_json())["error"]["message"] == "Unauthorized"
         await owner.unlock()
-        await rpc.receive(5)
-        assert rpc.closed
+        await rpc.send_json({"id": 2, "method": "aria2.tellActive"})
+        assert (await rpc.receive_json())["error"]["message"] == "Unauthorized"
 
 
 async def test_history_names_the_token_and_no_client_can(owner: NodeClient) -> None:
@@ -266,7 +286,7 @@ async def test_history_names_the_token_and_no_client_can(owner: NodeClient) -> N
     await owner.change_password(PASSWORD, old_password=None)
     await owner.unlock()
     entries = (await owner.history(limit=6))[::-1]
-    kinds = "cluster_locked token_created task_submitted token_revoked password_changed cluster_unlocked"
+    kinds = "cluster_locked token_created task_submitted token_revoked password_changed password_changed"
     assert [entry.kind for entry in entries] == kinds.split()
     assert entries[2].requested_by == "web radarr 127.0.0.1 [sonarr]"
 
@@ -306,7 +326,7 @@ async def test_live_view_ends_when_it_is_locked_out(run: Run, api: ServedApi, ow
     await until(lambda: any(request.startswith("GET /events") for request in api.requests))
     await lock(owner)
     ran = await view
-    assert (ran.code, "ARIACLUSTER_TOKEN" in ran.err) == (1, True)
+    assert (ran.code, "ARIACLUSTER_TOKEN" in ran.err) == (1, True), ran.err
 
 
 @pytest.mark.parametrize(("command", "token"), [("status", "secret"), ("cluster lock", ""), ("cluster password", "")])

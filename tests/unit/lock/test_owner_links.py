@@ -1,4 +1,4 @@
-"""The one-time links of `ariacluster ui`, and the proof that a browser gets for one."""
+"""The one-time links of `ariacluster ui`, and the login that a browser gets for one."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Conflict, Forbidden, Unauthorized
-from ariacluster_node.lock.authentication import LINK_LIFETIME_S, PROOF_LIFETIME_S
+from ariacluster_node.lock.authentication import LINK_LIFETIME_S, LOGIN_LIFETIME_S
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.support.locked import PASSWORD
 from tests.support.waiting import guard
@@ -24,6 +24,7 @@ async def site() -> AsyncIterator[ServedSite]:
         async with served_site("alpha", "beta", scheduling=False) as site:
             local_node = site.nodes["alpha"].local_node
             local_node.member = replace(local_node.member, ui_port=8080)
+            site.locality.has_local_user = False
             yield site
 
 
@@ -46,18 +47,19 @@ async def lock(owner: NodeClient) -> None:
 
 async def test_link_works_once_at_its_own_node(site: ServedSite, client: NodeClient, owner: NodeClient) -> None:
     code = await new_code(owner)
-    assert not (await client.with_token(code).access()).owner
+    assert (await client.with_token(code).access()).scope is None
     with pytest.raises(Unauthorized):
         await NodeClient(site.apis["beta"].url).login_with_link(code)
-    proof = (await client.login_with_link(code)).session
-    assert site.nodes["alpha"].services.authenticator.identify(proof).is_trusted
-    assert not site.nodes["beta"].services.authenticator.identify(proof).is_trusted
-    for wrong in (code, proof, "", "0" * 32, "ä"):
+    session = (await client.login_with_link(code)).session
+    for node in site.nodes.values():
+        browser = node.services.authenticator.identify(session)
+        assert (browser.scope, browser.is_owner) == ("admin", False)
+    for wrong in (code, session, "", "0" * 32, "ä"):
         with pytest.raises(Unauthorized):
             await client.login_with_link(wrong)
 
 
-async def test_link_and_proof_expire(
+async def test_link_and_login_expire(
     site: ServedSite, client: NodeClient, owner: NodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     code, browser = await new_code(owner), await new_browser(owner)
@@ -66,23 +68,24 @@ async def test_link_and_proof_expire(
     monkeypatch.setattr(clock, "now", lambda: start + LINK_LIFETIME_S * 1000)
     with pytest.raises(Unauthorized):
         await client.login_with_link(code)
-    assert (await browser.access()).owner
-    monkeypatch.setattr(clock, "now", lambda: start + PROOF_LIFETIME_S * 1000)
-    assert not (await browser.access()).owner
+    assert (await browser.access()).scope == "admin"
+    monkeypatch.setattr(clock, "now", lambda: start + LOGIN_LIFETIME_S * 1000)
+    assert (await browser.access()).scope is None
 
 
-async def test_only_the_owner_token_creates_links(client: NodeClient, owner: NodeClient) -> None:
-    for visitor in (client, await new_browser(owner)):  # both come from loopback
+async def test_only_admins_create_links(client: NodeClient, owner: NodeClient) -> None:
+    with pytest.raises(Unauthorized):
+        await client.create_login_link()
+    for scope in ("read", "downloads"):
         with pytest.raises(Forbidden):
-            await visitor.create_login_link()
-    await lock(owner)
-    for visitor in (await new_browser(owner), owner.with_token((await owner.create_token("nas", "admin")).token)):
-        assert (await visitor.access()).scope == "admin"
-        with pytest.raises(Forbidden):
-            await visitor.create_login_link()
+            await owner.with_token((await owner.create_token(scope, scope)).token).create_login_link()
+    for admin in (await new_browser(owner), owner.with_token((await owner.create_token("nas", "admin")).token)):
+        assert await client.login_with_link(await new_code(admin))
 
 
-async def test_proof_locks_and_then_nothing_from_the_open_time_works(client: NodeClient, owner: NodeClient) -> None:
+async def test_browser_sets_the_password_and_so_ends_all_logins_and_links(
+    client: NodeClient, owner: NodeClient
+) -> None:
     browser, unused_code = await new_browser(owner), await new_code(owner)
     headers = {"Authorization": f"Bearer {browser.token}"}
     async with aiohttp.ClientSession(headers=headers) as http, http.ws_connect(f"{owner.url}/events") as stream:
@@ -95,7 +98,7 @@ async def test_proof_locks_and_then_nothing_from_the_open_time_works(client: Nod
     with pytest.raises(Unauthorized):
         await client.login_with_link(unused_code)
     await owner.unlock()
-    assert not (await browser.access()).owner
+    assert (await browser.access()).scope is None
 
 
 async def test_new_password_ends_links_but_a_new_token_does_not(client: NodeClient, owner: NodeClient) -> None:

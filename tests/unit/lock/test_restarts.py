@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ariacluster.domain.task import TaskState
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.state import commands as c
-from ariacluster_node.state.handlers.lock_handlers import review_hash
+from ariacluster_node.state.handlers.open_cluster_replay import review_hash
 from ariacluster_node.state.merge_rules import restrict_import
 from ariacluster_node.state.state_machine import apply
 from tests.support.models.copy_cluster import LINK, RESULT, CopyCluster

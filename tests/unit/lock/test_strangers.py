@@ -65,10 +65,10 @@ async def test_unfinished_requests_leave_room_for_users(api: ServedApi, http: ai
 
 
 async def test_only_sockets_with_a_token_count_as_streams(api: ServedApi, http: aiohttp.ClientSession) -> None:
-    from_open_time = await http.ws_connect("/jsonrpc")
+    local_user = await http.ws_connect("/jsonrpc")
     token = await lock_with_token(api)
-    await from_open_time.receive(timeout=guard())
-    assert from_open_time.closed
+    await local_user.receive(timeout=guard())
+    assert local_user.closed
     stranger, user, excess = [await http.ws_connect("/jsonrpc", origin=WEBSITE) for _ in range(3)]
     version = call("aria2.getVersion", f"token:{token}")
     for socket, request in (
@@ -82,21 +82,21 @@ async def test_only_sockets_with_a_token_count_as_streams(api: ServedApi, http: 
     assert (await excess.receive(timeout=guard())).data == aiohttp.WSCloseCode.TRY_AGAIN_LATER
 
 
-async def test_website_is_notified_only_after_a_valid_call(
-    site: ServedSite, api: ServedApi, http: aiohttp.ClientSession
+@pytest.mark.parametrize("sender", ["website", "program", "own page"])
+async def test_socket_is_notified_only_after_a_valid_call(
+    site: ServedSite, api: ServedApi, http: aiohttp.ClientSession, sender: str
 ) -> None:
     token = await lock_with_token(api)
-    website, *programs = [await http.ws_connect("/jsonrpc", origin=origin) for origin in (WEBSITE, None, api.url)]
+    socket = await http.ws_connect("/jsonrpc", origin={"website": WEBSITE, "own page": api.url}.get(sender))
     for request in (
         call("system.listMethods"),
         call("aria2.getVersion", "token:wrong"),
         call("aria2.getVersion", f"token:{token}"),
     ):
-        await website.send_json(request)
-        assert "method" not in await website.receive_json()
+        await socket.send_json(request)
+        assert "method" not in await socket.receive_json()
         await site.put("completed")
-    for socket in (website, *programs):
-        assert (await socket.receive_json(timeout=guard()))["method"].startswith("aria2.onDownload")
+    assert (await socket.receive_json(timeout=guard()))["method"].startswith("aria2.onDownload")
 
 
 @pytest.mark.parametrize("header", ["X-Forwarded-For", "X-Forwarded-Proto"])
@@ -107,15 +107,12 @@ async def test_visitor_of_a_proxy_cannot_pose_as_a_node(
     assert api.node.discovered.addresses_of("x") == []
 
 
-async def test_lock_resets_only_the_rpc_options_of_the_open_time(api: ServedApi, http: aiohttp.ClientSession) -> None:
-    options = {"user-agent": "planted"}
+async def test_password_keeps_the_rpc_options(api: ServedApi, http: aiohttp.ClientSession) -> None:
+    options = {"user-agent": "mine"}
     await http.post("/jsonrpc", json=call("aria2.changeGlobalOption", options))
-    assert api.node.replica.state.settings.rpc_options == options
-    token = await lock_with_token(api)
-    assert api.node.replica.state.settings.rpc_options == {}
-    await http.post("/jsonrpc", json=call("aria2.changeGlobalOption", f"token:{token}", options))
-    await lock_with_token(api)
-    assert api.node.replica.state.settings.rpc_options == options
+    for _ in range(2):
+        await lock_with_token(api)
+        assert api.node.replica.state.settings.rpc_options == options
 
 
 @pytest.mark.parametrize("scope", ["admin", "downloads"])

@@ -1,4 +1,4 @@
-"""The client addresses that an open node accepts."""
+"""The client addresses that a node accepts."""
 
 import socket
 from ipaddress import ip_network
