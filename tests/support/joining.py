@@ -8,7 +8,7 @@ from ariacluster.domain.member import Member
 from ariacluster.protocol.codes import join_key
 from ariacluster_node.cluster.join_proofs import Channel
 from ariacluster_node.cluster.join_requests import JoinRequests
-from ariacluster_node.peers.node_info import JoinRequest, Membership
+from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership
 from ariacluster_node.state.commands import COMMAND_VERSION
 from tests.support.fakes.site import SiteNode, identity_of
 
@@ -41,11 +41,19 @@ def join_request(member: Member, server_certificate: bytes, *, secret: str = "",
 
 async def admit(node: SiteNode, name: str, **fields: Any) -> Membership:
     """Ask `node` to admit the node with this name."""
-    return (
-        await node.join_requests.answer(
-            join_request(member_named(name), node.me.certificate, **fields), (name, 1), (node.address, 1)
-        )
-    ).membership
+    member = member_named(name)
+    node.site_peers.certificates[member.api_address] = member.certificate
+    return (await answer(node, join_request(member, node.me.certificate, **fields))).membership
+
+
+async def admit_invited(node: SiteNode, name: str, **fields: Any) -> Membership:
+    """Let `node` invite the node with this name, and admit it."""
+    return await admit(node, name, secret=(await node.invitations.create()).code, invited=True, **fields)
+
+
+async def answer(node: SiteNode, request: JoinRequest) -> JoinResponse:
+    """Return the answer of `node` to a request from the address of the request's member."""
+    return await node.join_requests.answer(request, (request.member.address, 1), (node.address, 1))
 
 
 def admit_without_log(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -40,6 +40,8 @@ class FakePeerClient:
 
     def __init__(self) -> None:
         self.nodes: dict[str, SiteNode] = {}
+        self.certificates: dict[str, bytes] = {}
+        """The certificates of nodes that don't run, by the address of their API."""
         self.unreachable: set[str] = set()
         self.damage: Callable[[bytes], bytes] = lambda data: data
         self.calls: list[tuple[str, str]] = []
@@ -50,6 +52,8 @@ class FakePeerClient:
         self._streams: set[FakeReportStream] = set()
 
     async def fetch_certificate(self, api_address: str) -> bytes:
+        if api_address in self.certificates and api_address not in self.nodes:
+            return self.certificates[api_address]
         if api_address in self.unreachable or api_address not in self.nodes:
             await self._call("request_join", api_address)  # the attempt to join ends here
         return self.nodes[api_address].me.certificate

@@ -112,6 +112,7 @@ class SiteNode(Wiring):
             version="0.1.0",
             command_version=COMMAND_VERSION,
         )
+        self.site_peers = site.peers
         self.api_address = f"{name}:8000"
         self.address = name
         """The machine's own address."""
