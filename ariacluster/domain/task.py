@@ -122,9 +122,7 @@ TRANSITIONS: dict[str, Transition] = {
         frozenset({P, Q, D, TaskState.PAUSED}), TaskState.FAILED, "another download has the same torrent"
     ),
     "pause": Transition(frozenset({P, Q, D}), TaskState.PAUSED, "a user paused it, or `pause-metadata` did"),
-    "review": Transition(
-        frozenset(TaskState), TaskState.PAUSED, "the cluster is locked, and a stranger may have added or changed it"
-    ),
+    "review": Transition(frozenset(TaskState), TaskState.PAUSED, "it was added or changed without a valid token"),
     "resume": Transition(frozenset({TaskState.PAUSED}), P, "a user resumed it"),
     "retry": Transition(frozenset({TaskState.FAILED, TaskState.CANCELED}), P, "a user retried it"),
     "redeliver": Transition(

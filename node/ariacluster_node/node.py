@@ -45,6 +45,7 @@ from ariacluster_node.gateway.small_files import HttpSmallFiles
 from ariacluster_node.gateway.uplinks import Relays, UplinkBalancer
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.locality import Locality
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.consensus import PySyncObjConsensus
@@ -60,7 +61,6 @@ from ariacluster_node.system.certificate_names import host_for_links, names_in
 from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.concurrency import run_all
 from ariacluster_node.system.disk_reserve import wait_for_room
-from ariacluster_node.system.locality import Locality
 from ariacluster_node.system.machine import (
     LocalMachine,
     booted_at,

@@ -11,8 +11,8 @@ import typer
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
 from ariacluster import units
+from ariacluster.cli.add_input import TaskRequest, read_list, requests_for_urls, requests_from_list
 from ariacluster.cli.commands.add_folders import GroupAdder
-from ariacluster.cli.commands.add_input import TaskRequest, read_list, requests_for_urls, requests_from_list
 from ariacluster.cli.commands.add_models import HubLinks
 from ariacluster.cli.commands.add_offline_duplicates import (
     OutOfReach,

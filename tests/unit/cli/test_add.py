@@ -9,9 +9,9 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
+from ariacluster.cli.add_input import TaskRequest
 from ariacluster.cli.commands.add import LONG_LIST, MAX_BYTES, MAX_TASKS, batches
 from ariacluster.cli.commands.add_folders import MANY_HUB_FILES, GroupAdder
-from ariacluster.cli.commands.add_input import TaskRequest
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum
 from ariacluster.domain.task_spec import MAX_DOCUMENT, digest_of
 from ariacluster.protocol.error_documents import Problem
