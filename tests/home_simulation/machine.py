@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 from aiohttp import web
 
+from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import Member
 from ariacluster.node_settings import Settings
 from ariacluster_node.aria2.interface import Job
@@ -28,7 +29,7 @@ from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.core_interfaces import Status
 from ariacluster_node.raft.thread import RaftThread
-from ariacluster_node.state.commands import COMMAND_VERSION
+from ariacluster_node.state.commands import COMMAND_VERSION, Admit
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.wiring import Adapters, Engine, Wiring
@@ -39,7 +40,7 @@ from tests.support.fakes.locality import FakeLocality
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
-from tests.support.fakes.site import WELCOME, identity_of
+from tests.support.fakes.site import FIRST_LOCK, WELCOME, identity_of
 from tests.support.fakes.small_files import FakeSmallFiles
 from tests.support.raft.certificates import certificates_of
 from tests.support.raft.power import Killed, PowerDisk
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
     from .rounds import Round
 
 SLOTS, PIECES, PIECE_BYTES, NODE_TIMEOUT_S = 3, 4, 1024, 12.0
+
+JOIN_SECRET = "s" * 32
 
 GROUP_FILE_S = 2
 """The time that a large file of a group takes."""
@@ -158,10 +161,10 @@ class Machine:
                 self.log_disk.kill()
 
 
-def _welcome_from_first_machine() -> Membership:
+def _welcome_from_first_machine(machine: Machine) -> Membership:
     """Return the answer of `a` to a join. With it, a node can ask `a` again if the lead has moved before it has the log."""
     first = "a" * 16
-    access = Access(certificates=certificates_of([first]))
+    access = Access(certificates=certificates_of([first]), lock=FIRST_LOCK if machine.id == first else None)
     return msgspec.structs.replace(WELCOME, peers={first: "a:8001"}, api_addresses={first: "a:8000"}, access=access)
 
 
@@ -181,6 +184,7 @@ class HomeNode(Node):
             node_timeout=NODE_TIMEOUT_S,
             machine=machine.kind,
             join=machine.join,
+            join_secret=JOIN_SECRET,
         )
         super().__init__(settings, cast(Any, SimpleNamespace(status=lambda _: None)))
         self.machine, self.home = machine, machine.home
@@ -234,14 +238,26 @@ class HomeNode(Node):
             command_version=COMMAND_VERSION,
             folder_marker=self._storage.files.folder,
         )
-        # The first machine creates the log, and has admitted the others.
-        admitted = None if machine.join else _welcome_from_first_machine()
+        # The first machine creates the log, and admits the others.
+        admitted = None if machine.join else _welcome_from_first_machine(machine)
         saved = self._data_folder._load("membership.json", _SavedMembership)
         self.wiring = self._wiring = Wiring(settings, adapters, me, saved.membership if saved else admitted, {})
         set_up_extras(self.wiring)
         self.wiring.replica.knows_time.clear()
         self.wiring.member_links.is_private = lambda: machine.is_away
         self.main = self.process.spawn(self.run())
+        if admitted and admitted.access.lock and not saved:
+            self.process.spawn(self._admit_first_members())
+
+    async def _admit_first_members(self) -> None:
+        """Admit the machines that are members from the start, and never ask to join."""
+        replica = self.wiring.replica
+        for other in self.home.machines.values():
+            while other.id not in replica.committed.members and self.process.is_alive:
+                await asyncio.sleep(0.1)
+                if other.node and self.wiring.local_node.has_registered:
+                    with suppress(AriaClusterError):
+                        await replica.change(Admit(other.node.wiring.me, knows_secret=True))
 
     def trust_all(self) -> None:
         """Let Raft trust all machines, whatever the member list says, because most of them never ask to join."""

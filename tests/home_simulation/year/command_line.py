@@ -21,6 +21,8 @@ from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.api.request_guard import RequestGuard
 from tests.home_simulation.machine import HomeNode, current_node
 
+LOCALHOST = "localhost:8000"
+
 _program = cache(main.build)
 
 
@@ -28,8 +30,7 @@ async def run_command(arguments: Sequence[str], on_line: Callable[[str], None]) 
     """Run a command in the process of a node, and return its exit code."""
     invocation, stream = Invocation(), cast(Any, _Lines(on_line))
     invocation.output = Output("ndjson", stream, stream)
-    url = current_node().wiring.me.api_url
-    cast(Any, invocation).client = lambda **_: NodeClient(url)
+    cast(Any, invocation).client = lambda **_: NodeClient(f"http://{LOCALHOST}")
     # The program would run the command on a loop of its own.
     with patch.object(command_runner, "run_command", return_value=0) as started:
         _program()(args=list(arguments), obj=invocation, standalone_mode=False)
@@ -43,9 +44,9 @@ async def run_command(arguments: Sequence[str], on_line: Callable[[str], None]) 
 @asynccontextmanager
 async def connect(transport: Transport) -> AsyncIterator[tuple[asyncio.StreamReader, Any]]:
     """Replaces `Transport._connect`."""
-    own = current_node()
+    own, address = current_node(), urlsplit(transport.url).netloc
     try:
-        node = await own.peers.reach(urlsplit(transport.url).netloc, 1)
+        node = await own.peers.reach(own.wiring.me.api_address if address == LOCALHOST else address, 1)
     except Unavailable:
         raise ConnectFailed("client.refused") from None
     if node.api is None:

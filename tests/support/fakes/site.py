@@ -246,6 +246,10 @@ class FakeSite:
         if (state := self.leader().replica.committed).lock is None:
             await self.commit(SetLock(FIRST_LOCK, state.access_version))
 
+    async def enroll(self, member: Member) -> None:
+        """Make a node that doesn't run a member."""
+        await self.commit(Admit(member, knows_secret=True), Register(member))
+
     def report_from(self, *names: str, problem: str = "") -> None:
         """Give all nodes a fresh report with plenty of free space from these nodes."""
         for node in self.nodes.values():
