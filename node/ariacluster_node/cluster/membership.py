@@ -166,8 +166,13 @@ class LocalNode:
 
     @property
     def is_unused(self) -> bool:
-        """Whether this node is alone in a cluster that has never had another member, and has no downloads."""
-        return self.membership is not None and self.membership.single_node and not self._replica.state.tasks
+        """Whether this node is alone in a cluster that has never had another member, and has no downloads.
+
+        Without a password, removed downloads count too, so that tidying the list doesn't make the node give up its history.
+        """
+        state = self._replica.state
+        is_in_use = state.tasks or (not self.has_password and amount_of_use(state))
+        return self.membership is not None and self.membership.single_node and not is_in_use
 
     @property
     def creates_log(self) -> bool:

@@ -360,7 +360,9 @@ class ClusterMerge:
         into = None
         with contextlib.suppress(AriaClusterError):
             into = await self._request_join(better, own) if better else None
-        if into is None or not self.local_node.is_alone:
+        # An admission ends `single_node` before its member is in the log.
+        current = self.local_node.membership
+        if into is None or not (current and current.single_node and self.local_node.is_alone):
             self.local_node.leaving = False
             return None
         self._move = self._move._replace(is_pairing=way is Way.PAIRING)
