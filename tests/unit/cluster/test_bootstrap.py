@@ -11,7 +11,7 @@ from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.system.concurrency import race
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import WELCOME, FakeSite, SiteNode
+from tests.support.fakes.site import FIRST_LOCK, WELCOME, FakeSite, SiteNode
 from tests.support.joining import admit_without_log
 from tests.support.waiting import guard, until
 
@@ -27,7 +27,10 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def lan() -> FakeSite:
-    return FakeSite(multicast=True)
+    """The nodes belong to one user, so they join each other unasked."""
+    lan = FakeSite(multicast=True)
+    lan.locality.is_one_user = True
+    return lan
 
 
 async def fresh(lan: FakeSite, name: str) -> SiteNode:
@@ -113,9 +116,18 @@ async def test_nodes_of_other_clusters_are_not_contacted(lan: FakeSite) -> None:
     assert lan.peers.calls == []
 
 
+async def test_new_node_creates_its_own_cluster_beside_a_used_one(lan: FakeSite) -> None:
+    lan.locality.is_one_user = False
+    await announced(SiteNode(lan, "m"))
+    membership = await asyncio.wait_for((await fresh(lan, "a")).bootstrap.run(), guard())
+    assert membership.single_node and membership.access.lock
+    assert calls(lan, "request_join") == []
+
+
 async def test_successor_cluster_is_not_single_node(lan: FakeSite) -> None:
     node = await fresh(lan, "a")
-    single_node, heir = node.bootstrap.create_membership(), node.bootstrap.create_membership(recovered_from="e")
+    single_node = node.bootstrap.create_membership(FIRST_LOCK)
+    heir = node.bootstrap.create_membership(FIRST_LOCK, recovered_from="e")
     assert (single_node.single_node, single_node.recovered_from) == (True, "")
     assert (heir.single_node, heir.recovered_from) == (False, "e")
     assert single_node.key != heir.key and single_node.cluster_id != heir.cluster_id

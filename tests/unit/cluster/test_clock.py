@@ -4,7 +4,7 @@ import pytest
 from ariacluster.domain.task import FailureKind
 from ariacluster_node.cluster.clock import CONFIRMATION_S, ClusterClock
 from ariacluster_node.peers.status_report import StatusReport
-from ariacluster_node.state.commands import Assign, Drain, Fail, Proposal, Register, Start, Submit
+from ariacluster_node.state.commands import Assign, Drain, Fail, Proposal, Start, Submit
 from ariacluster_node.state.handlers.cluster_handlers import check_deadlines
 from ariacluster_node.state.state_machine import apply
 from tests.support.fakes.clock import FakeClock
@@ -68,7 +68,8 @@ async def test_wrong_clock_of_one_node_delays_nobody() -> None:
     wrong = SiteNode(site, "w", machine_clock=ahead)
     await wrong.join_log()
     site.nodes["w"] = wrong
-    await site.commit(Register(wrong.me), Submit("t", SPEC), Assign("t", 1, wrong.me.id, ""), Start("t", 1))
+    await site.register(wrong)
+    await site.commit(Submit("t", SPEC), Assign("t", 1, wrong.me.id, ""), Start("t", 1))
     for node in site.nodes.values():
         for other in site.nodes.values():
             node.node_status.update(StatusReport(node=other.me.id, clock=other.clock.machine_now()))

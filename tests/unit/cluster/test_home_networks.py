@@ -79,7 +79,7 @@ async def test_node_of_any_kind_records_its_homes_only_with_its_first_cluster(
     await node.bootstrap.run()
     node.local_node.member = msgspec.structs.replace(node.me, machine="laptop")
     await node.bootstrap.run()
-    await node.local_node.save_membership(node.bootstrap.create_membership(recovered_from="old"))
+    await node.local_node.save_membership(node.bootstrap.create_membership(node.local_node.lock, recovered_from="old"))
     assert await node.home_networks.is_private()
     assert await node.data_folder.home_networks() == homes
 

@@ -1,4 +1,4 @@
-"""Locked clusters: invitations, the join secret, and members that were away."""
+"""Who may join: invitations, the join secret, and members that were away."""
 
 import asyncio
 from typing import Any
@@ -32,11 +32,11 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.merge_rules import restrict_import
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode
-from tests.support.joining import admit, join_request, member_named
+from tests.support.fakes.site import SPEC, WELCOME, SiteNode
+from tests.support.joining import admit, admit_invited, answer, join_request, member_named
 from tests.support.waiting import guard, until
 
-from .test_merge_and_recovery import ALONE, GROWN, T, U, V, World, _quick, belongs, ended, leaving  # noqa: F401
+from .test_merge_and_recovery import ALONE, GROWN, T, U, V, World, _quick, belongs, ended, enroll, leaving  # noqa: F401
 
 SECRET = "s" * 32
 
@@ -52,7 +52,9 @@ async def locked(world: World) -> SiteNode:
 
 
 async def lock(node: SiteNode) -> SiteNode:
-    await node.replica.change(SetLock(create_lock(None), node.local_node.access.version))
+    """Give the node's cluster a password."""
+    with_password = replace(create_lock(None), password_hash=f"hash of {node.me.name}")
+    await node.replica.change(SetLock(with_password, node.local_node.access.version))
     return node
 
 
@@ -106,14 +108,14 @@ async def test_proof_and_signature_are_worthless_to_others(locked: SiteNode) -> 
     as_member = replace(own, member=locked.me, from_cluster=GROWN)
     for request in (for_thief, own, replace(own, proof=genuine.proof), replace(own, invited=False), as_member):
         with pytest.raises(Forbidden):
-            await locked.join_requests.answer(request)
-    await locked.join_requests.answer(genuine)
+            await answer(locked, request)
+    await answer(locked, genuine)
 
 
 async def test_invited_node_refuses_an_impostor(
     world: World, locked: SiteNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def reflect(request: Any) -> JoinResponse:
+    async def reflect(request: Any, *_ends: Any) -> JoinResponse:
         return JoinResponse(WELCOME, request.proof)
 
     monkeypatch.setattr(locked.join_requests, "answer", reflect)
@@ -127,11 +129,12 @@ async def test_nodes_from_before_and_after_the_change_of_groups_refuse_each_othe
     member = await world.node("g", GROWN)
     old = replace(member_named("x"), command_version=OLDEST_COMMAND_VERSION - 1)
     with pytest.raises(Conflict, match="on x is too old"):
-        await member.join_requests.answer(join_request(old, member.me.certificate))
+        await answer(member, join_request(old, member.me.certificate))
 
-    async def answer_as_old(_request: Any) -> JoinResponse:
+    async def answer_as_old(*_: Any) -> JoinResponse:
         return JoinResponse(WELCOME)
 
+    world.site.locality.is_one_user = True
     monkeypatch.setattr(member.join_requests, "answer", answer_as_old)
     with pytest.raises(Conflict, match="on g:8000 is too old"):
         await SiteNode(world.site, "n").bootstrap.request_join(member.api_address)
@@ -157,15 +160,15 @@ async def test_first_start_with_password_is_never_open(world: World) -> None:
     assert all(locks)
     assert first.replica.state.lock and verify_password("correct horse", first.replica.state.lock.password_hash)
     await join(world, "a", first.api_address, join_secret=SECRET)
-    with pytest.raises(Forbidden, match="is locked"):  # a stranger could have caused this request
-        await SiteNode(world.site, "o", join_secret=SECRET).bootstrap.request_join(first.api_address)
+    with pytest.raises(Forbidden, match="doesn't know this node"):
+        await admit(first, "o", is_new=True)
     with pytest.raises(Forbidden, match="another join secret"):
         await admit(first, "x", secret="t" * 32)
 
 
-async def test_node_with_a_password_admits_nobody_before_it_has_locked_its_cluster(world: World) -> None:
+async def test_upgraded_node_admits_nobody_before_it_has_closed_its_cluster(world: World) -> None:
     node = await world.node("g", GROWN)
-    node.local_node.own_lock = create_lock(None)
+    await node.replica.change(SetLock(None, node.local_node.access.version))
     with pytest.raises(NotReady):
         await admit(node, "x")
 
@@ -185,10 +188,10 @@ async def test_member_learns_of_lock_and_members_without_a_leader(world: World) 
     node, away = await world.node("g", GROWN), await world.node("a", GROWN)
     world.clusters[GROWN].voters.remove(away.me.id)
     await away.consensus.stop()
-    await admit(node, "n")
+    await admit_invited(node, "n")
     await lock(node)
     world.clusters[GROWN].depose()
-    assert away.local_node.access.lock is None and away.local_node.membership
+    assert not away.local_node.has_password and away.local_node.membership
     await away.cluster_merge._ask_members(away.local_node.membership)
     assert away.local_node.access == node.local_node.access
 
@@ -197,26 +200,21 @@ async def test_removed_node_gets_nothing(world: World, locked: SiteNode) -> None
     removed = await join(world, "a", await invite(locked))
     await locked.replica.change(Unregister(removed.me.id))
     assert locked.local_node.peer_tls.member_of(removed.me.certificate) is None
-    for disconnected, reason in ((True, "was removed"), (False, "is locked")):
+    for disconnected, reason in ((True, "was removed"), (False, "doesn't know this node")):
         with pytest.raises(Forbidden, match=reason):
             await admit(locked, "a", from_cluster=GROWN, disconnected=disconnected)
 
 
-async def test_node_that_a_stranger_removes_before_the_lock_closes_until_it_is_back(world: World) -> None:
+async def test_node_that_was_removed_in_its_absence_goes_on_alone(world: World) -> None:
     nas, laptop = await world.node("g", GROWN), await world.node("a", GROWN)
     world.clusters[GROWN].voters.remove(laptop.me.id)
     await laptop.consensus.stop()
     await nas.replica.change(Unregister(laptop.me.id))
-    await lock(nas)
-    assert laptop.local_node.membership
+    assert laptop.local_node.membership and laptop.cluster_merge._go_on_alone() is None
     await laptop.cluster_merge._ask_members(laptop.local_node.membership)
-    assert laptop.services.authenticator.identify("").scope is None
-    restarted = SiteNode(FakeSite(), "a", membership=await laptop.data_folder.membership())
-    assert restarted.services.authenticator.identify("").scope is None
-
-    await nas.replica.change(SetLock(None, nas.replica.state.access_version))
-    await laptop.cluster_merge._ask_members(laptop.local_node.membership)
-    assert laptop.local_node.lock is None
+    alone = laptop.cluster_merge._go_on_alone()
+    assert alone and alone.cluster_id != GROWN and set(alone.access.certificates) == {laptop.me.id}
+    assert alone.access.lock not in (None, nas.local_node.lock) and not alone.is_new
 
 
 @pytest.mark.parametrize("missed_lock", [True, False])
@@ -225,7 +223,7 @@ async def test_recovery_is_followed_unless_it_missed_the_lock(
 ) -> None:
     heir, own = await world.node("h", GROWN, was=ALONE, left=ALONE), await world.node("a", ALONE)
     await lock(own)
-    await heir.replica.change(Register(own.me))
+    await enroll(heir, own.me)
     await heir.local_node.update_membership(predecessors={ALONE: own.local_node.access.version - missed_lock})
     world.clusters[ALONE].depose()
     move = leaving(own)
@@ -241,22 +239,21 @@ async def test_merge_needs_a_code_and_confirmed_members(world: World, locked: Si
     code, old_state = (await locked.invitations.create()).code, one.replica.state
     async with background_tasks(world.lives(one), world.lives(other), world.lives(locked)):
         await until(lambda: locked.cluster_merge._target is not None)
-        with pytest.raises(Conflict, match="is locked"):
+        with pytest.raises(Conflict, match="only with a code"):
             await one.cluster_merge.merge(GROWN)
         with pytest.raises(Conflict, match="have just changed"):
             await one.cluster_merge.merge(GROWN, code, one.local_node.access.version - 1)
-        for other_code, reason in (("", "only by invitation"), ((await one.invitations.create()).code, "is open")):
-            with pytest.raises(Conflict, match=reason):
-                await locked.cluster_merge.merge(ALONE, other_code)
+        with pytest.raises(Conflict, match="doesn't know this node"):
+            await locked.cluster_merge.merge(ALONE)
         await one.cluster_merge.merge(GROWN, code)
         await until(lambda: one.local_node.access == other.local_node.access == locked.local_node.access)
     assert len(locked.replica.state.members) == 3
     assert old_state.successor and old_state.successor.access.lock not in (None, locked.local_node.access.lock)
 
 
-@pytest.mark.parametrize("had_lock", [False, True])
+@pytest.mark.parametrize("had_password", [False, True])
 async def test_invited_node_that_has_run_before_brings_only_new_tasks(
-    had_lock: bool, world: World, locked: SiteNode, monkeypatch: pytest.MonkeyPatch
+    had_password: bool, world: World, locked: SiteNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = await world.node("a", ALONE)
     await locked.replica.propose([Submit(U, SPEC), Submit(V, SPEC)])
@@ -268,8 +265,8 @@ async def test_invited_node_that_has_run_before_brings_only_new_tasks(
         Cancel(V),
         UpdateSettings(ClusterSettings(min_free=5)),
     )
-    await before.replica.propose([*planted, Submit(T, SPEC), Register(member_named("x"))])
-    await world.stop(await lock(before) if had_lock else before)
+    await before.replica.propose([*planted, Submit(T, SPEC), Admit(member_named("x"), knows_secret=True)])
+    await world.stop(await lock(before) if had_password else before)
     node = SiteNode(world.site, "a", membership=before.local_node.membership, invited_by=[await invite(locked)])
     await world.start(node)
     await until(lambda: T in node.replica.state.tasks)
@@ -294,6 +291,7 @@ async def test_open_standalone_node_cannot_remove_a_task_that_it_has_never_seen(
 
 
 async def test_lock_calls_off_a_move_that_is_under_way(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    world.site.locality.is_one_user = True
     await world.node("x", GROWN)
     node = await world.node("a", ALONE, single_node=True, created_at=9)
     move = leaving(node)
@@ -302,10 +300,23 @@ async def test_lock_calls_off_a_move_that_is_under_way(world: World, monkeypatch
     into = await asyncio.wait_for(move, guard())
     await world.go(await lock(node), into)
     await until(lambda: node.replica.state.lock is not None)
-    assert belongs(node) == ALONE and node.local_node.access.lock
+    assert belongs(node) == ALONE and node.local_node.has_password
+
+
+async def test_download_calls_off_a_pairing_that_is_under_way(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    await world.node("x", GROWN, single_node=True, is_new=True)
+    node = await world.node("a", ALONE, single_node=True, is_new=True, created_at=9)
+    move = leaving(node)
+    await world.looks(node, monkeypatch)
+    world.clock.advance(MERGE_DELAY_S)
+    into = await asyncio.wait_for(move, guard())
+    await node.replica.change(Submit(T, SPEC))
+    await world.go(node, into)
+    assert belongs(node) == ALONE
 
 
 async def test_stranger_cannot_pose_as_a_former_cluster(world: World) -> None:
+    world.site.locality.is_one_user = True
     await world.node("x", GROWN)
     node = await world.node("a", ALONE)
     await node.local_node.update_membership(predecessors={GROWN: 1})
@@ -325,16 +336,18 @@ async def test_log_corrects_a_false_list(locked: SiteNode) -> None:
         await until(lambda: locked.local_node.access == true)
 
 
-@pytest.mark.parametrize("has_code", [False, True])
-async def test_listed_node_brings_members_only_with_a_code(world: World, locked: SiteNode, has_code: bool) -> None:
+async def test_listed_node_brings_members_only_with_a_code(world: World, locked: SiteNode) -> None:
     node = await world.node("a", ALONE)
     await locked.replica.change(Admit(node.me, knows_secret=True))
     await world.node("x", ALONE)
-    await admit(node, "offline")
+    await admit_invited(node, "offline")
     async with background_tasks(world.lives(node)):
         await until(lambda: node.cluster_merge._target is not None)
-        await node.cluster_merge.merge(GROWN, (await locked.invitations.create()).code if has_code else "")
-    assert (member_named("x").id in locked.replica.state.members) == has_code
+        with pytest.raises(Conflict, match="only with a code"):
+            await node.cluster_merge.merge(GROWN)
+        assert member_named("x").id not in locked.replica.state.members
+        await node.cluster_merge.merge(GROWN, (await locked.invitations.create()).code)
+    assert member_named("x").id in locked.replica.state.members
     assert member_named("offline").id not in locked.replica.state.members
 
 

@@ -50,18 +50,24 @@ def test_only_the_side_that_can_connect_moves() -> None:
     assert "`ariacluster join n` on w" in to_text(join_advice(OLDER, BLOCKED))
 
 
-@pytest.mark.parametrize(
-    "own", [replace(OLDER, single_node=False), replace(OLDER, locked=True)], ids=["used", "locked"]
-)
+@pytest.mark.parametrize("own", [replace(OLDER, members=2), replace(OLDER, locked=True)], ids=["grown", "locked"])
 def test_claim_of_a_firewall_does_not_move_a_node_with_something_to_lose(own: NodeInfo) -> None:
     assert not cluster_to_join_instead(own, [BLOCKED])
+
+
+async def test_claim_of_a_firewall_does_not_move_a_used_node(world: World) -> None:
+    node = await world.node("w", ALONE, single_node=True, is_new=True)
+    node.discovered.add(replace(BLOCKED, cluster_name="default", is_new=True), itself=True)
+    assert await node.cluster_merge._cluster_to_join()
+    await node.replica.change(Submit(T, SPEC))
+    assert not await node.cluster_merge._cluster_to_join()
 
 
 @pytest.mark.parametrize("is_other_locked", [False, True])
 def test_locked_cluster_gives_no_firewall_advice_about_strangers(is_other_locked: bool) -> None:
     own = replace(OLDER, locked=True, unreachable=(BLOCKED.cluster_id,))
     advice = to_text(join_advice(own, replace(BLOCKED, locked=is_other_locked)))
-    assert "ariacluster cluster invite" in advice and "sudo" not in advice
+    assert "ariacluster join" in advice and "sudo" not in advice
 
 
 def test_advice_for_two_firewalls_names_machines_and_ports() -> None:
@@ -71,26 +77,21 @@ def test_advice_for_two_firewalls_names_machines_and_ports() -> None:
     assert not cluster_to_join_instead(older, [BLOCKED])
 
 
-@pytest.mark.parametrize("is_locked", [False, True])
-async def test_new_node_gives_up_only_on_an_open_cluster_behind_a_firewall(world: World, is_locked: bool) -> None:
-    first = firewalled(world, await world.node("w", ALONE))
-    await world.announce(await lock(first) if is_locked else first)
+async def test_new_node_gives_up_on_a_new_cluster_behind_a_firewall(world: World) -> None:
+    firewalled(world, await world.node("w", ALONE, is_new=True))
     new = SiteNode(world.site, "n", membership=None)
     await world.announce(new)
     search = asyncio.create_task(new.bootstrap.run())
     await until(lambda: UFW in to_text(new.bootstrap.waiting_for))
     world.clock.advance(bootstrap.PATIENCE_S)
-    world.site.peers.calls.clear()
-    await until(lambda: search.done() or len(world.site.peers.calls) > 3)
-    assert search.done() != is_locked
+    await until(search.done)
+    assert search.result().single_node
     assert new.local_node.announcement().unreachable == (ALONE,)
-    search.cancel()
-    await asyncio.wait([search])
 
 
 async def test_older_node_behind_a_firewall_joins_the_younger_one(world: World) -> None:
-    first = firewalled(world, await world.node("w", ALONE, single_node=True))
-    nas = await world.node("n", GROWN, single_node=True, created_at=9)
+    first = firewalled(world, await world.node("w", ALONE, single_node=True, is_new=True))
+    nas = await world.node("n", GROWN, single_node=True, is_new=True, created_at=9)
     async with running(world), background_tasks(nas.bootstrap.watch_other_clusters()):
         await until(lambda: nas.local_node.unreachable_clusters == (ALONE,))
         await world.announce(nas)
@@ -116,11 +117,11 @@ async def test_join_moves_the_larger_cluster_if_only_that_can_connect(world: Wor
         for target in ("", "w"):
             with pytest.raises(NotFound, match=f"{UFW}.*`ariacluster join n:8000` there"):
                 await ask(nas, target)
-        assert "so this cluster moves" in await join(workstation, "n:8000")
+        assert "so this cluster moves" in await join(workstation, "n:8000", allowed_by=nas)
     assert T in nas.replica.state.tasks
 
 
-async def test_locked_cluster_behind_a_firewall_does_not_move_into_an_open_one(world: World) -> None:
+async def test_locked_cluster_behind_a_firewall_does_not_move_into_one_without_a_password(world: World) -> None:
     workstation = firewalled(world, await lock(await world.node("w", ALONE)))
     await world.node("n", GROWN)
     with pytest.raises(Conflict, match=UFW):
@@ -131,9 +132,9 @@ async def test_join_goes_through_a_member_without_a_firewall(world: World) -> No
     workstation = firewalled(world, await world.node("a", GROWN))
     nas, new = await world.node("n", GROWN), await world.node("p", ALONE)
     async with running(world):
-        assert (await ask(workstation, "p")).command == "ariacluster join n"
-        await join(new, "a")
-    assert calls(world, "request_join") == [nas.api_address]
+        assert (await ask(workstation, "p")).command.startswith("ariacluster join n:8000/")
+        await join(new, "a", allowed_by=nas)
+    assert set(calls(world, "request_join")) == {nas.api_address}
 
 
 async def test_invitation_works_if_one_of_its_addresses_leads_to_the_cluster(world: World) -> None:
@@ -165,6 +166,6 @@ async def test_other_node_at_the_same_private_address_does_not_count_as_reachabl
 async def test_container_is_not_replaced_by_another_with_its_name_and_address(world: World) -> None:
     node = await world.node("a", GROWN)
     twin = replace(member_named("b"), name="a", address=node.address)
-    await node.replica.change(Admit(twin))
+    await node.replica.change(Admit(twin, knows_secret=True))
     async with background_tasks(node.local_node.run()):
         await until(lambda: node.me.id not in node.replica.state.members[twin.id].aliases)

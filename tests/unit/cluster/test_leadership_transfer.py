@@ -4,7 +4,6 @@ import pytest
 
 from ariacluster.domain.errors import Conflict, NoLeader
 from ariacluster.domain.member import Member
-from ariacluster_node.state.commands import Register
 from tests.support.fakes.site import FakeSite
 
 N = "n" * 8
@@ -27,7 +26,7 @@ async def test_invalid_leadership_transfers_are_refused(site: FakeSite) -> None:
     leadership = site.nodes["o"].services.leadership
     with pytest.raises(Conflict, match="already the leader"):
         await leadership.transfer("m", forwarded=False)
-    await site.commit(Register(Member(id="l" * 8, name="l", address="l", port=1, raft_address="l:2")))
+    await site.enroll(Member(id="l" * 8, name="l", address="l", port=1, raft_address="l:2"))
     with pytest.raises(Conflict, match="can't be the leader"):
         await leadership.transfer("l", forwarded=False)
     with pytest.raises(NoLeader):

@@ -13,16 +13,27 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import to_text
 from ariacluster.node_settings import parse_join_target
 from ariacluster.protocol.cluster_resources import DayUsage
+from ariacluster.protocol.codes import join_key
 from ariacluster.protocol.joining import JoinResource
 from ariacluster_node.cluster import manual_join
 from ariacluster_node.cluster.cluster_choice import amount_of_use, cluster_to_join, join_advice, moves_into
+from ariacluster_node.cluster.membership import CODE_LIFETIME_MS
 from ariacluster_node.cluster.merge_and_recovery import MERGE_DELAY_S
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.peers.status_report import StatusReport
-from ariacluster_node.state.commands import Cancel, Command, RecordUsage, Remove, SetNodeLimits, Submit, UpdateSettings
+from ariacluster_node.state.commands import (
+    Cancel,
+    Command,
+    Invite,
+    RecordUsage,
+    Remove,
+    SetNodeLimits,
+    Submit,
+    UpdateSettings,
+)
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import SPEC, SiteNode
-from tests.support.joining import admit
+from tests.support.joining import admit_invited
 from tests.support.models.copy_cluster import CopyCluster
 from tests.support.models.group_cluster import GROUP
 from tests.support.waiting import until
@@ -61,10 +72,18 @@ async def ask(node: SiteNode, target: str = "", confirm: str = "") -> JoinResour
     return await node.services.manual_join.join(target, confirm)
 
 
-async def join(node: SiteNode, target: str = "") -> str:
-    """Answer the question with yes, and return it."""
+async def allow(host: SiteNode, shown: JoinResource) -> None:
+    """Enter at `host` the code that another node shows."""
+    assert shown.outcome == "code"
+    await host.replica.change(Invite(join_key(shown.command.split()[-1]), host.clock.now() + CODE_LIFETIME_MS))
+
+
+async def join(node: SiteNode, target: str = "", allowed_by: SiteNode | None = None) -> str:
+    """Answer the question with yes, and return it. The node's code is entered at `allowed_by`."""
     question = await ask(node, target)
     assert question.outcome == "question"
+    if allowed_by:
+        await allow(allowed_by, await ask(node, target, question.confirm))
     assert (await ask(node, target, question.confirm)).outcome == "joined"
     return " ".join(question.sentences)
 
@@ -75,25 +94,29 @@ def finished_downloads(count: int) -> list[Command]:
 
 
 @pytest.mark.parametrize(
-    ("commands", "joins"),
+    "commands",
     [
-        (finished_downloads(10), True),
-        (finished_downloads(11), False),
-        ([*finished_downloads(2), RecordUsage(DayUsage(day="2026-01-01", nodes={"a": 8 * 10**9}))], True),
-        ([*finished_downloads(3), RecordUsage(DayUsage(day="2026-01-01", nodes={"a": 8 * 10**9}))], False),
-        ([Submit(T, SPEC)], False),
-        ([Submit(T, replace(SPEC, headers=("Cookie: a=1",))), Cancel(T)], False),
-        ([Submit(T, replace(SPEC, urls=("https://ann:secret@example.org/f",))), Cancel(T)], False),
-        ([UpdateSettings(ClusterSettings(min_free=5))], False),
-        ([SetNodeLimits("a" * 8, NodeLimits(slots=1), NodeLimits())], False),
+        finished_downloads(1),
+        [*finished_downloads(1), Remove(f"{1:016x}")],
+        [Submit(T, SPEC)],
+        [UpdateSettings(ClusterSettings(min_free=5))],
+        [SetNodeLimits("a" * 8, NodeLimits(slots=1), NodeLimits())],
     ],
-    ids=["ten finished", "eleven", "two large", "three large", "unfinished", "cookie", "login", "setting", "limit"],
+    ids=["finished", "removed", "unfinished", "setting", "limit"],
 )
-async def test_lone_node_joins_by_itself_only_after_a_trial(world: World, commands: list[Command], joins: bool) -> None:
-    node = await world.node("a", ALONE, single_node=True)
+async def test_lone_node_pairs_only_until_it_is_used(world: World, commands: list[Command]) -> None:
+    node = await world.node("a", ALONE, single_node=True, is_new=True)
+    assert node.local_node.announcement().is_new and node.bootstrap.unasked.may_pair()
     assert not any(await node.replica.propose(commands))
-    assert node.local_node.announcement().single_node == joins
-    assert not node.local_node.is_unused
+    assert not (node.local_node.announcement().is_new or node.bootstrap.unasked.may_pair())
+
+
+@pytest.mark.parametrize(("count", "is_used"), [(2, False), (3, True)])
+async def test_three_large_downloads_count_as_use(world: World, count: int, is_used: bool) -> None:
+    node = await world.node("a", ALONE, single_node=True)
+    usage = RecordUsage(DayUsage(day="2026-01-01", nodes={"a": 8 * 10**9}))
+    assert not any(await node.replica.propose([*finished_downloads(count), usage]))
+    assert bool(amount_of_use(node.replica.state)) == is_used
 
 
 def test_four_folders_count_as_use() -> None:
@@ -104,15 +127,15 @@ def test_four_folders_count_as_use() -> None:
     assert amounts == [0, 0, 0, 4]
 
 
-async def test_younger_of_two_tried_nodes_moves_even_with_more_downloads(world: World) -> None:
-    old = await world.node("o", GROWN, single_node=True, created_at=1)
-    young = await world.node("y", ALONE, single_node=True, created_at=2)
-    await young.replica.propose(finished_downloads(9))
+async def test_younger_of_two_new_nodes_moves_and_stays_unconfirmed(world: World) -> None:
+    old = await world.node("o", GROWN, single_node=True, is_new=True, created_at=1)
+    young = await world.node("y", ALONE, single_node=True, is_new=True, created_at=2)
     async with running(world):
         await until(lambda: ("exchange_nodes", old.api_address) in world.site.peers.calls)
         world.clock.advance(MERGE_DELAY_S)
-        await until(lambda: len(old.replica.state.tasks) == 9)
-    assert belongs(old) == belongs(young) == GROWN
+        await until(lambda: belongs(young) == GROWN)
+    assert belongs(old) == GROWN
+    assert [member.name for member in old.local_node.unconfirmed_members()] == ["y"]
 
 
 async def test_quick_start_neither_draws_a_node_into_its_cluster_nor_moves(world: World) -> None:
@@ -123,12 +146,15 @@ async def test_quick_start_neither_draws_a_node_into_its_cluster_nor_moves(world
     assert cluster_to_join(replace(young, temporary=True), [old]) is None
 
 
-async def test_node_that_would_join_by_itself_is_not_asked(world: World) -> None:
-    await world.node("g", GROWN)
-    trial = await world.node("t", ALONE, single_node=True)
-    await trial.replica.propose(finished_downloads(1))
+async def test_node_with_nothing_to_lose_is_not_asked_but_shows_its_code(world: World) -> None:
+    grown = await world.node("g", GROWN)
+    new = await world.node("t", ALONE, single_node=True)
     async with running(world):
-        assert (await ask(trial, "g")).outcome == "joined"
+        shown = await ask(new, "g")
+        assert (shown.machine, belongs(new)) == ("g", ALONE)
+        await allow(grown, shown)
+        assert (await ask(new, "g")).outcome == "joined"
+    assert await new.bootstrap.own_code.get() not in shown.command
 
 
 @pytest.mark.parametrize("is_tidied", [False, True])
@@ -140,8 +166,9 @@ async def test_two_tried_nodes_move_into_one_that_is_in_use(world: World, is_tid
     if is_tidied:
         assert not any(await nas.replica.propose([Remove(task_id) for task_id in nas.replica.state.tasks]))
     async with running(world):
-        assert (await ask(nas, "l")).machine == "l"
-        await join(laptop, "n")
+        answer = await ask(nas, "l")
+        assert (answer.outcome, answer.machine) == ("elsewhere", "l")
+        await join(laptop, "n", allowed_by=nas)
         await until(lambda: belongs(desktop) == ALONE)
     assert belongs(nas) == ALONE
 
@@ -151,9 +178,10 @@ async def test_cluster_with_fewer_nodes_moves_and_the_other_names_the_machine(wo
     trial = await world.node("t", ALONE, created_at=1)
     await trial.replica.propose([*finished_downloads(10), UpdateSettings(ClusterSettings(min_free=5))])
     async with running(world):
-        for target in ("", "t", (await trial.invitations.create()).command):
+        for target in ("", "t"):
             answer = await ask(nas, target)
-            assert (answer.outcome, answer.machine, answer.command) == ("elsewhere", "t", "ariacluster join n")
+            assert (answer.outcome, answer.machine) == ("elsewhere", "t")
+            assert answer.command.startswith("ariacluster join n:8000/")
         assert "`ariacluster join n` on t" in nas.cluster_status.status().problems[0]
         assert "` on t" in trial.cluster_status.status().problems[0]
         question = await join(trial, answer.command)
@@ -169,16 +197,15 @@ async def test_of_two_lone_nodes_the_one_with_fewer_downloads_moves(world: World
     await young.replica.propose(finished_downloads(100))
     async with running(world):
         assert (await ask(young)).machine == "o"
-        await join(old)
+        await join(old, allowed_by=young)
     assert belongs(old) == ALONE
 
 
-async def test_open_cluster_moves_into_a_locked_one_whatever_its_size(world: World) -> None:
+async def test_cluster_without_a_password_moves_into_one_with_it_whatever_its_size(world: World) -> None:
     nas = await lock(await world.node("n", GROWN))
     laptop, pi = await world.node("l", ALONE), await world.node("p", ALONE)
     async with running(world):
-        with pytest.raises(Conflict, match="`ariacluster cluster invite` on n, and the command that it prints on l"):
-            await ask(laptop)
+        assert (await ask(laptop, "", (await ask(laptop)).confirm)).outcome == "code"
         invitation = await ask(nas, "l")
         assert (invitation.outcome, invitation.machine) == ("elsewhere", "l")
         assert "l (l) and p (p) leave" in await join(laptop, invitation.command)
@@ -202,7 +229,7 @@ async def test_yes_does_not_cover_a_node_that_has_joined_since_the_question(worl
     async with running(world):
         invitation = (await nas.invitations.create()).command
         question = await ask(laptop, invitation)
-        await admit(laptop, "stranger")
+        await admit_invited(laptop, "stranger")
         with pytest.raises(Conflict, match="have just changed"):
             await ask(laptop, invitation, question.confirm)
     assert belongs(laptop) == ALONE
@@ -212,7 +239,7 @@ async def test_node_that_waits_outside_a_locked_cluster_takes_an_invitation(worl
     nas = await lock(await world.node("n", GROWN))
     new = SiteNode(world.site, "w", membership=None, invited_by=[nas.api_address])
     search = asyncio.create_task(new.bootstrap.run())
-    await until(lambda: "needs_invitation" in new.bootstrap.waiting_for)
+    await until(lambda: "join.locked" in new.bootstrap.waiting_for)
     with pytest.raises(Forbidden, match="code is wrong"):
         await ask(new, f"n/{'0' * 24}")
     joining = asyncio.create_task(ask(new, (await nas.invitations.create()).command))
@@ -237,19 +264,19 @@ async def test_only_an_invitation_leads_back_to_a_former_cluster(world: World) -
     former, node = await world.node("f", GROWN), await world.node("a", ALONE, created_at=9)
     await node.local_node.update_membership(predecessors={GROWN: None})
     async with running(world):
-        with pytest.raises(Conflict, match="needs an invitation"):
-            await ask(node, "f")
+        world.site.locality.is_one_user = True
+        assert (await ask(node, "f", (await ask(node, "f")).confirm)).outcome == "code"
         await join(node, (await former.invitations.create()).command)
     assert belongs(node) == GROWN
 
 
 async def test_machine_that_was_taken_for_dead_is_told_to_join_the_recovered_cluster(world: World) -> None:
     nas = await lock(await world.node("n", ALONE))
-    await admit(nas, "x", secret=(await nas.invitations.create()).code, invited=True)
+    await admit_invited(nas, "x")
     laptop = await lock(await world.node("l", GROWN, created_at=9, was=ALONE))
     await world.announce(laptop)
     nas.cluster_merge._mark_unproven((laptop.local_node.announcement(),))
-    assert "invite` on l, and the command that it prints on n" in nas.cluster_status.status().problems[-1]
+    assert "`ariacluster join l` on n" in nas.cluster_status.status().problems[-1]
 
 
 async def test_new_machine_moves_into_a_recovered_cluster_once_that_has_a_leader(world: World) -> None:

@@ -4,12 +4,12 @@ from unittest.mock import call, patch
 import msgspec
 import pytest
 
-from ariacluster.domain.errors import Conflict, NoLeader, NotReady, StartFailed
+from ariacluster.domain.errors import Conflict, Forbidden, NoLeader, NotReady, StartFailed
 from ariacluster.domain.member import DRAINED_AT_START, NodeLimits
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.cluster import membership as membership_module
 from ariacluster_node.peers.node_info import Membership
-from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Undrain, Unregister
+from ariacluster_node.state.commands import Admit, Drain, Register, SetNodeLimits, Undrain, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns
 from tests.support.joining import admit, admit_without_log
@@ -32,13 +32,17 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def site() -> FakeSite:
-    return FakeSite()
+    """The nodes belong to one user, so they join each other unasked."""
+    site = FakeSite()
+    site.locality.is_one_user = True
+    return site
 
 
 @pytest.fixture
-def lan() -> FakeSite:
+def lan(site: FakeSite) -> FakeSite:
     """With multicast."""
-    return FakeSite(multicast=True)
+    site.multicast = True
+    return site
 
 
 def fresh(site: FakeSite, name: str, *invited_by: str) -> SiteNode:
@@ -170,7 +174,7 @@ async def test_joined_node_is_registered_as_learner(site: FakeSite) -> None:
     await site.settled()
     assert leader.replica.state.members[node.me.id].name == "a"
     assert node.replica.state.members[node.me.id].joined_at == site.clock.now()
-    assert site.peers.calls == [("request_join", leader.api_address)]
+    assert site.peers.calls == [("exchange_nodes", leader.api_address), ("request_join", leader.api_address)]
 
 
 async def test_drained_and_limited_node_is_registered_once(site: FakeSite) -> None:
@@ -238,6 +242,7 @@ async def test_unregistered_node_registers_after_restart(site: FakeSite) -> None
     back = SiteNode(
         site, "a", membership=msgspec.structs.replace(WELCOME, peers={leader.me.id: leader.me.raft_address})
     )
+    await site.commit(Admit(back.me, knows_secret=True))
     await back.bootstrap.run()
     assert not back.local_node.creates_log
     await back.join_log()
@@ -440,8 +445,8 @@ async def test_removed_node_does_not_register_again(site: FakeSite) -> None:
         await until(lambda: node.local_node.member.address == "10.0.0.7")
         await asyncio.sleep(0.02)
     assert node.me.id not in node.replica.state.members
-    await node.local_node.register()
-    assert node.me.id in node.replica.state.members, "but when it is started again"
+    with pytest.raises(Forbidden):
+        await node.replica.change(Register(node.me))
 
 
 async def test_leader_and_own_lead_are_known(site: FakeSite) -> None:
@@ -459,7 +464,7 @@ async def test_leader_and_own_lead_are_known(site: FakeSite) -> None:
 async def test_member_roles(site: FakeSite) -> None:
     node, voter = await site.up("mn")
     outsider = SiteNode(site, "z")
-    await site.commit(Register(outsider.me))
+    await site.register(outsider)
     assert [node.local_node.role(requested_by.me) for requested_by in (node, voter, outsider)] == [
         "leader",
         "voter",

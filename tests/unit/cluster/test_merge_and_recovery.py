@@ -21,12 +21,14 @@ from ariacluster_node.cluster import join_requests as join_requests_module
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S, QUERY_INTERVAL_S
+from ariacluster_node.peers.access import Access, Lock
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state import log_codec
 from ariacluster_node.state import replica as replica_module
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
+    Admit,
     Assign,
     Command,
     Complete,
@@ -56,6 +58,8 @@ from tests.support.waiting import guard, until
 
 T, U, V = "1" * 16, "2" * 16, "3" * 16
 ALONE, GROWN, THIRD = "a" * 16, "b" * 16, "c" * 16
+LATEST_VERSION = 1000
+"""A version of the member list that no test reaches."""
 
 
 @pytest.fixture(autouse=True)
@@ -66,11 +70,21 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica_module, "RETRY_DELAY_S", 0.002)
 
 
-class World:
-    """A LAN with several clusters. `clusters` by id."""
+def lock_of(cluster_id: str) -> Lock:
+    return Lock("", cluster_id.encode() * 2)
 
-    def __init__(self) -> None:
+
+async def enroll(node: SiteNode, member: Member) -> None:
+    """Make `member` a registered member of the node's cluster."""
+    assert not any(await node.replica.propose([Admit(member, knows_secret=True), Register(member)]))
+
+
+class World:
+    """A LAN with several clusters. `clusters` by id. The nodes of one user join each other unasked."""
+
+    def __init__(self, *, is_one_user: bool = False) -> None:
         self.site = FakeSite(multicast=True)
+        self.site.locality.is_one_user = is_one_user
         self.clock = self.site.clock
         self.clusters: dict[str, FakeCluster] = {}
         self.nodes: list[SiteNode] = []
@@ -84,28 +98,37 @@ class World:
         created_at: int = 1,
         was: str = "",
         left: str = "",
+        lock: Lock | None = None,
+        is_new: bool = False,
     ) -> SiteNode:
-        """Add an established node: registered, voting and announced. `left` is its previous cluster."""
+        """Add an established node: registered, voting and announced. `left` is its previous cluster.
+
+        The cluster of a node that `is_new` may pair, and its `created_at` counts from now.
+        """
         kept = Membership(
             cluster_id=cluster_id,
             cluster_name="default",
             key=cluster_id,
             peers={name * 8: f"{name}:8001"},
-            created_at=created_at,
+            created_at=created_at + (self.clock.now() if is_new else 0),
+            is_new=is_new,
+            access=Access(lock=lock or lock_of(was or cluster_id)),
             single_node=single_node,
             recovered_from=was,
-            predecessors={left: 0} if left else {},
+            predecessors={left: LATEST_VERSION} if left else {},
         )
         node = SiteNode(self.site, name, membership=kept)
         await self.start(node)
         self.clusters[cluster_id].voters.append(node.me.id)
         self.clusters[cluster_id]._settle()
+        if member := next((other for other in self.nodes if belongs(other) == cluster_id), None):
+            await member.replica.change(Admit(node.me, knows_secret=True))
         await node.local_node.register()
         await self.announce(node)
         self.nodes.append(node)
         for stayed, moved in permutations(self.nodes, 2):
             if moved.local_node.membership and belongs(stayed) in moved.local_node.membership.predecessors:
-                await stayed.replica.change(Register(moved.me))  # it was a member there
+                await enroll(stayed, moved.me)  # it was a member there
         return node
 
     async def start(self, node: SiteNode) -> None:
@@ -160,7 +183,7 @@ class World:
 
 @pytest.fixture
 async def world() -> World:
-    return World()
+    return World(is_one_user=True)
 
 
 def leaving(node: SiteNode) -> asyncio.Task[Membership]:
@@ -291,27 +314,24 @@ async def test_delay_ends_when_other_cluster_disappears(world: World, monkeypatc
     await ended(wait_for_merge)
 
 
-async def test_lone_node_with_tasks_stays_and_the_other_joins(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """This holds whatever the other node claims, because moving would hand over the tasks' secrets."""
-    await world.node("g", GROWN)
-    alone = await world.node("a", ALONE, single_node=True, created_at=9)
-    await alone.replica.change(Submit(T, SPEC))
-    await world.announce(alone)
-    stays = leaving(alone)
-    await world.looks(alone, monkeypatch)
-    world.clock.advance(3600)
-    await world.looks(alone, monkeypatch)
-    assert not stays.done()
+@pytest.mark.parametrize("used", ["a", "g"])
+async def test_nodes_of_two_machines_stay_apart_once_one_has_a_task(monkeypatch: pytest.MonkeyPatch, used: str) -> None:
+    """Moving would hand over the tasks' secrets, or give a stranger access to them."""
+    world = World()
+    nodes = {
+        "g": await world.node("g", GROWN, single_node=True, is_new=True),
+        "a": await world.node("a", ALONE, single_node=True, is_new=True, created_at=9),
+    }
+    await nodes[used].replica.change(Submit(T, SPEC))
+    await world.announce(nodes[used])
+    for node in nodes.values():
+        stays = leaving(node)
+        await world.looks(node, monkeypatch)
+        world.clock.advance(2 * MERGE_DELAY_S)
+        await world.looks(node, monkeypatch)
+        assert not stays.done()
+        await ended(stays)
     assert calls(world, "request_join") == []
-
-    empty = await world.node("b", THIRD, single_node=True, created_at=1)
-    world.site.fake_multicast.mute("g" * 8)
-    goes = leaving(empty)
-    await until(lambda: ("exchange_nodes", alone.api_address) in world.site.peers.calls)
-    world.clock.advance(MERGE_DELAY_S)
-    assert (await asyncio.wait_for(goes, guard())).cluster_id == ALONE, "though it is the older one"
-    assert not stays.done()
-    await ended(stays)
 
 
 async def test_lone_node_queries_lan_regularly(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -377,7 +397,7 @@ async def test_successor_without_proof_is_not_followed(
     await outsider.replica.change(RecordMerge(ALONE))
     own = await world.node("a", ALONE)
     if pinned:
-        await own.replica.change(Register(outsider.me))
+        await enroll(own, outsider.me)
     if not led:
         world.clusters[ALONE].depose()
     wait_for_merge = leaving(own)
@@ -404,12 +424,14 @@ async def test_proof_covers_several_clusters(world: World, monkeypatch: pytest.M
     """The cluster was recovered twice while this node was down."""
     heir = await world.node("h", THIRD, left=ALONE)
     into = Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={}, recovered_from=THIRD)
+    into = msgspec.structs.replace(into, access=Access(lock=lock_of(THIRD)))
     await world.go(heir, into)
     await heir.local_node.register()
     await heir.cluster_merge.import_state()
     await heir.replica.change(RecordMerge(ALONE))
     await world.announce(heir)
     left = await world.node("a", ALONE)
+    await enroll(heir, left.me)  # as the recovery does
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
     await world.looks(left, monkeypatch)
@@ -423,6 +445,7 @@ async def test_node_without_leader_joins_merged_cluster(world: World, monkeypatc
     into = await world.node("g", GROWN, left=ALONE)
     await into.replica.change(RecordMerge(ALONE))
     left = await world.node("a", ALONE)
+    await enroll(into, left.me)  # as a companion in the merge
     await left.local_node.update_membership(api_addresses={"b" * 8: "b:8000", left.me.id: left.api_address})
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
@@ -482,7 +505,7 @@ async def test_cluster_that_does_not_know_the_old_one_refuses(world: World, monk
     with pytest.raises(Conflict, match="ariacluster join") as caught:
         await admit(grown, "a", from_cluster=ALONE, disconnected=True)
     assert caught.value.field == "from_cluster"
-    await left.replica.change(Register(grown.me))
+    await enroll(left, grown.me)
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
     await world.looks(left, monkeypatch)
@@ -534,10 +557,11 @@ async def test_two_clusters_merge(world: World) -> None:
     grown = await world.node("g", GROWN)
     leader, follower = await world.node("a", ALONE), await world.node("b", ALONE)
     await grown.replica.change(Submit(U, SPEC))
+    code = (await grown.invitations.create()).code
     await leader.replica.propose([Submit(T, SPEC), Assign(T, 1, follower.me.id, ""), Submit(V, SPEC), Remove(V)])
     async with background_tasks(world.lives(leader), world.lives(follower)):
         await until(lambda: follower.cluster_merge._target is not None)
-        await asyncio.wait_for(follower.cluster_merge.merge(GROWN[:3]), guard())
+        await asyncio.wait_for(follower.cluster_merge.merge(GROWN[:3], code), guard())
         assert belongs(follower) == GROWN
         await until(lambda: belongs(leader) == GROWN and leader.replica.import_done)
         await until(lambda: set(leader.replica.state.members) == {"g" * 8, "a" * 8, "b" * 8})
@@ -657,7 +681,7 @@ async def test_interrupted_recovery_is_imported_as_a_recovery(world: World, outv
 
 
 async def test_return_to_a_recovered_cluster_is_no_recovery(world: World, outvoted: SiteNode) -> None:
-    """A locked cluster would otherwise trust whatever the node brings back from an open one."""
+    """The cluster would otherwise trust whatever the node brings back from another one."""
     merge = outvoted.cluster_merge
     assert (await switch_by(world, outvoted, merge.recover)).recovers
     recovered = outvoted.local_node.membership
@@ -678,9 +702,10 @@ async def test_state_is_saved_before_membership(world: World, monkeypatch: pytes
     for name in writes:
         monkeypatch.setattr(own.data_folder, name, getattr(spy, name))
     await world.stop(own)
+    version = own.local_node.access.version
     await own.cluster_merge.switch_to(INTO)
     assert [name for name, _, _ in spy.mock_calls] == writes
-    assert own.local_node.membership == msgspec.structs.replace(INTO, predecessors={ALONE: 1})
+    assert own.local_node.membership == msgspec.structs.replace(INTO, predecessors={ALONE: version})
     assert (own.replica.state.tasks, own.replica.state.members, own.replica.import_done) == ({}, {}, False)
     pending_import = await own.data_folder.pending_import(GROWN)
     assert pending_import
@@ -734,7 +759,10 @@ def state_of(*commands: Command) -> ClusterState:
 
 
 def packed(of: str, into: str, *commands: Command, state: ClusterState | None = None) -> PendingImport:
-    chunks = list(log_codec.encode_snapshot(take(state or state_of(*commands))))
+    """Return a state with the lock of `into`, as after a recovery, so that its import is not restricted."""
+    state = state or state_of(*commands)
+    state.lock = lock_of(into)
+    chunks = list(log_codec.encode_snapshot(take(state)))
     return PendingImport(source=of, target=into, chunks=chunks)
 
 
@@ -748,8 +776,9 @@ BOB = Member(id="b" * 8, name="b", address="b", port=8000, raft_address="b:8001"
 
 @pytest.fixture
 async def arriving(world: World) -> SiteNode:
-    """A node that has joined the cluster GROWN and is registered there."""
+    """A node that has joined the cluster GROWN together with `BOB`, and is registered there."""
     node = await world.node("a", GROWN)
+    await enroll(node, BOB)
     node.replica.import_done = False
     return node
 
@@ -841,6 +870,7 @@ async def test_repeated_import_changes_nothing(world: World, arriving: SiteNode)
 async def test_unfinished_import_moves_along(world: World) -> None:
     own = await world.node("a", ALONE)
     await own.replica.change(Submit(T, SPEC))
+    await enroll(own, BOB)
     await own.data_folder.save_pending_import(
         packed(THIRD, ALONE, Register(BOB), Submit(U, SPEC), Submit(V, SPEC), Remove(V))
     )
@@ -862,7 +892,8 @@ async def test_unfinished_import_moves_along_from_merged_cluster(world: World) -
     own, other = await world.node("a", ALONE), await world.node("b", ALONE)
     await own.replica.change(Submit(T, SPEC))
     await own.data_folder.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
-    grown = await world.node("g", GROWN)
+    grown = await world.node("g", GROWN, lock=lock_of(ALONE))
+    await admit(grown, "a", from_cluster=ALONE)
     into = await admit(grown, "b", from_cluster=ALONE)
     await own.replica.change(MergeInto(into))
     await until(lambda: other.replica.state.successor is not None)
@@ -961,7 +992,8 @@ async def test_idempotency_key_returns_its_task_after_a_merge(world: World) -> N
 
 
 async def test_merge_keeps_settings_drains_and_statistics_once(world: World) -> None:
-    alone, other = await world.node("a", ALONE), await world.node("b", GROWN)
+    """The two clusters have the same lock, like two that were recovered from one."""
+    alone, other = await world.node("a", ALONE), await world.node("b", GROWN, lock=lock_of(ALONE))
     usage = DayUsage(day="2026-01-01", nodes={"a": 5})
     settings = ClusterSettings(slots=1, max_attempts=9, notify=alone.credentials.encrypt_url("ntfy://topic"))
     await alone.replica.propose([UpdateSettings(settings), Drain(alone.me.id, 7), RecordUsage(usage)])
@@ -972,7 +1004,7 @@ async def test_merge_keeps_settings_drains_and_statistics_once(world: World) -> 
         await alone.cluster_merge.merge(GROWN)
     state = other.replica.state
     assert (state.settings.slots, state.settings.max_attempts, state.members[alone.me.id].drain_until) == (2, 9, 7)
-    assert other.credentials.decrypt_url(state.settings.notify) == "ntfy://topic"
+    assert not state.settings.notify, "a merge brings no sensitive setting"
 
     await other.replica.propose([UpdateSettings(ClusterSettings()), Undrain(alone.me.id), *late_import])
     assert (state.settings, state.members[alone.me.id].drain_until) == (ClusterSettings(), None)

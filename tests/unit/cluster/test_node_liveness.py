@@ -6,7 +6,6 @@ from ariacluster.domain.task import Copy, CopyJob, Task, TaskState
 from ariacluster_node.cluster.node_liveness import WATCH_S
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport
 from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, Progress, StatusReport
-from ariacluster_node.state.commands import Register
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 
 
@@ -170,7 +169,7 @@ async def test_report_of_unknown_node_counts_once_it_is_member(site: FakeSite, n
     outsider = SiteNode(site, "z")
     node.node_status.update(report_of(outsider))
     assert {view.member.name for view in node.node_status.views()} == {"a", "b"}
-    await site.commit(Register(outsider.me))
+    await site.register(outsider)
     assert node.node_status.view(outsider.me.id).online
 
 

@@ -118,7 +118,7 @@ async def test_long_lost_node_is_removed(site: FakeSite, monkeypatch: pytest.Mon
 async def test_silence_of_new_member_counts_from_its_admission(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     await away(site, "", 2 * FORGET)
     new, admitted_at = SiteNode(site, "d").me, site.clock.now()
-    await site.commit(Admit(new))
+    await site.commit(Admit(new, knows_secret=True))
     await looked(site, monkeypatch)
     await away(site, "", TIMEOUT)
     await looked(site, monkeypatch)

@@ -34,7 +34,7 @@ async def test_member_is_found_by_id_or_name(site: FakeSite, node: SiteNode) -> 
     with pytest.raises(NotFound, match="node status"):
         node.node_actions.find("x")
     await site.commit(MarkLost(other.me.id, 1))
-    await site.commit(Register(Member(id="2" * 8, name="n", address="x", port=1, raft_address="x:2")))
+    await site.enroll(Member(id="2" * 8, name="n", address="x", port=1, raft_address="x:2"))
     with pytest.raises(Conflict, match="2 nodes"):
         node.node_actions.find("n")
     assert node.node_actions.find(other.me.id).id == other.me.id

@@ -59,7 +59,7 @@ async def learner(site: FakeSite, name: str) -> SiteNode:
     node = SiteNode(site, name)
     await node.join_log()
     site.nodes[name] = node
-    await site.commit(Register(node.me))
+    await site.register(node)
     return node
 
 
