@@ -91,17 +91,21 @@ async def test_stranger_may_only_join_over_tls_and_only_discover_without(node: S
         (route.method, route.resource.canonical) for route in node.create_app().router.routes() if route.resource
     }
 
-    async def allowed(session: aiohttp.ClientSession, prefix: str) -> set[str]:
+    async def allowed(session: aiohttp.ClientSession, prefix: str, refusal: int) -> set[str]:
         paths = set()
         for method, path in (request for request in requests if request[1].startswith(prefix)):
             async with session.request(method.replace("*", "GET"), re.sub(r"\{.*?\}", "1", path)) as response:
-                if response.status != 403:
+                if response.status != refusal:
                     paths.add(path)
         return paths
 
     async with session_as("", server.address) as tls, aiohttp.ClientSession(f"http://{server.address}") as plain:
-        assert await allowed(tls, "/") == {routes.PEER_JOIN}
-        assert await allowed(plain, "/peers") == {routes.PEER_NODES, routes.PEER_WAY_BACK}
+        assert await allowed(tls, "/", 403) == {routes.PEER_JOIN}
+        discovery = {routes.PEER_NODES, routes.PEER_WAY_BACK}
+        assert await allowed(plain, "/peers", 401) == {*discovery, routes.PEER_JOIN}
+        assert await allowed(plain, routes.PEER_JOIN, 403) == set()
+        plain.headers["Authorization"] = f"Bearer {node.services.owner_token}"
+        assert await allowed(plain, "/peers", 403) == discovery, "even the owner is no member"
 
 
 async def test_certificate_that_a_member_has_signed_is_refused(server: Server) -> None:

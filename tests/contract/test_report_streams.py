@@ -237,10 +237,10 @@ async def test_invalid_report_only_closes_its_stream(
 async def test_certificate_is_checked_before_the_upgrade(leader: tuple[SiteNode, str]) -> None:
     node, url = leader
     async with aiohttp.ClientSession() as outsider:
-        for target in (url, url.replace("https:", "http:")):
+        for target, status in ((url, 403), (url.replace("https:", "http:"), 401)):
             with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
                 await outsider.ws_connect(target, ssl=client_context())
-            assert refused.value.status == 403
+            assert refused.value.status == status
         with pytest.raises(aiohttp.ClientConnectionError):
             await outsider.ws_connect(url, ssl=client_context("stranger"))
     assert not node.status_reporter._follower_streams

@@ -29,6 +29,7 @@ from ariacluster_node.state import commands, log_codec, state_machine
 from ariacluster_node.state import replica as replica_module
 from ariacluster_node.state.commands import (
     COMMAND_VERSION,
+    Admit,
     Assign,
     Cancel,
     Command,
@@ -416,7 +417,9 @@ async def test_watchers_learn_of_members(site: FakeSite) -> None:
     [node] = await site.up("a")
     seen: list[ApplyResult | None] = []
     node.replica.watch(seen.append)
-    await node.replica.change(Register(Member(id="x", name="x", address="x", port=1, raft_address="x:2")))
+    await node.replica.change(
+        Admit(Member(id="x", name="x", address="x", port=1, raft_address="x:2"), knows_secret=True)
+    )
     assert [applied.members_changed for applied in seen if applied] == [True]
     node.replica.detach()
     await until(lambda: node.replica.status is None)

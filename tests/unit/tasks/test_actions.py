@@ -15,6 +15,7 @@ from ariacluster.time_zones import to_datetime
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.standalone import mode_switch
 from ariacluster_node.state.commands import (
+    Admit,
     Assign,
     Cancel,
     Complete,
@@ -228,11 +229,11 @@ async def test_tasks_that_are_made_urgent_keep_their_order(site: FakeSite, node:
 
 
 async def test_nodes_have_name_role_and_state(site: FakeSite, node: SiteNode) -> None:
-    learner = Member(id="l" * 8, name="A first", address="l", port=8000, raft_address="l:8001")
-    await site.commit(Register(learner))
+    learner = Member(id="l" * 8, name="A-first", address="l", port=8000, raft_address="l:8001")
+    await site.commit(Admit(learner, knows_secret=True), Register(learner))
     node.node_status.update(StatusReport(node="b" * 8, disk_free=5, aria2_version="1.37.0"))
     known = {n.name: n for n in node.cluster_status.nodes()}
-    assert list(known) == ["A first", "a", "b"]
+    assert list(known) == ["A-first", "a", "b"]
     assert [(n.role, n.status) for n in known.values()] == [
         ("learner", "offline"),
         ("leader", "offline"),
@@ -260,7 +261,8 @@ async def test_node_is_found_by_id_or_unique_name(site: FakeSite, node: SiteNode
     assert node.cluster_status.node("b").id == "b" * 8
     with pytest.raises(NotFound):
         node.cluster_status.node("z")
-    await site.commit(Register(Member(id="2" * 8, name="b", address="x", port=1, raft_address="x:2")))
+    twin = Member(id="2" * 8, name="b", address="x", port=1, raft_address="x:2")
+    await site.commit(Admit(twin, knows_secret=True), Register(twin))
     node.node_status.update(StatusReport(node="2" * 8))
     with pytest.raises(Conflict, match="2 nodes"):
         node.cluster_status.node("b")
@@ -268,7 +270,7 @@ async def test_node_is_found_by_id_or_unique_name(site: FakeSite, node: SiteNode
 
 async def test_status_names_cluster_and_leader(site: FakeSite, node: SiteNode) -> None:
     cluster = node.cluster_status.status().cluster
-    assert (cluster.id, cluster.name, cluster.mode) == ("c" * 16, "default", "open")
+    assert (cluster.id, cluster.name, cluster.mode) == ("c" * 16, "default", "private")
     assert cluster.leader
     assert (cluster.leader.name, cluster.voters, cluster.members, cluster.has_quorum) == ("a", 2, 2, True)
     site.consensus.cut(node.me.id)

@@ -13,6 +13,7 @@ from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import BulkRequest, TaskFilter
 from ariacluster_node.scheduler import attention
 from ariacluster_node.state.commands import (
+    Admit,
     Assign,
     Cancel,
     Complete,
@@ -92,7 +93,8 @@ class Home:
 async def home() -> Home:
     site = FakeSite()
     [node] = await site.up("a")
-    await site.commit(Register(replace(node.me, id=NAS, name="nas", folder_marker="", own_tags={"disk": "big"})))
+    nas = replace(node.me, id=NAS, name="nas", folder_marker="", own_tags={"disk": "big"})
+    await site.commit(Admit(nas, knows_secret=True), Register(nas))
     return Home(site)
 
 
@@ -115,7 +117,8 @@ async def test_removed_node_is_trouble_but_sleeping_one_is_not(home: Home) -> No
         "tagged": "no_node",
     }
 
-    await home.commit(Remove("there"), Register(replace(home.node.me, id="new", name="nas", folder_marker="")))
+    new = replace(home.node.me, id="new", name="nas", folder_marker="")
+    await home.commit(Remove("there"), Admit(new, knows_secret=True), Register(new))
     assert await home.troubles() == {"tagged": "no_node"}
 
 

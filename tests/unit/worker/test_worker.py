@@ -130,6 +130,7 @@ async def test_task_is_downloaded_published_and_completed(site: FakeSite) -> Non
             options=spec.options,
             headers=spec.headers,
             checksum=spec.checksum,
+            may_use_logins=True,
         )
         whole(node, A, "f")
         await until(lambda: node.status_of(A)() == "completed")
