@@ -13,6 +13,7 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Error
 
+from ariacluster.client.client import NodeClient
 from tests.support import lying_member, nodes
 from tests.support.browser import chromium
 from tests.support.demo import webapp
@@ -29,8 +30,8 @@ LOAD = """([tag, src]) => new Promise(resolve => {
   document.body.append(element);
 })"""
 
-CALL_RPC = """async address => {
-  const body = JSON.stringify({jsonrpc: "2.0", id: 0, method: "aria2.tellActive", params: []});
+CALL_RPC = """async ([address, params]) => {
+  const body = JSON.stringify({jsonrpc: "2.0", id: 0, method: "aria2.tellActive", params});
   const headers = {"Content-Type": "application/json"};
   const http = await (await fetch(`http://${address}/jsonrpc`, {method: "POST", headers, body})).json();
   const socket = new WebSocket(`ws://${address}/jsonrpc`);
@@ -98,10 +99,16 @@ async def test_other_website_cannot_load_downloads(site: Site) -> None:
     assert await loaded(site.app + "/ui/files/{}/1", "img", "video") == ["img", "video"], "our own pages can show them"
 
 
-async def test_page_such_as_ariang_calls_the_rpc_over_http_and_websocket(site: Site) -> None:
+async def test_page_such_as_ariang_calls_the_rpc_over_http_and_websocket_only_with_a_token(site: Site) -> None:
     page = await site.browser.new_page()
     await page.goto(site.foreign)
-    assert await page.evaluate(CALL_RPC, urlsplit(site.api).netloc) == [{"id": 0, "jsonrpc": "2.0", "result": []}] * 2
+    address = urlsplit(site.api).netloc
+    async with NodeClient(site.api) as owner:
+        token = (await owner.create_token("ariang")).token
+    assert (
+        await page.evaluate(CALL_RPC, [address, [f"token:{token}"]]) == [{"id": 0, "jsonrpc": "2.0", "result": []}] * 2
+    )
+    assert ["result" in answer for answer in await page.evaluate(CALL_RPC, [address, []])] == [False, False]
 
 
 async def test_page_of_lying_member_does_not_run(site: Site) -> None:
