@@ -67,7 +67,7 @@ async def webapp(
     port = port or ports.free_port()
     url = f"http://127.0.0.1:{port}"
     if not isinstance(node, str):
-        node, token = node.url, node.api.node.services.owner_token
+        token, node = node.api.node.services.owner_token, node.url
     admin_token = locked.token_for(urlsplit(node).port) if locked.ENABLED else ""
     locked.tokens[port] = lambda: admin_token
     token = token or admin_token
