@@ -15,7 +15,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ariacluster.protocol.routes import DEFAULT_PORT
+from ariacluster.protocol.routes import CLUSTER_ALLOW, CLUSTER_CONFIRM, DEFAULT_PORT, TOKENS
 from tests.support.servers.origin import Origin
 from tests.support.servers.serving import SocketRunner
 from tests.support.waiting import guard
@@ -174,6 +174,14 @@ class Host:
         assert locked.code == 0, locked.output
         return locked.output
 
+    async def allow(self, newcomer: Host) -> None:
+        """Enter the code of another host's lone node, and return once that has joined."""
+        await self.post(CLUSTER_ALLOW, {"code": (await newcomer.get(CLUSTER_ALLOW))["code"]})
+
+    async def create_token(self, name: str = "tests") -> str:
+        """Return a new admin token, for requests from other hosts."""
+        return (await self.post(TOKENS, {"name": name, "scope": "admin"}))["token"]
+
     # -- network ------------------------------------------------------------------------------------------------
 
     async def shape(self, rate: str | Literal[0]) -> None:
@@ -211,8 +219,12 @@ class Host:
         return await self.request("POST", path, body)
 
     async def request(self, method: str, path: str, body: Any = None) -> Any:
-        """Like `get`."""
+        """Like `get`. If the node asks whether all members are the user's, the answer is yes."""
         status, answer = await self.call(method, path, body)
+        if status == 409 and answer["code"] == "unconfirmed_nodes":
+            unconfirmed = (await self.get(CLUSTER_ALLOW))["unconfirmed"]
+            await self.post(CLUSTER_CONFIRM, {"nodes": [node["id"] for node in unconfirmed]})
+            status, answer = await self.call(method, path, body)
         if status >= 400:
             raise Refused(f"{method} {path} on {self.name}", status, answer)
         return answer

@@ -53,12 +53,13 @@ async def until_private(lab: Lab, *hosts: Host, private: bool = True) -> None:
     await until(reached, f"private is {private}")
 
 
-async def send(host: Host, to: Host | str, path: str, port: int = 8000) -> socket.socket:
+async def send(host: Host, to: Host | str, path: str, port: int = 8000, token: str = "") -> socket.socket:
     """Send a GET request, which the kernel accepts even for a paused node. The caller closes the connection."""
     connection, loop = await host.socket(), asyncio.get_running_loop()
     address = to if isinstance(to, str) else to.address
     await loop.sock_connect(connection, (address, port))
-    await loop.sock_sendall(connection, f"GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n".encode())
+    credential = f"Authorization: Bearer {token}\r\n" if token else ""
+    await loop.sock_sendall(connection, f"GET {path} HTTP/1.1\r\nHost: {address}\r\n{credential}\r\n".encode())
     return connection
 
 
@@ -74,8 +75,8 @@ async def status_of(connection: socket.socket) -> int:
     return int((await receive(connection))[9:12] or 0)
 
 
-async def get(host: Host, to: Host | str, path: str, port: int = 8000) -> int:
-    with await send(host, to, path, port) as connection:
+async def get(host: Host, to: Host | str, path: str, port: int = 8000, token: str = "") -> int:
+    with await send(host, to, path, port, token) as connection:
         return await status_of(connection)
 
 
@@ -110,7 +111,8 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         await lab.alive()
         before = await lab.one_cluster()
         first = (await laptop.post("/tasks", {**WAITS, "url": "http://192.0.2.1/first"}))["id"]
-        assert await get(nas, laptop, "/ui/state", WEB_APP) == 200
+        token = await laptop.create_token()
+        assert await get(nas, laptop, "/ui/state", WEB_APP, token) == 200
         await has_only_vote(lab, nas)
         await lab.one_cluster()
         await voting(lab, 1)
@@ -133,8 +135,8 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         for path, tls in (("/peers/join", True), ("/peers/nodes", False), ("/cluster/home", False)):
             code, refusal = await stranger.call("POST", path, {}, of=laptop, tls=tls)
             assert (code, "home network" in refusal["detail"], laptop.name in str(refusal)) == (403, True, False)
-        assert await get(laptop, laptop, "/ui/state", WEB_APP) == 200
-        assert await get(stranger, laptop, "/ui/state", WEB_APP) == 403
+        assert await get(laptop, "127.0.0.1", "/ui/state", WEB_APP) == 200
+        assert await get(stranger, laptop, "/ui/state", WEB_APP, token) == 403
         await only_announced(lab, cafe[1], stranger)
         private, waiting_task = (await laptop.status())["problems"]
         assert "cluster home" in private and "without a suitable node" in waiting_task

@@ -30,12 +30,13 @@ from .test_voters import fall_asleep, has_only_vote, wake_up
 pytestmark = [pytest.mark.integration, available.needed]
 
 
-async def hold_request(stack: contextlib.AsyncExitStack, client: Host, server: Host, path: str) -> int:
+async def hold_request(stack: contextlib.AsyncExitStack, client: Host, server: Host, path: str, token: str = "") -> int:
     """Send a GET and keep its connection open. Return the status, or 0 if the node closes the connection."""
     loop, connection = asyncio.get_running_loop(), stack.enter_context(await client.socket())
     with contextlib.suppress(ConnectionError):
         await loop.sock_connect(connection, (server.address, 8000))
-        await loop.sock_sendall(connection, f"GET {path} HTTP/1.1\r\nHost: {server.api}\r\n\r\n".encode())
+        head = f"GET {path} HTTP/1.1\r\nHost: {server.api}\r\nAuthorization: Bearer {token}\r\n\r\n"
+        await loop.sock_sendall(connection, head.encode())
         return int((await loop.sock_recv(connection, 4096))[9:12] or 0)
     return 0
 
@@ -45,14 +46,15 @@ async def test_one_machine_gets_only_its_share_of_streams_and_connections() -> N
         server, greedy, other = lab.hosts
         await server.start()
         await lab.one_cluster()
-        statuses = [await hold_request(stack, greedy, server, "/events") for _ in range(MAX_STREAMS + 5)]
+        token = await server.create_token()
+        statuses = [await hold_request(stack, greedy, server, "/events", token) for _ in range(MAX_STREAMS + 5)]
         assert statuses.count(200) == MAX_STREAMS
         for _ in range(MAX_CLIENT_CONNECTIONS + 20):
             await hold_request(stack, greedy, server, "/livez")
         connections = await server.exec("ss", "-Htn", "state", "established", "dst", greedy.address)
         assert MAX_STREAMS <= len(connections.output.splitlines()) <= MAX_CLIENT_CONNECTIONS
-        assert await hold_request(stack, other, server, "/events") == 200
-        assert "anyone on this network" in (await server.cli("status")).output
+        assert await hold_request(stack, other, server, "/events", token) == 200
+        assert "private" in (await server.cli("status")).output
 
 
 PORT = 9000
@@ -138,7 +140,9 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
 
         def node(address: str, number: int) -> Any:
             fields: Any = {"node_id": f"{number:016}", "node_name": "x", "cluster_name": "default", "cluster_id": "c"}
-            return msgspec.to_builtins(NodeInfo(**fields, address=address, port=PORT, raft_port=PORT, members=9))
+            return msgspec.to_builtins(
+                NodeInfo(**fields, address=address, port=PORT, raft_port=PORT, members=9, is_new=True)
+            )
 
         hosts = ["127.0.0.1", "::1", "::ffff:127.0.0.1", "127.1", "0.0.0.0", "localhost"]
         reports = [node(address, number) for number, address in enumerate([stranger.address, alone.address, *hosts])]
@@ -162,7 +166,9 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
             service(stranger, answer) as asked,
         ):
             await joining.start("--no-mdns", "--join", f"{stranger.address}:{PORT}")
-            await until(lambda: asyncio.sleep(0, f"POST {routes.PEER_NODES}" in asked), "it asks")
+            await until(lambda: f"POST {routes.PEER_JOIN}" in asked, "it asks to join")
+            asked.clear()
+            await until(lambda: f"POST {routes.PEER_NODES}" in asked, "it asks for the members")
             await joining.stop()
             assert seen_by_other == []
 

@@ -55,7 +55,7 @@ async def test_merging_two_single_nodes_does_not_disturb_downloads() -> None:
         await lab.multicast("on")
         await lab.all_report(lambda cluster: len(cluster["others"]) == 1, "each sees the other")
         assert len(await lab.clusters()) == 2
-        await one.post("/cluster/merge", {})
+        await other.allow(one)
         await lab.one_cluster(timeout=HEALED_S)
         known = await all_completed(lab, one, [*finished, *running])
         assert set(known) == {*finished, *running, paused["id"]}
@@ -70,7 +70,7 @@ async def test_merging_two_single_nodes_does_not_disturb_downloads() -> None:
 
 
 async def test_single_node_without_tasks_joins_the_one_with_tasks() -> None:
-    """Automatically, regardless of which is older."""
+    """It needs its code for that, and is the one to show it although it is older."""
     async with Lab(hosts=2) as lab:
         empty, busy = lab.hosts
         await lab.multicast("off")
@@ -82,6 +82,13 @@ async def test_single_node_without_tasks_joins_the_one_with_tasks() -> None:
         task = await busy.post("/tasks", {**WAITS, "url": "http://192.0.2.1/f"})
         stays = (await busy.status())["cluster"]["id"]
         await lab.multicast("on")
+
+        async def shows_code() -> bool:
+            return (await empty.get("/cluster/allow"))["hosts"] == [busy.name]
+
+        await until(shows_code, "it names the cluster to join", timeout=HEALED_S)
+        assert len(await lab.clusters()) == 2
+        await busy.allow(empty)
         assert await lab.one_cluster(timeout=HEALED_S) == stays
         assert task["id"] in await tasks(empty)
 
@@ -106,7 +113,8 @@ async def test_multi_node_clusters_stay_separate_until_merged() -> None:
         assert any("ariacluster join" in problem for problem in status["problems"])
         assert len(await lab.clusters()) == 2
 
-        answer = await a.post("/cluster/merge", {})
+        assert (await a.call("POST", "/cluster/merge", {}))[0] == 409
+        answer = await a.post("/cluster/merge", {"code": (await d.post("/cluster/invitations"))["code"]})
         assert answer["id"] == (await d.status())["cluster"]["id"]
         await lab.one_cluster(members=4, timeout=HEALED_S)
         origin.throttle(f"/bytes/{SIZE}/running", None)

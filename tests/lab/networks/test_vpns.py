@@ -1,5 +1,7 @@
 """Clusters across two houses, and VPNs that get in the way at home."""
 
+import asyncio
+
 import pytest
 
 from tests.lab import available
@@ -23,7 +25,9 @@ async def test_join_over_wireguard_connects_two_houses() -> None:
         for host in (nas, remote):
             await internet.join_vpn(host)
             await start(lab, host)
-        joined = await remote.cli("join", internet.vpn_address(nas))
+        # Both are new, but nodes never pair through a tunnel.
+        assert (await remote.post("/cluster/join", {"target": internet.vpn_address(nas)}))["outcome"] == "code"
+        joined, _ = await asyncio.gather(remote.cli("join", internet.vpn_address(nas)), nas.allow(remote))
         assert joined.code == 0, joined.output
         await work_together(lab, origin, nas, remote)
         await reaches(lab, nas, remote, network="vpn", address=internet.vpn_address(remote))
