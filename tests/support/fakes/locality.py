@@ -1,22 +1,24 @@
 """Where the other end of a connection is, as a test decides it."""
 
+from ariacluster_node.peers.locality import Locality, SocketAddress
 
-class FakeLocality:
+
+class FakeLocality(Locality):
     """By default, every client is the local user, and every node is another machine of the LAN."""
 
-    def __init__(self):
+    def __init__(self) -> None:
         self.has_local_user = True
         self.is_one_lan = True
         self.is_one_user = False
 
-    async def is_local_user(self, remote, local):
+    async def is_local_user(self, remote: SocketAddress, local: SocketAddress) -> bool:
         return self.has_local_user
 
-    async def is_own_user(self, remote, local):
+    async def is_own_user(self, remote: SocketAddress, local: SocketAddress) -> bool:
         return self.is_one_user
 
-    async def own_user_listens(self, api_address):
+    async def own_user_listens(self, api_address: str) -> bool:
         return self.is_one_user
 
-    async def is_on_lan(self, host):
+    async def is_on_lan(self, host: str) -> bool:
         return self.is_one_lan
