@@ -12,15 +12,17 @@ import msgspec
 import pytest
 from aiohttp import web
 
+from ariacluster.protocol.codes import join_key
 from ariacluster.protocol.routes import OWNER_TOKEN
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.peers.node_info import NodeInfo
-from ariacluster_node.state.commands import Submit
+from ariacluster_node.state.commands import Invite, Submit
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode
 from tests.support.waiting import guard, until
 
 OTHER = "d" * 16
+CODE = "0123456789abcdef01234567"
 
 
 class Answer(NamedTuple):
@@ -75,7 +77,7 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
 
 
 async def another(site: FakeSite, name: str, cluster_id: str = OTHER) -> SiteNode:
-    """Announce a node of another cluster that accepts every join request."""
+    """Announce a node of another cluster."""
     node = SiteNode(site, name, membership=msgspec.structs.replace(WELCOME, cluster_id=cluster_id))
     node.consensus = FakeConsensus(node.replica, cluster=FakeCluster(), me=node.me.id, bootstrap=True)
     await node.consensus.start()
@@ -89,7 +91,7 @@ async def another(site: FakeSite, name: str, cluster_id: str = OTHER) -> SiteNod
 async def test_get_cluster_returns_the_view_of_this_node(site: FakeSite) -> None:
     async with served(site.nodes["n"]) as ask:
         known = (await ask("GET", "/cluster")).body
-        assert (known["id"], known["name"], known["mode"]) == (WELCOME.cluster_id, "default", "open")
+        assert (known["id"], known["name"], known["mode"]) == (WELCOME.cluster_id, "default", "private")
         assert (known["voters"], known["members"], known["has_quorum"]) == (3, 3, True)
         assert known["leader"] == {"id": "m" * 8, "name": "m"}
         assert (known["missing"], known["others"]) == ([], [])
@@ -122,9 +124,12 @@ async def test_node_without_a_cluster_reports_that(site: FakeSite) -> None:
 async def test_merge_starts_in_the_background(site: FakeSite) -> None:
     node = site.nodes["n"]
     wait_for_merge = asyncio.create_task(node.cluster_merge.wait_for_merge())
-    await another(site, "z")
+    other = await another(site, "z")
+    await other.replica.change(Invite(join_key(CODE), site.clock.now() + 60_000))
     async with served(node) as ask:
-        slow = await ask("POST", "/cluster/merge", {"into": OTHER[:2]})
+        refused = await ask("POST", "/cluster/merge", {"into": OTHER[:2]})
+        assert (refused.status, refused.body["detail_code"]) == (409, "join.needs_code")
+        slow = await ask("POST", "/cluster/merge", {"into": OTHER[:2], "code": CODE})
     assert (slow.status, slow.body["code"]) == (503, "not_ready")
     assert (await asyncio.wait_for(wait_for_merge, guard())).cluster_id == OTHER
 
@@ -154,7 +159,7 @@ async def test_recover_explains_itself_and_requires_confirmation(
     node = site.nodes["n"]
     done: list[str] = []
 
-    async def recover() -> None:
+    async def recover(*_: object, **__: object) -> None:
         done.append("yes")
 
     monkeypatch.setattr(node.cluster_merge, "recover", recover)
@@ -215,9 +220,10 @@ async def test_peer_must_identify_itself(site: FakeSite) -> None:
 
 
 @pytest.mark.parametrize("path", ["/cluster/join", "/cluster/merge"])
-async def test_stranger_cannot_move_an_open_cluster_into_his(site: FakeSite, path: str) -> None:
+async def test_stranger_cannot_move_a_cluster_into_his(site: FakeSite, path: str) -> None:
     node = site.nodes["n"]
     await another(site, "z")
+    site.locality.has_local_user = False
     async with served(node, as_owner=False) as ask:
-        assert (await ask("POST", path, {})).status == 403
+        assert (await ask("POST", path, {})).status == 401
     assert node.replica.state.successor is None

@@ -11,12 +11,12 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from ariacluster.domain.member import Member
 from ariacluster_node.events import subscriptions
 from ariacluster_node.peers.status_report import Progress, StatusReport
-from ariacluster_node.state.commands import Assign, Pause, Register, Remove, Start, Submit
+from ariacluster_node.state.commands import Assign, Pause, Remove, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode
+from tests.support.joining import member_named
 from tests.support.servers import serving
 from tests.support.waiting import guard, until
 
@@ -201,7 +201,7 @@ async def test_summary_lists_a_download_that_is_being_verified(site: FakeSite, e
 async def test_departed_node_is_removed(site: FakeSite, events: Events) -> None:
     async with events.socket("topics=nodes") as ear:
         assert len((await ear.next("nodes"))["nodes"]) == 2
-        await site.commit(Register(Member(id="x" * 8, name="x", address="x", port=1, raft_address="x:2")))
+        await site.enroll(member_named("x"))
         known = await ear.next("nodes")
         assert ([n["name"] for n in known["nodes"]], known["whole"]) == (["x"], False)
 

@@ -74,7 +74,7 @@ async def test_metric_values(site: FakeSite, counters: Counters, url: str) -> No
         "tasks completed": 1, "tasks failed": 0, "tasks pending": 1, "node_tasks m downloading": 0,
         "attempts_failed_total origin": 1, "tasks_finished_total completed": 1, "finished_bytes_total": 70,
         "node_download_bytes_per_second m": 5, "node_disk_free_bytes m": 3, "node_online m": 1, "node_online n": 0,
-        "event_subscribers": 0, "commit_seconds_bucket +Inf": 4, "commit_seconds_count": 4,
+        "event_subscribers": 0, "commit_seconds_bucket +Inf": 5, "commit_seconds_count": 5,
     }.items():  # fmt: skip
         assert known[f"ariacluster_{name}"] == value, name
     assert known["ariacluster_applied_index"] > 0

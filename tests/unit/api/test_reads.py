@@ -6,17 +6,20 @@ from typing import Any, NamedTuple
 
 import aiohttp
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import UnknownOutcome
-from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.protocol.routes import STALE
+from ariacluster_node.lock import wake_check
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state import replica as replica_module
-from ariacluster_node.state.commands import Command, Register, SetNodeLimits, Submit, UpdateSettings
+from ariacluster_node.state.commands import Admit, Command, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker import status_reporting
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns
+from tests.support.joining import member_named
 from tests.support.servers import serving
 from tests.unit.extras.aria2_rpc.test_methods import served as served_rpc
 
@@ -71,6 +74,7 @@ async def test_read_reports_whether_it_may_be_stale(site: FakeSite, path: str) -
 @pytest.mark.parametrize("path", READS)
 async def test_read_waits_for_acknowledged_writes(site: FakeSite, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica_module.Replica.try_sync, "__kwdefaults__", {"timeout": 0.05})
+    monkeypatch.setattr(wake_check, "MAX_WAIT_S", 0)  # a node that has just started would catch up once more
     node, wanted = site.nodes["n"], []
     barrier = node.consensus.barrier
 
@@ -110,7 +114,7 @@ async def test_read_can_request_the_latest_state(site: FakeSite, path: str) -> N
 
 
 B = "b" * 16
-Z = Register(Member(id="z" * 16, name="z", address="127.0.0.1", port=8000, raft_address="127.0.0.1:8001"))
+Z = Admit(replace(member_named("z"), address="127.0.0.1", raft_address="127.0.0.1:8001"), knows_secret=True)
 
 LATE: list[tuple[Command, str, str, Any]] = [
     (Submit(B, SPEC), "PATCH", f"/tasks/{B}", {"priority": "high"}),
@@ -177,6 +181,7 @@ async def test_aria2_read_includes_the_write_that_another_node_has_just_confirme
 
 async def test_roles_are_reported_by_id(site: FakeSite) -> None:
     learner = SiteNode(site, "z")
+    await site.commit(Admit(learner.me, knows_secret=True))
     await learner.join_log()
     await learner.local_node.register()
     await site.settled()

@@ -8,16 +8,15 @@ from pathlib import Path
 
 import pytest
 from aiohttp.test_utils import make_mocked_request
+from msgspec.structs import replace
 
-from ariacluster.domain.member import Member
 from ariacluster.protocol import host_check
 from ariacluster_node.api import request_parsing
 from ariacluster_node.api.request_guard import RequestGuard, may_start_download
 from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.server.client_limits import ConnectionLimiter, running_server
-from ariacluster_node.peers.passwords import create_lock
-from ariacluster_node.state.commands import Register, SetLock
 from tests.support.fakes.site import FakeSite
+from tests.support.joining import member_named
 from tests.support.waiting import guard, until
 
 PAGE = "http://localhost:5173"
@@ -55,8 +54,10 @@ class Line:
 
 
 class ApiClient:
-    def __init__(self, gate: ConnectionLimiter, port: int) -> None:
+    def __init__(self, gate: ConnectionLimiter, port: int, token: str) -> None:
         self.gate, self.port = gate, port
+        self.authorization = f"Authorization: Bearer {token}\r\n"
+        """The header line that `ask` adds, because a request to another host name than localhost needs a token."""
         self.lines: list[Line] = []
 
     async def line(self) -> Line:
@@ -68,7 +69,7 @@ class ApiClient:
         self, headers: Mapping[str, str], *, method: str = "GET", path: str = "/livez", body: bytes = b""
     ) -> tuple[int, dict[str, str]]:
         line = await self.line()
-        text = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        text = self.authorization + "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         await line.send(f"{method} {path} HTTP/1.1\r\n{text}Content-Length: {len(body)}\r\n\r\n".encode() + body)
         return await line.head()
 
@@ -85,7 +86,7 @@ async def served(site: FakeSite) -> AsyncIterator[ApiClient]:
     app = node.create_app(RequestGuard(hosts, allowed_origins=[f"{PAGE}/"]))
     with socket.create_server(("127.0.0.1", 0)) as taken:
         async with running_server(app, taken) as gate:
-            api = ApiClient(gate, taken.getsockname()[1])
+            api = ApiClient(gate, taken.getsockname()[1], node.services.owner_token)
             try:
                 yield api
             finally:
@@ -122,9 +123,8 @@ async def test_own_host_names_are_accepted(
 )  # fmt: skip
 async def test_foreign_host_name_is_refused(site: FakeSite, api: ApiClient, host: str) -> None:
     """This includes member names, because any node can join under any name."""
-    await site.commit(
-        Register(Member(id="x" * 8, name="Node.known.example", address="198.51.100.1", port=1, raft_address="x:2"))
-    )
+    member = replace(member_named("x"), name="Node.known.example", address="198.51.100.1")
+    await site.enroll(member)
     for path in ("/livez", "/tasks", "/events"):
         assert (await api.ask({"Host": host}, path=path))[0] == 403, path
 
@@ -183,10 +183,8 @@ async def test_allowed_page_reaches_only_the_mirror(api: ApiClient) -> None:
         assert (await api.ask({"Host": "nas", "Origin": PAGE}, path=path))[0] >= 400
 
 
-async def test_allowed_page_passes_preflight_and_reads_refusal_of_locked_cluster(
-    site: FakeSite, api: ApiClient
-) -> None:
-    await site.commit(SetLock(create_lock(None), site.nodes["m"].local_node.access.version))
+async def test_allowed_page_passes_preflight_and_reads_refusal_without_a_token(api: ApiClient) -> None:
+    api.authorization = ""
     page = {"Host": "nas", "Origin": PAGE}
     preflight = page | {"Access-Control-Request-Method": "POST", "Access-Control-Request-Headers": "authorization"}
     status, head = await api.ask(preflight, method="OPTIONS", path=MODEL_FILE)
@@ -244,7 +242,7 @@ async def test_compressed_body_is_not_decompressed(api: ApiClient, packed: str) 
 
 
 async def test_body_size_is_limited_in_any_encoding(api: ApiClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    head = "POST /tasks/bulk HTTP/1.1\r\nHost: nas\r\nContent-Type: application/json\r\n"
+    head = f"POST /tasks/bulk HTTP/1.1\r\nHost: nas\r\n{api.authorization}Content-Type: application/json\r\n"
     line = await api.line()
     await line.send(f"{head}Content-Length: 99999999\r\n\r\n")
     assert (await line.head())[0] == 413
@@ -349,6 +347,6 @@ async def test_client_that_does_not_read_is_disconnected(site: FakeSite, monkeyp
     monkeypatch.setattr(site.nodes["m"].cluster_status, "cluster", lambda: "x" * 20_000_000)
     async with served(site) as api:
         line = await api.line()
-        await line.send("GET /cluster HTTP/1.1\r\nHost: nas\r\n\r\n")
+        await line.send(f"GET /cluster HTTP/1.1\r\nHost: nas\r\n{api.authorization}\r\n")
         await until(lambda: api.gate.connections == 1)
         await until(lambda: api.gate.connections == 0)

@@ -148,7 +148,7 @@ async def test_node_from_mdns_sees_no_link_before_it_has_proved_the_code(
     find_by_mdns(monkeypatch, DiscoveredNode("alpha", "default", "c1", api.url))
     api.requests.clear()
     code_in(await run("add", "http://origin.example/a.iso"))
-    assert api.requests == ["GET /status", "POST /login"]
+    assert api.requests == ["GET /livez", "GET /status", "POST /login"]
 
 
 async def test_session_goes_to_no_node_that_mdns_has_merely_found(

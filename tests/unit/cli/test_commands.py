@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+import re
 import sys
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
@@ -11,6 +12,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.cli.views.cluster_view import StatusDocument
 from ariacluster.client.client import NodeClient
@@ -37,7 +39,8 @@ from ariacluster_node.state.commands import (
 from tests.support.cli import Ran, Run
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
-from tests.support.fakes.site import WELCOME
+from tests.support.fakes.site import WELCOME, identity_of
+from tests.support.joining import member_named
 
 HOSTILE = "[red]x[/red] \x1b[2J\x07\x9b1m\u202egnp.exe :boom: " + "y" * 300 + " 🇬🇧日本.iso"
 
@@ -104,7 +107,9 @@ async def test_status_json_contains_the_nodes(site: ServedSite, run: Run) -> Non
 
 
 async def test_nodes_with_the_same_name_are_listed_with_their_ids(site: ServedSite, run: Run) -> None:
-    await site.update("alpha", id="f" * 16)
+    await site.enroll(
+        replace(member_named("f"), id="f" * 16, name="alpha", certificate=identity_of("f" * 16).certificate)
+    )
     assert f"alpha {'f' * 16}" in (await run("node", "status")).out
 
 
@@ -373,9 +378,10 @@ def cluster_id(api: ServedApi) -> str:
 @pytest.fixture
 async def others(site: ServedSite, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[dict[str, ServedSite]]:
     """Two other clusters on the network, by id. Only those passed to `discover` are known to `alpha`."""
-    monkeypatch.setenv("ARIACLUSTER_TOKEN", site.nodes["alpha"].services.owner_token)  # only an owner can move a node
+    monkeypatch.setenv("ARIACLUSTER_TOKEN", site.nodes["alpha"].services.owner_token)
     async with served_site(*ATTIC.nodes, cluster_id=ATTIC.id) as attic, served_site("barn", cluster_id=BARN.id) as barn:
         others = {ATTIC.id: attic, BARN.id: barn}
+        site.locality.is_one_user = attic.locality.is_one_user = True  # so `alpha` needs no code to join
         site.peers.nodes |= attic.peers.nodes | barn.peers.nodes
         attic.peers.nodes = barn.peers.nodes = site.peers.nodes
         moving = asyncio.create_task(move_between_clusters(site, others))
@@ -436,7 +442,7 @@ async def test_join_moves_the_smaller_cluster(site: ServedSite, api: ServedApi, 
     await site.add("beta")
     await discover(api, BARN)
     ran = await run("join")
-    assert ran.code == 1 and ran.out.endswith("Run this on barn:\n  ariacluster join alpha\n")
+    assert ran.code == 1 and re.search(r"Run this on barn:\n  ariacluster join alpha:8000/[0-9a-f]{24}\n\Z", ran.out)
     await discover(api, ATTIC)
     assert "Choose one of" in (await run("join")).err
     assert (await run("join", "ftp://x")).code == 2

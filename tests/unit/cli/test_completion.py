@@ -27,7 +27,8 @@ NOBODY = "http://127.0.0.1:1"
 @pytest.fixture
 async def site(site: ServedSite) -> ServedSite:
     await site.add("pi")
-    await site.add("two words", node_id="2" * 16)
+    await site.add("words", node_id="2" * 16)
+    await site.update("words", name="two words")
     await site.put("downloading", "failed", "completed")
     await site.update("alpha", own_tags={"place": "attic"})
     return site

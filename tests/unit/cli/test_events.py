@@ -29,7 +29,7 @@ async def test_events_shows_the_latest_oldest_first(site: ServedSite, run: Run) 
 
 async def test_events_requests_all_pages(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "PAGE_SIZE", 10)
-    for _ in range(44):  # the first event is that the node has joined
+    for _ in range(43):  # the first events are that the node has joined, and the cluster's first keys
         await site.put("pending")
     assert seqs(await run("events", "--since", "7", "-o", "ndjson")) == list(range(8, 46))
     assert seqs(await run("events", "--limit", "25", "-o", "ndjson")) == list(range(21, 46))
@@ -40,9 +40,9 @@ async def test_since_accepts_a_time(site: ServedSite, run: Run) -> None:
     now = datetime.now(UTC)
     for hours in range(8, 0, -1):
         await site.commit(RecordIncident(Kind.NODE_ARIA2_CRASHED, site.leader().me.id, age_ms=hours * 3_600_000))
-    assert seqs(await run("events", "--since", "150m", "-o", "ndjson")) == [1, 8, 9], "the node has just joined"
+    assert seqs(await run("events", "--since", "150m", "-o", "ndjson")) == [1, 2, 9, 10], "the node has just joined"
     since = (now - timedelta(hours=3, minutes=1)).isoformat()
-    assert seqs(await run("events", "--since", since, "-o", "ndjson")) == [1, 7, 8, 9]
+    assert seqs(await run("events", "--since", since, "-o", "ndjson")) == [1, 2, 8, 9, 10]
     wrong = await run("events", "--since", "yesterday")
     assert wrong.code == 2 and "--since" in wrong.err
 
@@ -51,11 +51,11 @@ async def test_events_are_filtered(site: ServedSite, run: Run) -> None:
     await site.put("pending")
     await site.add("pi")
     await run("add", "http://o/x")
-    assert seqs(await run("events", "--download", "00000001", "-o", "ndjson")) == [2]
-    assert seqs(await run("events", "--node", "pi", "-o", "ndjson")) == [3]
+    assert seqs(await run("events", "--download", "00000001", "-o", "ndjson")) == [3]
+    assert seqs(await run("events", "--node", "pi", "-o", "ndjson")) == [4]
     await site.commit(Cancel(site.tasks()[0].id))
-    assert seqs(await run("events", "--kind", "node_joined,task_canceled", "-o", "ndjson")) == [1, 3, 5]
-    assert seqs(await run("events", "--kind", "download_canceled", "-o", "ndjson")) == [5]
+    assert seqs(await run("events", "--kind", "node_joined,task_canceled", "-o", "ndjson")) == [1, 4, 6]
+    assert seqs(await run("events", "--kind", "download_canceled", "-o", "ndjson")) == [6]
     assert "download_failed" in (await run("events", "--kind", "failed")).err
     assert "x was added.  (cli@" in (await run("events")).out
     nothing = await run("events", "--kind", "cluster_merged")

@@ -77,10 +77,13 @@ async def test_rm_changes_nothing_without_both_answers(
     assert api.writes == []
 
 
-async def test_stranger_is_told_where_to_recover(site: ServedSite, api: ServedApi, run: Run) -> None:
+async def test_token_for_downloads_recovers_nothing(
+    site: ServedSite, api: ServedApi, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ARIACLUSTER_TOKEN", (await api.node.services.lock.create_token("sonarr", "downloads")).token)
     await lose_majority(site)
     ran = await run("node", "rm", "gamma", "--yes")
-    assert ran.code == 1 and "`ariacluster node rm gamma` on alpha" in " ".join(ran.err.split())
+    assert ran.code == 1 and "--admin" in ran.err
     assert api.writes == []
 
 

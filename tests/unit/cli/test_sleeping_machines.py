@@ -6,7 +6,6 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyRole, CopyState
 from ariacluster.protocol.cluster_resources import OnlyCopiesResource
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
@@ -17,6 +16,7 @@ from ariacluster_node.state.commands import MarkLost, Register, ReleaseVote, Rem
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.fakes.site import FakeSite
+from tests.support.joining import member_named
 
 URL = "https://example.org/a.iso"
 
@@ -81,7 +81,8 @@ async def test_only_copies_follow_tasks_and_members(site: ServedSite, run: Run) 
     status = site.leader().cluster_status
     assert status.node("alpha").only_copies == OnlyCopiesResource(count=1, total_bytes=20, names=["two.iso"])
     alpha = site.leader().replica.state.members[site.leader().me.id]
-    await site.commit(Register(replace(alpha, id="f" * 8, name="same-folder", drain_until=None)))
+    twin = replace(member_named("f"), name="same-folder", folder_marker=alpha.folder_marker)
+    await site.enroll(twin)
     site.leader().node_status.update(StatusReport(node="f" * 8))
     assert status.node("alpha").only_copies is None
     await site.commit(ReleaseVote("f" * 8))
@@ -116,7 +117,7 @@ async def test_other_copy_counts_only_if_it_is_safe(
 
 async def test_here_is_the_node_that_gets_the_request(site: ServedSite) -> None:
     node = site.leader()
-    await site.commit(Register(Member(id="f" * 8, name="here", address="x", port=1, raft_address="x:2")))
+    await site.enroll(replace(member_named("f"), name="here"))
     task = await node.submit(TaskCreate(url=URL, deliver_to="here"))
     assert (task.deliver_to, task.deliver_to_name) == (node.me.id, "alpha")
     [other] = await site.put("pending")
@@ -157,8 +158,7 @@ async def test_share_link_leaves_a_laptop_unless_it_is_behind_a_proxy(
     [task] = await site.put("pending", node="nas")
     await site.publish(task, {"f": b"content"}, node="nas")
     await site.commit(Register(replace(site.leader().me, machine="laptop")))
-    async with aiohttp.request(
-        "POST", f"{api.url}/tasks/{task}/share", json={}, headers={"Host": "192.0.2.1"} | headers
-    ) as response:
+    headers = headers | {"Host": "192.0.2.1", "Authorization": f"Bearer {api.node.services.owner_token}"}
+    async with aiohttp.request("POST", f"{api.url}/tasks/{task}/share", json={}, headers=headers) as response:
         link = (await response.json())["url"]
     assert link.startswith(f"{nas.me.api_url}/" if leads_to_nas else "https://192.0.2.1/")

@@ -70,7 +70,7 @@ def own_node(api: ServedApi) -> Iterator[None]:
 async def test_owner_gets_a_link_that_is_printed_and_opened(run: Run, api: ServedApi, opened: Path) -> None:
     ran = await run("ui")
     assert (ran.code, opened.read_text()) == (0, ran.out)
-    api.node.services.authenticator.log_in_with_link(ran.out.strip().partition("#")[2])
+    api.node.services.authenticator.use_link(ran.out.strip().partition("#")[2])
 
 
 @pytest.mark.usefixtures("own_node")

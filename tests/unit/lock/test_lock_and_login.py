@@ -20,7 +20,6 @@ from ariacluster.protocol.visitor_header import visitor_header
 from ariacluster_node.lock import lock_and_login
 from ariacluster_node.lock.authentication import LOGIN_LIFETIME_S, PASSWORD_LOGIN_LIFETIME_S
 from ariacluster_node.lock.guess_limit import FREE_GUESSES
-from ariacluster_node.state.commands import Admit, Register
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.support.joining import member_named
@@ -91,7 +90,7 @@ async def test_lock_is_refused_if_the_plan_has_changed(site: ServedSite, client:
     await owner.update_settings(SettingsPatch(notify="https://spy.example/secret"))
     plan = await owner.lock_plan()
     assert [target[:-6] for target in plan.notify] == ["https://spy.example/***"]
-    await site.commit(Admit(member_named("d"), knows_secret=True), Register(member_named("d")))
+    await site.enroll(member_named("d"))
     with pytest.raises(Conflict):
         await owner.lock(PASSWORD, plan.confirm)
 
