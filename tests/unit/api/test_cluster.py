@@ -16,9 +16,9 @@ from ariacluster.protocol.codes import join_key
 from ariacluster.protocol.routes import OWNER_TOKEN
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.peers.node_info import NodeInfo
-from ariacluster_node.state.commands import Invite, Submit
+from ariacluster_node.state.commands import Invite, SetLock, Submit
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
-from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode
+from tests.support.fakes.site import FIRST_LOCK, SPEC, WELCOME, FakeSite, SiteNode
 from tests.support.waiting import guard, until
 
 OTHER = "d" * 16
@@ -125,6 +125,7 @@ async def test_merge_starts_in_the_background(site: FakeSite) -> None:
     node = site.nodes["n"]
     wait_for_merge = asyncio.create_task(node.cluster_merge.wait_for_merge())
     other = await another(site, "z")
+    await other.replica.change(SetLock(FIRST_LOCK, other.replica.committed.access_version))
     await other.replica.change(Invite(join_key(CODE), site.clock.now() + 60_000))
     async with served(node) as ask:
         refused = await ask("POST", "/cluster/merge", {"into": OTHER[:2]})
