@@ -100,7 +100,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if not item.path.is_relative_to(UNIT_TESTS) and not item.get_closest_marker("smoke"):
             item.add_marker(pytest.mark.medium)
         if locked.ENABLED and item.get_closest_marker("own_access"):
-            item.add_marker(pytest.mark.skip(reason="needs an open cluster, or locks it by itself"))
+            item.add_marker(pytest.mark.skip(reason="needs no password, or sets one itself"))
         if AGAINST_WHEEL and item.get_closest_marker("needs_sources"):
             item.add_marker(pytest.mark.skip(reason="installs from the checkout"))
 

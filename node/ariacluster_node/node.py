@@ -26,6 +26,7 @@ from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_node import terminal_messages
 from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.api.server import client_limits, webapp_process, webapp_proxy
+from ariacluster_node.api.server.certificate_names import host_for_links, names_in
 from ariacluster_node.api.server.https import ServerCertificate
 from ariacluster_node.aria2.bittorrent_gate import BitTorrentGate
 from ariacluster_node.aria2.command_line import Aria2Flags
@@ -45,7 +46,6 @@ from ariacluster_node.gateway.small_files import HttpSmallFiles
 from ariacluster_node.gateway.uplinks import Relays, UplinkBalancer
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.address_check import PeerAddresses
-from ariacluster_node.peers.locality import Locality
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.consensus import PySyncObjConsensus
@@ -57,10 +57,10 @@ from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle, listening_sockets, logind, logs
 from ariacluster_node.system.attached_networks import attached_networks
-from ariacluster_node.system.certificate_names import host_for_links, names_in
 from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.concurrency import run_all
 from ariacluster_node.system.disk_reserve import wait_for_room
+from ariacluster_node.system.locality import Locality
 from ariacluster_node.system.machine import (
     LocalMachine,
     booted_at,

@@ -88,7 +88,6 @@ from ariacluster_node.lock.upgrade import close_open_cluster
 from ariacluster_node.lock.wake_check import WakeCheck
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.address_check import PeerAddresses
-from ariacluster_node.peers.locality import Locality
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.scheduler.attention import login_problems, setting_problems
@@ -108,6 +107,7 @@ from ariacluster_node.system.attached_networks import AttachedNetwork
 from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.system.disk_reserve import ReserveKeeper
+from ariacluster_node.system.locality import Locality
 from ariacluster_node.system.machine import Machine
 from ariacluster_node.system.traffic_meter import TrafficMeter
 from ariacluster_node.tasks.actions import TaskActions

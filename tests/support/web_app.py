@@ -23,8 +23,8 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.api.server import client_limits, webapp_proxy
 from ariacluster_node.api.server.local_user import is_local_user
-from ariacluster_node.peers.locality import Locality
 from ariacluster_node.system.lifecycle import raise_file_limit
+from ariacluster_node.system.locality import Locality
 from ariacluster_ui.main import Options, run
 from tests.support.fakes.locality import FakeLocality
 

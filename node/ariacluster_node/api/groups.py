@@ -115,7 +115,7 @@ def _without_cluster_credentials(request: web.Request, body: GroupCreate) -> Gro
     """Return the body without the headers that have a credential of this cluster, if its link leads to a hub."""
     if not is_hub_link((body.url or "").strip(), body.hub):
         return body
-    # Users of a locked cluster's hub mirror have its token in `HF_TOKEN`. No hub may get that.
+    # Users of the cluster's hub mirror have its token in `HF_TOKEN`. No hub may get that.
     is_credential = request.app[SERVICES].authenticator.is_credential
     headers = [line for line in body.defaults.headers if not is_credential(line.strip().rpartition(" ")[2])]
     return replace(body, defaults=replace(body.defaults, headers=headers))

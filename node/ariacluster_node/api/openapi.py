@@ -154,7 +154,7 @@ def _operation(operation: Operation, schemas: Schemas) -> Json:
         "operationId": _operation_id(operation),
         "tags": [operation.path.split("/")[1].split(".")[0]],
         "summary": operation.summary,
-        # The empty alternative means that a request needs no token while the cluster is open.
+        # The empty alternative means that the local user needs no token.
         "security": [] if operation.scope == "public" else [{"token": [operation.scope]}, {}],
         "parameters": [_parameter(parameter) for parameter in operation.all_parameters()],
         "responses": _successes(operation, schemas) | _errors(operation, schemas),

@@ -18,13 +18,13 @@ from ariacluster_node.cluster.join_proofs import Channel
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.unasked_joins import UnaskedJoins, Way
 from ariacluster_node.peers.access import Lock
-from ariacluster_node.peers.locality import SocketAddress
 from ariacluster_node.peers.mutual_tls import is_signed_by
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership
 from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION, Admit, Unregister
 from ariacluster_node.state.handlers.member_handlers import check_admission
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.locality import SocketAddress
 
 ADMISSION_TIMEOUT_S = 1.5
 """Seconds for the majority to confirm an admission: longer than an election, and shorter than the joining node waits."""

@@ -12,8 +12,8 @@ from ariacluster.domain.member import Member
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.peers.locality import Locality, SocketAddress
 from ariacluster_node.peers.node_info import JoinRequest, NodeInfo
+from ariacluster_node.system.locality import Locality, SocketAddress
 
 MAX_CHECKED = 64
 """Limit for the announced nodes that are considered at once. A stranger can announce any number."""

@@ -100,7 +100,7 @@ class ClusterState:
         self.removed_members: dict[str, RemovedMember] = {}
         """The latest removed nodes by id, the oldest first."""
         self.lock: Lock | None = None
-        """The cluster's password and tokens; None if the cluster is open.
+        """The cluster's password and tokens; None before its first entry, and if version 0.1.0 left it open.
 
         Requests are checked against `LocalNode.access` instead, because a state may be outdated.
         """
@@ -240,7 +240,7 @@ class ClusterState:
     def duplicates_of(self, spec: TaskSpec, *, newest_first: bool = False) -> Iterator[Task]:
         """Yield the unfinished and completed tasks that download the same file as `spec`, in order of submission.
 
-        A locked cluster skips tasks that may be a stranger's, because the stranger's proxy or server may have sent another
+        It skips tasks that may be a stranger's, because the stranger's proxy or server may have sent another
         file.
         """
         wanted = identities(spec)

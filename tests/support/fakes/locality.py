@@ -1,6 +1,6 @@
 """Where the other end of a connection is, as a test decides it."""
 
-from ariacluster_node.peers.locality import Locality, SocketAddress
+from ariacluster_node.system.locality import Locality, SocketAddress
 
 
 class FakeLocality(Locality):

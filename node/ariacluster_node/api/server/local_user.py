@@ -6,7 +6,7 @@ from aiohttp import HttpVersion11, web
 
 from ariacluster.protocol import host_check
 from ariacluster.protocol import routes as paths
-from ariacluster_node.peers.locality import Locality
+from ariacluster_node.system.locality import Locality
 
 FOR_OTHERS = ("Forwarded", "Via", "X-Real-IP", paths.OUTGOING)
 """The headers of a request that is made for somebody else, besides those that begin with `X-Forwarded-`."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ariacluster_node.system.certificate_names import host_for_links
+from ariacluster_node.api.server.certificate_names import host_for_links
 
 
 @pytest.mark.parametrize(
