@@ -228,10 +228,10 @@ class Aria2Methods:
         method = self.methods.get(name)
         if method is None:
             raise RpcError(f"No such method: {name}")
-        arguments = check_parameters(parameters, method.parameters)
         try:
             if not is_public:
                 principal.require("read" if name.startswith(READING) else method.scope)
+            arguments = check_parameters(parameters, method.parameters)
             result = await self._run(method, arguments, caller.received_at, is_write=not name.startswith(READING))
             if name.startswith(READING):
                 self._services.authenticator.check_again()
