@@ -6,13 +6,10 @@ Every `nodes.Node` then starts with `SETTINGS`. The tests stay as they are: aioh
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from unittest.mock import patch
 
 import aiohttp
-
-if TYPE_CHECKING:
-    from ariacluster_node.lock.authentication import Authenticator
 
 ENABLED = os.environ.get("TEST_LOCKED") == "1"
 
@@ -26,11 +23,6 @@ tokens: dict[int, Callable[[], str]] = {}
 def token_for(port: int | None) -> str:
     """Return the token for the server at this port, or empty if it is no node or web app."""
     return tokens[port]() if port in tokens else ""
-
-
-def proof_of_ownership(authenticator: Authenticator) -> str:
-    """Return the credential of a browser that has opened a link of `ariacluster ui`."""
-    return authenticator.log_in_with_link(authenticator.create_link_code().text).session
 
 
 def with_token(port: int, request: bytes) -> bytes:

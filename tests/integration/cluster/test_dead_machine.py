@@ -58,7 +58,7 @@ async def test_stranger_cannot_recover_a_laptop_that_has_slept_through_the_lock(
 
         await until(works_alone, "the laptop works on its own")
         before = await ask(laptop, "GET", "/cluster")
-        assert before["mode"] == "open"
-        status, body = await laptop.post("/cluster/recover", {"confirm": before["id"]})
-        assert status == 403 and f"on {laptop.name}" in body["detail"]
+        assert before["mode"] == "private"
+        stranger = {"X-Forwarded-For": "127.0.0.2"}
+        assert (await laptop.post("/cluster/recover", {"confirm": before["id"]}, **stranger))[0] == 401
         assert (await ask(laptop, "GET", "/cluster"))["id"] == before["id"]

@@ -49,7 +49,8 @@ async def test_lists_come_from_the_environment_and_the_config_file(tmp_path: Pat
         made.nodes.append(node)
         await node.ready()
         assert (await node.get("/status"))[1]["cluster"]["leader"]["name"] == first.name
-        assert (await node.call("GET", "/status", headers={"Host": "downloads.example"}))[0] == 200
+        headers = {"Host": "downloads.example", "Authorization": f"Bearer {node.token}"}
+        assert (await node.call("GET", "/status", headers=headers))[0] == 200
 
 
 async def test_learner_replaces_a_removed_dead_voter(tmp_path: Path) -> None:

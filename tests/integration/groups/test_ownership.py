@@ -139,13 +139,19 @@ async def test_further_files_come_from_the_commit_that_the_model_has(cluster: Cl
     assert stored(nas, model) == MODEL
 
 
+async def sync_without_admin(node: Node, group: str) -> tuple[int, Any]:
+    """Update a model with a token that only allows downloads."""
+    token = (await ask(node, "POST", "/tokens", {"name": group, "scope": "downloads"}))["token"]
+    return await node.post(f"/groups/{group}/sync", {"replace": True}, Authorization=f"Bearer {token}")
+
+
 @pytest.mark.own_access
-async def test_only_an_owner_updates_a_model_that_the_user_has_put_there(cluster: Cluster, model: Hub) -> None:
+async def test_only_an_admin_updates_a_model_that_the_user_has_put_there(cluster: Cluster, model: Hub) -> None:
     nas = cluster.nodes[0]
     put(nas, model, MODEL)
     group = (await add(nas, model))["task"]["id"]
     model.commit(SHARDED | Q4)
-    status, _ = await nas.post(f"/groups/{group}/sync", {"replace": True})
+    status, _ = await sync_without_admin(nas, group)
     assert (status, stored(nas, model)) == (409, MODEL)
     _, result = await nas.post(f"/groups/{group}/sync", {"replace": True}, Authorization=f"Bearer {nas.token}")
     await Cluster([nas]).finished([group])
@@ -170,17 +176,18 @@ async def test_anybody_updates_a_model_whose_files_its_twin_has_downloaded(clust
     nas, laptop = cluster.nodes
     group = await add_twins(cluster, model)
     model.commit(SHARDED)
-    await completed(nas, f"/groups/{group}/sync", {"replace": True})
+    assert (await sync_without_admin(nas, group))[0] == 200
+    assert (await Cluster([nas]).finished([group]))[0]["status"] == "completed"
     assert [stored(nas, model), stored(laptop, model)] == [SHARDED, SHARDED]
 
 
 @pytest.mark.own_access
-async def test_twin_lets_nobody_but_an_owner_move_the_users_files(cluster: Cluster, model: Hub) -> None:
+async def test_twin_lets_nobody_but_an_admin_move_the_users_files(cluster: Cluster, model: Hub) -> None:
     nas = cluster.nodes[0]
     put(nas, model, MODEL)
     group = await add_twins(cluster, model)
     model.commit(SHARDED)
-    result = await ask(nas, "POST", f"/groups/{group}/sync", {"replace": True})
+    _, result = await sync_without_admin(nas, group)
     await task_when(nas, result["task"], lambda task: "group.users_commit" in str(task), "the NAS has refused")
     assert stored(nas, model) == MODEL
     await nas.post(f"/groups/{group}/sync", {"replace": True}, Authorization=f"Bearer {nas.token}")

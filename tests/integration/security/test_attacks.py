@@ -32,7 +32,7 @@ from ariacluster_node.raft.transport import messages
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Command, Proposal, Submit
 from tests.integration.security.test_raft_hostile import Rogue
-from tests.support import locked, nodes, ports
+from tests.support import nodes, ports
 from tests.support.cli import ariacluster
 from tests.support.demo import webapp
 from tests.support.fakes.site import identity_of
@@ -92,7 +92,7 @@ async def raw(port: int, data: bytes, *, wait: float = 3.0) -> bytes:
 
 
 async def join_request_for(node: Node) -> JoinRequest:
-    """Return a valid request of `MALLORY` to this node."""
+    """Return a valid request of `MALLORY` to this node, with an invitation."""
     mallory = Member(
         id=MALLORY,
         name="mallory",
@@ -102,11 +102,11 @@ async def join_request_for(node: Node) -> JoinRequest:
         certificate=identity_of(MALLORY).certificate,
         command_version=99,
     )
-    secret = locked.SETTINGS["ARIACLUSTER_JOIN_SECRET"] if locked.ENABLED else ""
+    status, invitation = await node.post(routes.CLUSTER_INVITATIONS, Authorization=f"Bearer {node.token}")
+    assert status == 200, invitation
     async with peer_client(trusting(MALLORY)) as client:
-        return join_request(
-            mallory, await client.fetch_certificate(node.address), secret=secret, cluster_name=node.cluster
-        )
+        certificate = await client.fetch_certificate(node.address)
+    return join_request(mallory, certificate, secret=invitation["code"], invited=True, cluster_name=node.cluster)
 
 
 async def admitted(node: Node) -> Membership:

@@ -96,7 +96,8 @@ async def check_web_app(site: Site, url: str, certificate: Path) -> None:
 
         async with browser.post(f"{url}/login", data={"password": locked.PASSWORD}) as response:
             assert (response.status, str(response.url)) == (200, f"{url}/")
-            [cookie] = response.history[0].cookies.values()
+            # The response also deletes the cookie with the browser's code.
+            [cookie] = [cookie for cookie in response.history[0].cookies.values() if cookie["max-age"] != "0"]
             assert cookie["secure"] and cookie["httponly"]
         async with browser.ws_connect(url + SOCKET_PATH) as tab:
             assert "sid" in await tab.receive_str()

@@ -22,11 +22,9 @@ async def test_password_locks_a_cluster_that_exists_already(tmp_path: Path) -> N
         await node.ready()
         assert (await node.call("GET", routes.TASKS))[0] == 401
 
-        async def has_reset_settings() -> bool:
-            _, settings = await node.call("GET", routes.SETTINGS, headers={"Authorization": f"Bearer {node.token}"})
-            return bool(settings.get("path_aliases") == "")
-
-        await node.process.wait_until(has_reset_settings, "the cluster is locked")
+        await node.process.wait_for_text("cluster locked")
+        _, settings = await node.call("GET", routes.SETTINGS, headers={"Authorization": f"Bearer {node.token}"})
+        assert settings["path_aliases"] == "/etc"
         assert (await node.call("POST", routes.LOGIN, {"password": PASSWORD}))[0] == 200
     finally:
         await node.stop()

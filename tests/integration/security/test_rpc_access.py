@@ -78,7 +78,7 @@ async def planted(node: Node) -> int:
 
 
 @pytest.mark.own_access
-async def test_get_changes_nothing_without_a_trusted_origin(tmp_path: Path) -> None:
+async def test_get_changes_nothing_without_a_token(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 1) as cluster, redirecting() as evil, aiohttp.ClientSession() as session:
         [node] = cluster.nodes
         url = f"http://{node.address}/jsonrpc"
@@ -98,7 +98,11 @@ async def test_get_changes_nothing_without_a_trusted_origin(tmp_path: Path) -> N
         await cluster.finished(ids)
         assert await planted(node) == 0
 
-        async with session.get(url, params=query_of(ADD), headers={"Origin": "http://localhost:8081"}):
+        page = {"Origin": "http://localhost:8081"}
+        async with session.get(url, params=query_of(ADD), headers=page):
+            assert await planted(node) == 0
+        with_token = ADD | {"params": [f"token:{node.token}", [f"{evil}/planted"], {"pause": "true"}]}
+        async with session.get(url, params=query_of(with_token), headers=page):
             assert await planted(node) == 1, "AriaNg can use GET"
 
 
@@ -120,7 +124,7 @@ async def test_rpc_port_serves_only_the_rpc(tmp_path: Path) -> None:
         nodes.cluster(tmp_path, 1, arguments=["--rpc-port", str(port)]) as cluster,
         aiohttp.ClientSession() as session,
     ):
-        call = VERSION | {"params": [f"token:{cluster.nodes[0].cluster_token}"]}
+        call = VERSION | {"params": [f"token:{cluster.nodes[0].token}"]}
         for request in (
             "GET /tasks",
             "GET /",
@@ -176,6 +180,7 @@ async def test_wrong_secrets_of_all_new_addresses_count_together(tmp_path: Path)
 async def test_request_has_one_budget(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 1) as cluster, aiohttp.ClientSession() as session:
         [node] = cluster.nodes
+        session.headers["Authorization"] = f"Bearer {node.token}"  # Even the local user needs it for a GET.
         tasks = [{"url": f"http://192.0.2.1/{'x' * 7_000}/{n}", "paused": True} for n in range(100)]
         assert (await node.post("/tasks/batch", {"tasks": tasks}))[0] < 300
         listing = {"id": 1, "method": "aria2.tellWaiting", "params": [0, 1000]}
@@ -224,7 +229,7 @@ async def test_node_on_loopback_trusts_nothing_from_the_network(tmp_path: Path) 
     others.append(f"ws://127.0.0.1:{node.ui_port}/_nicegui_ws/socket.io/?EIO=4&transport=websocket")
     try:
         await node.ready()
-        async with aiohttp.ClientSession() as session:
+        async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {node.token}"}) as session:
             for name in own + foreign:
                 statuses = [await status_of(url, Origin=f"http://{name}") for url in rpc]
                 statuses += [await status_of(url, Host=name, Origin=f"http://{name}") for url in rpc + others]

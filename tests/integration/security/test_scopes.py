@@ -22,7 +22,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.doctor.other_nodes import NodeApi
-from tests.support import ports
+from tests.support import nodes, ports
 from tests.support.cli import ariacluster
 from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.locked import PASSWORD
@@ -38,30 +38,35 @@ PUBLIC = RPC | {
     "GET /", "GET /livez", "GET /readyz", "GET /access", "POST /login", "GET /share/{token}/{name}", "GET /openapi.json",
     "GET /docs", "GET /docs/page.js", "GET /docs/page.css", "POST /peers/nodes", "POST /peers/way-back",
 }  # fmt: skip
-DOWNLOADS = PUBLIC | {
+READ = PUBLIC | {
     "GET /status", "GET /cluster", "GET /nodes", "GET /nodes/{id}", "GET /workers", "GET /workers/{id}", "GET /events",
     "GET /history", "GET /statistics", "GET /statistics/speeds",
-    "GET /metrics", "GET /tasks", "POST /tasks", "POST /tasks/batch", "POST /tasks/bulk",
-    "POST /tasks/import", "GET /tasks/{id}", "PATCH /tasks/{id}", "DELETE /tasks/{id}", "GET /tasks/{id}/live",
-    "GET /tasks/{id}/files", "GET /tasks/{id}/files/{index}", "GET /tasks/{id}/archive", "POST /tasks/{id}/copy",
+    "GET /metrics", "GET /tasks", "GET /tasks/{id}", "GET /tasks/{id}/live", "GET /tasks/{id}/files",
+}  # fmt: skip
+MIRROR = {"GET /hf/{path}", "POST /hf/{path}"}
+"""They treat a token that only reads like none, because the setting `public_mirror` lets both in."""
+DOWNLOADS = READ | MIRROR | {
+    "POST /tasks", "POST /tasks/batch", "POST /tasks/bulk", "POST /tasks/import", "PATCH /tasks/{id}", "DELETE /tasks/{id}",
+    "GET /tasks/{id}/files/{index}", "GET /tasks/{id}/archive", "POST /tasks/{id}/copy",
     "DELETE /tasks/{id}/copies/{node}",
     "POST /tasks/{id}/share", "DELETE /tasks/{id}/share", "POST /tasks/{id}/move", "POST /tasks/{id}/relink",
     "POST /tasks/{id}/keep", "POST /tasks/{id}/trust", "POST /tasks/{id}/{action}", "GET /clients",
-    "GET /groups/hub", "POST /groups", "POST /groups/preview", "POST /groups/{id}/sync", "GET /hf/{path}", "POST /hf/{path}",
+    "GET /groups/hub", "POST /groups", "POST /groups/preview", "POST /groups/{id}/sync",
 }  # fmt: skip
 REGISTRY = {
     "GET /v2/{owner}/{name}/manifests/{tag}", "GET /v2/{owner}/{name}/blobs/{digest}",
     "GET /hf/v2/{owner}/{name}/manifests/{tag}",
 }  # fmt: skip
 """They refuse strangers with 403, because Ollama doesn't print the reason for a 401."""
-OWNER_ONLY = {"GET /cluster/lock", "POST /cluster/lock", "POST /login/links"}
+OWNER_ONLY = {"GET /cluster/lock", "POST /cluster/lock"}
 
 PUBLIC_METHODS = {"system.listMethods", "system.listNotifications"}
+READ_PREFIXES = ("aria2.get", "aria2.tell", "system.")
 ADMIN_METHODS = {"aria2.changeGlobalOption"}
 
 STRANGERS = ("nothing", "guessed", "revoked", "old session", "cluster key")
 ADMINS = ("admin", "session", "owner")
-CALLERS = (*STRANGERS, "rpc secret", "downloads", *ADMINS)
+CALLERS = (*STRANGERS, "rpc secret", "read", "downloads", *ADMINS)
 
 RPC_SECRET = "only-for-the-rpc-of-aria2"
 
@@ -106,6 +111,7 @@ async def locked(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Lock
             "owner": node.token,
         }
         async with NodeClient(urls["api"], as_owner=True) as owner:
+            secrets["read"] = (await owner.create_token("read", "read")).token
             secrets["downloads"] = (await owner.create_token("downloads")).token
             secrets["admin"] = (await owner.create_token("admin", "admin")).token
             secrets["revoked"] = (await owner.create_token("revoked", "admin")).token
@@ -133,6 +139,8 @@ def refusals(route: str, caller: str) -> set[int]:
         return {401, 403}
     if route in REGISTRY:
         return set() if caller in ("downloads", *ADMINS) else {403}
+    if caller == "read":
+        return set() if route in READ else {401} if route in MIRROR else {403}
     if caller == "downloads":
         return set() if route in DOWNLOADS else {403}
     if caller in ADMINS:
@@ -145,7 +153,8 @@ async def test_tables_and_openapi_document_agree_with_the_router(locked: Locked)
     for path, operations in (await locked.node.get(routes.OPENAPI))[1]["paths"].items():
         for method, operation in operations.items():
             route = re.sub(f"/({'|'.join(routes.TASK_ACTIONS)})$", "/{action}", f"{method.upper()} {path}")
-            expected = [] if route in PUBLIC else [{"token": ["downloads" if route in DOWNLOADS else "admin"]}]
+            scope = "read" if route in READ else "downloads" if route in DOWNLOADS else "admin"
+            expected = [] if route in PUBLIC else [{"token": [scope]}]
             assert operation["security"][:1] == expected, route
 
 
@@ -155,7 +164,9 @@ async def test_every_route_needs_its_scope(locked: Locked, caller: str) -> None:
     async with locked.session(caller) as session:
         for route in all_routes():
             if route == "DELETE /cluster/lock" and caller in ADMINS:
-                continue  # it would open the cluster
+                continue  # it would remove the password
+            if route == "POST /logout" and caller == "session":
+                continue  # it would end the session
             # The node refuses Ollama's library itself, and would ask the real hub for any other owner.
             method, path = re.sub(r"\{\w+\}", "1" * 16, route.replace("{owner}", "library")).split()
             for port, url in locked.urls.items():
@@ -168,6 +179,31 @@ async def test_every_route_needs_its_scope(locked: Locked, caller: str) -> None:
     assert not wrong
 
 
+async def test_every_route_refuses_a_stranger_without_a_password_too(tmp_path: Path) -> None:
+    wrong = []
+    async with nodes.cluster(tmp_path, 1) as cluster, aiohttp.ClientSession() as session:
+        [node] = cluster.nodes
+        assert (await node.get(routes.TOKENS))[0] == 200, "the local user needs no token"
+        for headers in ({"X-Forwarded-For": "127.0.0.2"}, {"Authorization": f"Bearer {'0' * 64}"}):
+            for route in all_routes():
+                method, path = re.sub(r"\{\w+\}", "1" * 16, route.replace("{owner}", "library")).split()
+                url = f"http://{node.address}{path}"
+                async with session.request(method, url, headers=headers, allow_redirects=False) as response:
+                    status, expected = response.status, refusals(route, "nothing")
+                if "/peers/" in path and "X-Forwarded-For" in headers:
+                    expected = expected or {403}  # Nodes never talk through a proxy.
+                if status not in expected if expected else status in (401, 403):
+                    wrong.append((headers, route, status))
+    assert not wrong
+
+
+async def test_logout_ends_only_its_own_session(locked: Locked) -> None:
+    _, login = await locked.node.post(routes.LOGIN, {"password": PASSWORD})
+    own, other = ({"Authorization": f"Bearer {secret}"} for secret in (login["session"], locked.secrets["session"]))
+    assert (await locked.node.call("POST", routes.LOGOUT, None, own))[0] == 200
+    assert [(await locked.node.call("GET", routes.TASKS, None, headers))[0] for headers in (own, other)] == [401, 200]
+
+
 @pytest.mark.parametrize("caller", CALLERS)
 async def test_every_websocket_needs_its_scope(locked: Locked, caller: str) -> None:
     opened = set()
@@ -177,7 +213,7 @@ async def test_every_websocket_needs_its_scope(locked: Locked, caller: str) -> N
                 with suppress(aiohttp.WSServerHandshakeError):
                     async with session.ws_connect(url + re.sub(r"\{\w+\}", "1", path.replace("{owner}", "library"))):
                         opened.add((port, path))
-    events = {("api", routes.EVENTS), ("https", routes.EVENTS)} if caller in ("downloads", *ADMINS) else set()
+    events = {("api", routes.EVENTS), ("https", routes.EVENTS)} if caller in ("read", "downloads", *ADMINS) else set()
     assert opened == events | {(port, routes.JSON_RPC) for port in locked.urls}
 
 
@@ -208,16 +244,20 @@ async def call_in_every_way(
 
 
 # The secret comes first, because the strangers use up the guesses of this address. Tokens must work after that.
-@pytest.mark.parametrize("caller", ["rpc secret", "nothing", "revoked", "downloads", "admin"])
+@pytest.mark.parametrize("caller", ["rpc secret", "nothing", "revoked", "read", "downloads", "admin"])
 async def test_every_rpc_method_needs_its_scope(locked: Locked, caller: str) -> None:
     _, listed = await locked.node.post(routes.JSON_RPC, {"id": 1, "method": "system.listMethods"})
     methods = set(listed["result"]) - {"system.multicall"}
     refused = methods - PUBLIC_METHODS if caller in STRANGERS else ADMIN_METHODS if caller == "downloads" else set()
+    if caller == "read":
+        refused = {method for method in methods if not method.startswith(READ_PREFIXES)}
     parameters: list[Any] = [f"token:{locked.secrets[caller]}", {}] if locked.secrets[caller] else [{}]
     async with locked.session() as session:
         for url in locked.urls.values():
             async for method, text in call_in_every_way(session, url, [(method, parameters) for method in methods]):
-                is_refused = bool(re.search("Unauthorized|Too many wrong secrets|only allows downloads", text))
+                is_refused = bool(
+                    re.search("Unauthorized|Too many wrong secrets|needs an admin token|only reads lists", text)
+                )
                 assert is_refused == (method in refused), (url, method, text)
 
 
@@ -231,8 +271,7 @@ async def test_command_line_needs_nothing_on_the_machine_and_a_token_elsewhere(l
         assert added.code == 0, added.err
     refused = await run("ls", environ=elsewhere)
     assert refused.code == 1
-    assert "token create" in refused.err
-    assert "ARIACLUSTER_TOKEN" in refused.err
+    assert "ariacluster allow" in refused.err
     assert "film" in (await run("ls", environ=elsewhere | {"ARIACLUSTER_TOKEN": locked.secrets["downloads"]})).out
 
 
