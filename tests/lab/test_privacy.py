@@ -9,11 +9,13 @@ import pytest
 
 from ariacluster.protocol import routes
 from ariacluster.protocol.codes import new_code
+from ariacluster_node.lock.wake_check import SLEEP_S
 from tests.support.waiting import until
 
 from . import available
 from .downloads import all_completed, submit, tasks
 from .lab import Lab
+from .test_voters import has_only_vote
 
 pytestmark = [pytest.mark.integration, available.needed]
 
@@ -39,6 +41,10 @@ async def shown_code(host):
 
 async def members(host):
     return sorted(node["name"] for node in await host.get(routes.NODES))
+
+
+async def is_offline(observer, host):
+    return (await observer.get(f"/nodes/{host.name}"))["status"] == "offline"
 
 
 async def status_with(token, source, target, path=routes.TASKS):
@@ -135,6 +141,37 @@ async def test_new_nodes_beside_a_used_cluster_stay_alone_until_one_code_unites_
         await nas.post(routes.CLUSTER_ALLOW, {"code": code})
         assert await members(nas) == sorted([nas.name, pi.name])
         assert await members(neighbor) == [neighbor.name]
+
+
+@pytest.mark.slow
+async def test_woken_node_refuses_a_revoked_token_and_logs_in_without_a_leader():
+    async with Lab(hosts=3) as lab:
+        nas, laptop, phone = lab.hosts
+        await start(lab, [nas])
+        await start(lab, [laptop], "--machine", "desktop", "--ui")
+        await lab.one_cluster()
+        token = await nas.create_token("old")
+        assert await status_with(token, phone, laptop) == 200
+        await has_only_vote(lab, nas)
+        await lab.cut(laptop)
+        await laptop.pause()
+        await until(lambda: is_offline(nas, laptop), "the laptop is offline")
+        assert (await nas.request("DELETE", "/tokens/old"))["offline"] == [laptop.name]
+        await asyncio.sleep(SLEEP_S)  # A shorter pause is no sleep.
+        await lab.heal()
+        await laptop.resume()
+        assert await status_with(token, phone, laptop) == 401
+
+        await nas.stop()
+        link = (await laptop.post(routes.LOGIN_LINKS))["url"]
+        _, login = await phone.call("POST", routes.LOGIN, {"link_code": link.partition("#")[2]}, of=laptop)
+        assert await status_with(login["session"], phone, laptop) == 200
+        await start(lab, [nas])
+
+        async def is_valid_at_nas():
+            return await status_with(login["session"], phone, nas) == 200
+
+        await until(is_valid_at_nas, "the login has entered the lock")
 
 
 @pytest.fixture
