@@ -211,8 +211,17 @@ async def test_new_router_silences_laptops_until_their_owner_calls_it_home() -> 
         assert (await lone.cli("cluster", "home")).code == 0
         assert await get(new, lone, "/healthz", WEB_APP) == 200
         await only_announced(lab, new, *laptops)
-        assert (await new.call("POST", "/cluster/home", {"home": False}, of=lone))[0] == 403
-        with await send(new, lone, "/events") as events, await send(new, lone, "/healthz", WEB_APP) as page:
+        token = await lone.create_token()
+        headers = {"Authorization": f"Bearer {token}"}
+        async with (
+            new.session(lone) as session,
+            session.post("/cluster/home", json={"home": False}, headers=headers) as refused,
+        ):
+            assert refused.status == 403
+        with (
+            await send(new, lone, "/events", token=token) as events,
+            await send(new, lone, "/healthz", WEB_APP) as page,
+        ):
             assert [await status_of(events), await status_of(page)] == [200, 200]
             await lone.post("/cluster/home", {"home": False})
             await asyncio.gather(until_closed(events), until_closed(page))

@@ -1,4 +1,4 @@
-"""Lock a busy cluster, and attack it from a machine that was a member while it was open."""
+"""Lock a busy cluster, and attack it from a machine that was a member before."""
 
 import asyncio
 import base64
@@ -151,7 +151,7 @@ async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) ->
 
         await check_capture(nas, (tmp_path / "packets").read_bytes(), token, command[-1].partition("/")[2])
         await pose_as_members(stranger, invited, [nas, sleeper])
-        await try_to_join(lab, stranger, nas, early_code, command[-1])
+        await try_to_join(stranger, nas, early_code, command[-1])
         assert (await invited.call("POST", routes.LOGIN, {"password": PASSWORD}, of=nas))[0] == 200
         guesses = [
             (await stranger.call("POST", routes.LOGIN, {"password": f"guess {n}"}, of=nas))[0] for n in range(20)
@@ -180,20 +180,19 @@ async def pose_as_members(stranger: Host, leader: Host, others: list[Host]) -> N
                 assert not await is_accepted(stranger, identity, host, port)
 
 
-async def try_to_join(lab: Lab, stranger: Host, member: Host, early_code: str, used_invitation: str) -> None:
-    """Try with the old data folder, as the cluster's successor, by a merge, and as a new node."""
-    await logs(lab, stranger, "was removed from the cluster")
-    await stranger.post(routes.CLUSTER_RECOVER, {"confirm": (await stranger.get(routes.CLUSTER_RECOVER))["confirm"]})
+async def try_to_join(stranger: Host, member: Host, early_code: str, used_invitation: str) -> None:
+    """Try with the old data folder, as a new node, and by a merge."""
 
-    async def is_ignored() -> bool:
-        return any(["has no proof" in await host.log_text() for host in lab.hosts])
+    async def shows_code() -> bool:
+        return await stranger.status() is not None and bool((await stranger.get(routes.CLUSTER_ALLOW))["hosts"])
 
-    await until(is_ignored, "the leader has refused to follow")
+    await until(shows_code, "the removed node works alone")
+    assert (await stranger.post(routes.CLUSTER_JOIN, {"target": member.address}))["outcome"] in ("question", "code")
     await stranger.wipe()
     await stranger.start("--join", used_invitation)
     assert await stranger.ended() == 2 and "already used" in await stranger.log_text()
     await stranger.start()
-    await logs(lab, stranger, "`ariacluster cluster invite` on ")
+    await until(shows_code, "the new node works alone")
     await stranger.wipe()
     await stranger.start("--no-mdns")
 
@@ -210,7 +209,7 @@ async def try_to_join(lab: Lab, stranger: Host, member: Host, early_code: str, u
 
     await until(sees_cluster, "the stranger sees the cluster")
     for code, reason in (
-        ("", "is locked"),
+        ("", "doesn't know this node"),
         ("0" * 24, "is wrong"),
         (early_code, "has expired"),
         (used_invitation, "already used"),

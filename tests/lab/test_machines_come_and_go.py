@@ -13,6 +13,8 @@ from .test_documentation import CONTENT, SINGLE_DOWNLOAD, Home, home, run_exampl
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(600), available.needed]
 
+ALLOW = r"ariacluster allow \w{4}-\w{4}-\w{4}"
+
 
 async def shell_on(home: Home, host: Host) -> Terminal:  # noqa: F811
     terminal = await home.terminal(host)
@@ -41,26 +43,24 @@ def printed_command(output: str, start: str) -> str:
 async def test_machines_join_die_and_are_replaced(home: Home) -> None:  # noqa: F811
     nas, laptop, pi = [await shell_on(home, host) for host in (home.nas, home.workstation, home.pi)]
 
-    # Single downloads on two machines in turn give one cluster.
+    # Single downloads on two machines in turn give two clusters, which one code unites.
     for terminal in (nas, laptop):
         await terminal.run(SINGLE_DOWNLOAD)
     await home.start_node(home.nas)
-    laptop_node = await home.start_node(home.workstation)
+    await home.start_node(home.workstation)
+    await nas.run((await status_shows(laptop, ALLOW))[0])
     await status_shows(laptop, "2 nodes .* 2 completed")
-    assert "Warning" not in laptop_node.output
     await laptop.run("ariacluster settings deliver_to=nas")
     await laptop.run("ariacluster add --watch https://example.org/holiday.mkv")
 
     # A third one joins the locked cluster while its node runs.
-    await run_example(nas, printed_command(laptop_node.output, "cluster lock"))
+    await run_example(nas, "ariacluster cluster lock")
     pi_node = await home.terminal(home.pi)
     pi_node.enter("scripts/run")
-    advice = await pi_node.shows("Run `(.*?)` on (nas|workstation), and the command that it prints on pi")
-    invitation = await (nas if advice[2] == "nas" else laptop).run(advice[1])
-    assert "pi is in one cluster with nas and workstation" in await pi.run(printed_command(invitation, "join"))
+    assert f"pi ({home.pi.address}) is allowed" in await nas.run((await pi_node.shows(ALLOW))[0])
     await pi_node.shows("pi is ready")
     await status_shows(pi, "3 nodes")
-    assert pi_node.output.count("Warning") == 1
+    assert pi_node.output.count("Warning") <= 1
 
     # The NAS dies with its disk, and the laptop goes on.
     await home.nas.kill()
@@ -81,7 +81,7 @@ async def test_machines_join_die_and_are_replaced(home: Home) -> None:  # noqa: 
 
     # A new NAS takes its place. No node runs there yet.
     new_nas = await shell_on(home, home.nas)
-    new_nas.enter(printed_command(await laptop.run(advice[1]), "join"))
+    new_nas.enter(printed_command(await laptop.run("ariacluster cluster invite"), "join"))
     await new_nas.shows("nas is ready")
     await laptop.run("ariacluster add --watch --deliver-to nas https://example.org/new.bin")
     assert (home.nas.facts.files / "Downloads/aria-cluster/new.bin").read_bytes() == CONTENT

@@ -227,7 +227,8 @@ async def test_mirror_flows_from_the_hub_through_two_nodes_to_its_client(home: H
         for node in (mirror, other):
             await node.post(f"/nodes/{node.name}/drain", {})
         url = f"{mirror.api}/hf/org/model/resolve/main/model.bin"
-        await shell(home.client, f"curl --silent {url} > /dev/null 2>&1 &")
+        token = await mirror.create_token()
+        await shell(home.client, f"curl --silent --oauth2-bearer {token} {url} > /dev/null 2>&1 &")
 
         statuses = await home.check((INTERNET, downloader.name), (downloader.name, mirror.name), (mirror.name, CLIENTS))
 

@@ -215,11 +215,11 @@ async def test_setting_comes_along_into_another_cluster(home: Home, is_locked: b
     if is_locked:
         await other.lock()
         arguments = shlex.split((await other.cli("cluster", "invite")).output.splitlines()[-1])[2:]
+        joined = await plain.cli("join", *arguments, "--yes")
     else:
         # The cluster that is used less moves.
         await all_completed(lab, other, [await submit(other, swarm.origin, f"file{number}") for number in range(16)])
-        arguments = [other.api]
-    joined = await plain.cli("join", *arguments, "--yes")
+        joined, _ = await asyncio.gather(plain.cli("join", other.api, "--yes"), other.allow(plain))
     assert joined.code == 0, joined.output
     await waits(other, task_id, "Only nodes with vpn=yes may use BitTorrent")
     assert await sent_packets(plain) == await sent_packets(other) == 0

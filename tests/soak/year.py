@@ -3,6 +3,7 @@
 import asyncio
 import os
 import random
+import shlex
 import shutil
 import sys
 from collections.abc import Callable, Sequence
@@ -47,6 +48,7 @@ async def play_year(folder: Path, seed: int, steps: Sequence[str] | int) -> list
         for computer in computers:
             await computer.host.shape_uplink(origin, UPLINK)
             await computer.start()
+        await lab.one_cluster(timeout=120)  # The nodes pair only until the first download.
 
         def fail(problem: str) -> None:
             log_event(folder, f"BROKEN: {problem}")
@@ -125,9 +127,11 @@ class _Computer:
         await self.start()
 
     async def reinstall(self, join: Computer) -> None:
+        invited = await self._lab.host(join.name).cli("cluster", "invite")
+        assert invited.code == 0, invited.output
         await self._kill()
         await asyncio.to_thread(shutil.rmtree, self._disk / "data")
-        await self.start("--join", self._lab.host(join.name).api)
+        await self.start("--join", shlex.split(invited.output.splitlines()[-1])[-1])
 
     def fill_disk(self, free_bytes: int) -> None:
         self.empty_disk()

@@ -4,6 +4,7 @@ import asyncio
 from itertools import permutations
 from typing import Any
 
+from ariacluster.protocol import routes
 from tests.lab.downloads import STAGING, submit
 from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
@@ -24,6 +25,11 @@ async def start(lab: Lab, host: Host, *flags: str) -> None:
         return bool(status and status["cluster"]["leader"])
 
     await until(has_leader, f"{host.name} has a leader")
+
+
+async def invitation(member: Host, address: str = "") -> str:
+    """Return a new invitation for `--join`, which leads to this address of the member."""
+    return f"{address or member.address}/{(await member.post(routes.CLUSTER_INVITATIONS))['code']}"
 
 
 async def all_online(lab: Lab, *hosts: Host) -> None:

@@ -17,7 +17,7 @@ from tests.lab.test_voters import accepts_changes, has_only_vote, voting
 from tests.support.waiting import until
 
 from .equipment import enable_firewall, make_container, shell
-from .steps import PORTS, SIZE, all_online, has_file, node_shows, reaches, start, work_together
+from .steps import PORTS, SIZE, all_online, has_file, invitation, node_shows, reaches, start, work_together
 
 pytestmark = [pytest.mark.integration, available.networks_needed]
 
@@ -93,7 +93,7 @@ async def test_workstation_behind_firewall_delivers_its_files(ipv6_only: bool) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_locked", [False, True], ids=["open", "locked"])
+@pytest.mark.parametrize("is_locked", [False, True], ids=["private", "locked"])
 async def test_folders_handoffs_relays_and_reads_work_by_call_back(is_locked: bool) -> None:
     async with Lab(hosts=2) as lab:
         nas, workstation = lab.hosts
@@ -137,9 +137,9 @@ async def test_containers_with_the_same_address_work_if_one_publishes_its_ports(
         await make_container(lab, published, on=one_machine, published=PORTS)
         await make_container(lab, hidden, on=other_machine)
         await start(lab, nas)
-        await start(lab, hidden, "--join", nas.address)
+        await start(lab, hidden, "--join", await invitation(nas))
         await work_together(lab, origin, nas, hidden, label="first")
-        await start(lab, published, "--join", nas.address)
+        await start(lab, published, "--join", await invitation(nas))
         await work_together(lab, origin, nas, published, label="second")
         await work_together(lab, origin, hidden, published)
 
@@ -221,7 +221,7 @@ async def test_five_nodes_with_mixed_firewalls_survive_their_leader() -> None:
 
 
 @pytest.mark.slow
-async def test_removed_node_follows_the_lock_of_a_member_behind_a_firewall() -> None:
+async def test_node_that_a_member_behind_a_firewall_has_removed_goes_on_alone() -> None:
     async with Lab(hosts=3) as lab:
         desktop, nas, stranger = lab.hosts
         await enable_firewall(nas)
@@ -231,12 +231,12 @@ async def test_removed_node_follows_the_lock_of_a_member_behind_a_firewall() -> 
         await has_only_vote(lab, nas)
         await nas.call("DELETE", f"/nodes/{desktop.name}?force=true")
         assert len(await nas.get("/nodes")) == 1
-        await nas.lock()
 
-        async def is_refused() -> bool:
-            return (await stranger.call("GET", "/tasks", of=desktop))[0] == 401
+        async def is_alone() -> bool:
+            return len(await lab.clusters()) == 2
 
-        await until(is_refused, "the removed node refuses strangers")
+        await until(is_alone, "the removed node has a cluster of its own")
+        assert (await stranger.call("GET", "/tasks", of=desktop))[0] == 401
 
 
 @pytest.mark.slow
@@ -245,7 +245,7 @@ async def test_container_finds_the_nas_at_the_new_address_that_it_is_started_wit
         nas, container, machine = lab.hosts
         await make_container(lab, container, on=machine)
         await start(lab, nas)
-        await start(lab, container, "--join", nas.address)
+        await start(lab, container, "--join", await invitation(nas))
         await all_online(lab, nas, container)
         await container.stop()
         await nas.readdress("10.77.0.50")

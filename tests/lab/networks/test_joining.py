@@ -15,7 +15,7 @@ from tests.lab.machine import SUBNET
 from tests.support.waiting import until
 
 from .equipment import Internet, enable_firewall, make_container, shell
-from .steps import start
+from .steps import invitation, start
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, available.networks_needed]
 
@@ -30,8 +30,9 @@ async def run(host: Host, arguments: str, code: int = 0) -> str:
     return ran.output
 
 
-async def run_printed_join(host: Host, text: str) -> None:
-    await run(host, re.findall(r"ariacluster (join [^`\s]+)", text)[-1] + " --yes")
+def printed_join(text: str) -> str:
+    """Return the arguments of the last `ariacluster join` in the text, with the answer to its question."""
+    return f"{re.findall(r'ariacluster (join [^`\s]+)', text)[-1]} --yes"
 
 
 async def problem_with(lab: Lab, host: Host, words: str, *, without: str = "cluster recover") -> str:
@@ -50,7 +51,8 @@ async def test_workstation_with_a_firewall_may_start_first_and_its_links_and_inv
         await start(lab, workstation)
         task = await submit(workstation, origin, "file", size=1000)
         await all_completed(lab, workstation, [task])
-        await nas.start()
+        await start(lab, nas)
+        await asyncio.gather(run(workstation, "join --yes"), nas.allow(workstation))
         await lab.one_cluster()
         await run(workstation, "join")
         for host in (nas, workstation):
@@ -74,7 +76,8 @@ async def test_status_has_the_command_for_a_used_workstation_that_hears_no_mdns(
         await start(lab, workstation)
         await workstation.post("/tasks", UNFINISHED)
         await start(lab, nas)
-        await run_printed_join(workstation, await problem_with(lab, nas, UFW))
+        command = printed_join(await problem_with(lab, nas, UFW))
+        await asyncio.gather(run(workstation, command), nas.allow(workstation))
         await lab.one_cluster()
 
 
@@ -99,8 +102,8 @@ async def test_join_fails_while_the_newcomer_has_no_path_to_the_leader() -> None
         await asyncio.gather(enable_firewall(leader), enable_firewall(new))
         await start(lab, new, "--no-mdns")
         await new.post("/tasks", UNFINISHED)
-        for _ in range(2):
-            text = await run(new, f"join {member.address} --yes", code=1)
+        for target in (await invitation(member), member.address):
+            text = await run(new, f"join {target} --yes", code=1)
             assert UFW in text and leader.name in text and "recover" not in text
         await enable_firewall(new, open_ports=[8000, 8001])
         assert UFW not in await run(new, f"join {member.address}")
@@ -117,14 +120,13 @@ async def test_printed_command_works_between_two_houses_with_the_same_addresses(
         address = await internet.join_vpn(other)
         await start(lab, nas)
         await nas.post("/tasks", UNFINISHED)
-        plan = await nas.get("/cluster/lock")
-        await nas.post("/cluster/lock", {"password": "correct horse", "confirm": plan["confirm"]})
+        await nas.lock()
         if way == "invitation at start":
             await other.start("--join", (await run(nas, "cluster invite")).split()[-1])
         else:
             await start(lab, other)
             text = await (run(nas, "cluster invite") if way == "invitation" else run(nas, f"join {address}", code=1))
-            await run_printed_join(other, text)
+            await run(other, printed_join(text))
         await lab.one_cluster()
 
 
@@ -136,7 +138,7 @@ async def test_older_containers_with_the_same_address_join_a_new_nas() -> None:
             await start(lab, container)
         await start(lab, nas)
         for container in containers:
-            await run(container, f"join {nas.address} --yes")
+            await asyncio.gather(run(container, f"join {nas.address} --yes"), nas.allow(container))
         assert [node["status"] for node in await nas.get("/nodes")] == ["online"] * 3
 
 

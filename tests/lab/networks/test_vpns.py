@@ -12,7 +12,7 @@ from tests.lab.test_away import get, start_laptop, until_private
 from tests.lab.test_voters import voting
 
 from .equipment import Internet
-from .steps import SIZE, all_online, node_shows, reaches, start, work_together
+from .steps import SIZE, all_online, invitation, node_shows, reaches, start, work_together
 
 pytestmark = [pytest.mark.integration, available.networks_needed]
 
@@ -45,7 +45,7 @@ async def test_stranger_at_the_members_address_in_the_other_house_is_passed_over
         await internet.join_vpn(nas)
         await internet.join_vpn(remote)
         await start(lab, nas)
-        await start(lab, remote, "--join", internet.vpn_address(nas))
+        await start(lab, remote, "--join", await invitation(nas, internet.vpn_address(nas)))
         await work_together(lab, origin, nas, remote)
 
         await remote.stop()
@@ -110,9 +110,11 @@ async def test_laptop_that_starts_away_works_without_vote_and_serves_no_stranger
         watched = await laptop.cli("add", "--watch", origin.url(f"/bytes/{SIZE}/watched"))
         assert watched.code == 0, watched.output
 
-        assert await get(stranger, internet.vpn_address(nas), "/tasks") == 200
-        assert await get(stranger, internet.vpn_address(laptop), "/tasks") == 403
-        assert await get(stranger, laptop.address, "/tasks") == 403
+        token = await nas.create_token()
+        assert await get(stranger, internet.vpn_address(nas), "/tasks") == 401
+        assert await get(stranger, internet.vpn_address(nas), "/tasks", token=token) == 200
+        assert await get(stranger, internet.vpn_address(laptop), "/tasks", token=token) == 403
+        assert await get(stranger, laptop.address, "/tasks", token=token) == 403
         assert (await nas.get(f"/nodes/{laptop.name}"))["role"] == "learner"
 
         await internet.move(laptop, internet.home)

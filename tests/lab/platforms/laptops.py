@@ -23,7 +23,8 @@ async def check_home_and_cafe(
     await lab.alive([laptop], timeout=150)
     await all_online(lab, nas, laptop)
     await until_private(lab, laptop, private=False)
-    assert await get(router, laptop, "/tasks") == 200
+    token = await laptop.create_token()
+    assert await get(router, laptop, "/tasks", token=token) == 200
     saved = await asyncio.to_thread((laptop.data / "home-networks.json").read_text)
     assert ("10.77.0.0/" in saved) == knows_router
 
@@ -35,9 +36,9 @@ async def check_home_and_cafe(
         await laptop.resume()
 
     await travel(laptop, cafe)
-    assert await get(cafe, laptop, "/tasks") in (0, 403)
+    assert await get(cafe, laptop, "/tasks", token=token) in (0, 403)
     await until_private(lab, laptop)
-    assert await get(cafe, laptop, "/tasks") == 403
+    assert await get(cafe, laptop, "/tasks", token=token) == 403
 
     if knows_router:
         await nas.kill()  # Otherwise, the laptop needs the word of a member that it is at home.

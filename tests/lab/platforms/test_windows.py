@@ -191,10 +191,11 @@ async def test_windows_node_fills_the_cache_of_hugging_face_and_is_a_mirror(tmp_
         assert loaded.code == 0 and upstream.sha() in loaded.output, loaded.output
         assert files_in(desktop.facts.files / "hf/hub/models--org--model/snapshots" / upstream.sha()) == model
 
+        token = await desktop.create_token()
         await nas.kill()
         upstream.sent.clear()
         async with port_of(desktop, routes.DEFAULT_PORT) as url:
-            snapshot = await HubClient(tmp_path, url + routes.HUB_MIRROR).snapshot_download("org/model")
+            snapshot = await HubClient(tmp_path, url + routes.HUB_MIRROR, token).snapshot_download("org/model")
         assert files_in(snapshot) == model
         assert not upstream.sent
 
