@@ -71,7 +71,8 @@ async def test_other_refusals(node: Node) -> None:
         ("GET", "/tasks?status=lost", None, {}, 400, "invalid_input"),
         ("GET", "/tasks?colour=red", None, {}, 400, "invalid_input"),
         ("GET", "/nodes/nobody", None, {}, 404, "not_found"),
-        ("GET", "/peers/reports", None, {}, 403, "forbidden"),
+        ("GET", "/peers/reports", None, {"Authorization": "Bearer wrong"}, 401, "unauthorized"),
+        ("GET", "/peers/reports", None, {"Authorization": f"Bearer {node.token}"}, 403, "forbidden"),
     ]  # fmt: skip
     for method, path, body, headers, status, code in cases:
         answered, problem = await node.call(method, path, body, headers)
