@@ -640,6 +640,7 @@ class ClusterMerge:
         await self.data_folder.save_pending_import(await self._export_state(left, into))
         await self.local_node.save_membership(into)
         self.replica.import_done = False
+        self.replica.exclusion = ""  # Otherwise a removed node would leave the new cluster, too.
         self.replica.clear()
         await self.data_folder.tidy(into.cluster_id)
         log.info("moved to another cluster", cluster=into.cluster_id, left=left.cluster_id)

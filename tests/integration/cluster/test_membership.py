@@ -74,11 +74,16 @@ async def test_learner_replaces_a_removed_dead_voter(tmp_path: Path) -> None:
         assert status == 200, text
         assert dead.name in text["message"]
         await voting(made, "1234".replace(dead.name[-1], ""))
-        # Restarted with its old data, it rejoins as a learner.
+        # Restarted with its old data, it stays out, and becomes a cluster of its own.
         await dead.start("--no-mdns")
         await dead.ready()
-        await voting(made, "1234".replace(dead.name[-1], ""))
-        assert (await roles(leader))[dead.name] == "learner"
+
+        async def is_alone() -> bool:
+            status, nodes = await dead.get("/nodes")
+            return status == 200 and [(one["name"], one["role"]) for one in nodes] == [(dead.name, "leader")]
+
+        await until(is_alone, f"{dead.name} is alone")
+        assert dead.name not in await roles(leader)
 
 
 async def test_removed_leader_transfers_leadership(tmp_path: Path) -> None:
