@@ -220,10 +220,14 @@ async def test_node_on_loopback_trusts_nothing_from_the_network(tmp_path: Path) 
         async with session.get(url, headers=headers) as response:
             return response.status
 
+    async def rpc_answers(**headers: str) -> list[bool]:
+        """Return whether a call without a token has a result, by POST and on a WebSocket."""
+        async with aiohttp.ClientSession(headers=headers) as page:
+            return [b"enabledFeatures" in await send(page, node.address, how, VERSION) for how in ("post", "socket")]
+
     own = ["localhost:81", "127.0.0.1", "[::1]:81", "listed.example"]
     foreign = ["evil.local", "free-wifi", "192.168.1.1", "[fd00::1]", "0.0.0.0", "nas", "nas.local", "localhost.lan",
                "localhost.", "listed", "listed.local", socket.gethostname() + ".local"]  # fmt: skip
-    rpc = [f"http://{node.address}/jsonrpc?id=1&method=aria2.getVersion", f"ws://{node.address}/jsonrpc"]
     state = f"http://127.0.0.1:{node.ui_port}/ui/state"
     others = [f"http://{node.address}/tasks", f"ws://{node.address}/events", state]
     others.append(f"ws://127.0.0.1:{node.ui_port}/_nicegui_ws/socket.io/?EIO=4&transport=websocket")
@@ -231,10 +235,12 @@ async def test_node_on_loopback_trusts_nothing_from_the_network(tmp_path: Path) 
         await node.ready()
         async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {node.token}"}) as session:
             for name in own + foreign:
-                statuses = [await status_of(url, Origin=f"http://{name}") for url in rpc]
-                statuses += [await status_of(url, Host=name, Origin=f"http://{name}") for url in rpc + others]
+                assert await rpc_answers(Origin=f"http://{name}") == [False, False], name
+                is_localhost = name in own and name != "listed.example"
+                assert await rpc_answers(Host=name, Origin=f"http://{name}") == [is_localhost] * 2, name
+                statuses = [await status_of(url, Host=name, Origin=f"http://{name}") for url in others]
                 statuses += [await status_of(state, Host=name), await status_of(state, **{"X-Forwarded-Host": name})]
                 assert set(statuses) == {200 if name in own else 403}, (name, statuses)
-            assert [await status_of(url, Origin="moz-extension://a") for url in rpc] == [200, 200]
+            assert await rpc_answers(Origin="moz-extension://a") == [True, True]
     finally:
         await node.stop()
