@@ -22,7 +22,7 @@ async def run(node: Node, *words: str) -> str:
     return ran.out
 
 
-async def test_reset_node_keeps_its_downloads_and_says_when_it_is_removed(tmp_path: Path) -> None:
+async def test_reset_node_keeps_its_downloads_and_goes_on_alone_when_it_is_removed(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 2) as cluster, origin.serving() as web:
         nas = await cluster.leader()
         [laptop] = [node for node in cluster.nodes if node is not nas]
@@ -46,13 +46,15 @@ async def test_reset_node_keeps_its_downloads_and_says_when_it_is_removed(tmp_pa
         assert user_files(laptop.downloads) == {name: web.body(url) for name, url in urls.items()}
         assert partial.samefile(laptop.downloads / "half") and not old_staging.exists()
 
-        async def says_so() -> bool:
-            return "was removed" in str((await ask(laptop, "GET", "/status"))["problems"])
+        async def is_alone() -> bool:
+            status, members = await laptop.get("/nodes")
+            return status == 200 and [(node["name"], node["role"]) for node in members] == [(laptop.name, "leader")]
 
         await run(nas, "node", "rm", laptop.name, "--force", "--yes", "--deliver-to", laptop.name)
-        await until(says_so, "the node knows that it was removed")
-        for command in (["status"], ["doctor", "--port", str(laptop.port)]):
-            assert "This node was removed" in (await ariacluster(*command, url=f"http://{laptop.address}")).out
+        await until(is_alone, "the node has a cluster of its own")
+        await laptop.ready()
+        assert (await ask(laptop, "GET", "/cluster/allow"))["code"]
+        assert user_files(laptop.downloads) == {name: web.body(url) for name, url in urls.items()}
         assert "offline" not in await run(laptop, "status")
 
 
