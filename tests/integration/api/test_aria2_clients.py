@@ -101,6 +101,7 @@ async def test_aioaria2_adds_over_http_and_gets_websocket_notifications(tmp_path
         socket = await aioaria2.Aria2WebsocketClient.new(f"ws://{address}", token="hidden")
         async with socket, aioaria2.Aria2HttpClient(f"http://127.0.0.1:{port}/jsonrpc", token="hidden") as client:
             socket.onDownloadComplete(on_complete)
+            await socket.getVersion()  # A socket gets notifications once it has shown the secret.
             gid = await client.addUri([web.url("/bytes/1000/f.bin")], {"out": "named.bin"})
             assert await completed.get() == gid
             status = await socket.tellStatus(gid, ["status", "files"])
