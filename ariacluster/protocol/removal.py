@@ -31,6 +31,8 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
     """The effects of `POST /cluster/recover`, which must come first if the cluster has no majority without the node."""
     recovery_refusal: str = ""
     """Always empty: every admin may recover the cluster."""
+    ending_tokens: list[str] = []
+    """The tokens and logins that end, because nobody has confirmed the nodes, and this one may be a neighbor's."""
 
     @property
     def needs_target(self) -> bool:
@@ -47,9 +49,9 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def effects(self) -> list[str]:
-        """Messages about the files that are lost, and about everything that names the node."""
+        """Messages about the tokens and files that are lost, and about everything that names the node."""
         name = self.node.name
-        effects = []
+        effects = [message("remove.ending_tokens", names=self.ending_tokens)] if self.ending_tokens else []
         if lost := self.lost:
             size = format_size(lost.total_bytes)
             effects.append(message("remove.lost", node=name, n=lost.count, size=size, names=lost.names))

@@ -93,12 +93,19 @@ async def test_removed_node_goes_on_alone_until_its_code_is_entered():
         await all_completed(lab, pi, [kept])
         await nas.post(routes.TASKS, WITHOUT_SECRET)
         token = (await nas.post(routes.TOKENS, {"name": "sonarr"}))["token"]
+        invitation = await pi.post(routes.CLUSTER_INVITATIONS)
+        assert (await nas.get(f"/nodes/{pi.name}/removal"))["ending_tokens"] == ["sonarr"]
         await nas.request("DELETE", f"/nodes/{pi.name}?force=true")
+        assert await status_with(token, pi, nas) == 401, "nobody has confirmed that the node was the user's"
 
         code = await shown_code(pi)
         assert (await pi.get(routes.CLUSTER))["id"] != cluster
         assert (await tasks(pi)).keys() == {kept}
         assert await status_with(token, nas, pi) == 401
+        asked = {"target": f"{nas.api}/{invitation['code']}"}
+        asked["confirm"] = (await pi.post(routes.CLUSTER_JOIN, asked))["confirm"]
+        assert (await pi.call("POST", routes.CLUSTER_JOIN, asked))[1]["detail_code"] == "join.expired_code"
+        assert (await pi.log_text()).count("moved to another cluster") <= 2, "it has paired, and has left once"
         kinds = [event["kind"] for event in await nas.get(routes.HISTORY)]
         assert kinds.index("cluster_locked") < kinds.index("node_left"), "the key was renewed afterwards"
 

@@ -210,7 +210,8 @@ class ClusterMerge:
         if not self.replica.was_removed or self.bootstrap.unasked.has_join_secret:
             return None
         self._move = _Move(is_alone=True, is_after_removal=True)
-        return self.bootstrap.create_membership(create_lock(None))
+        lock = msgspec.structs.replace(create_lock(None), password_hash=self.local_node.lock.password_hash)
+        return self.bootstrap.create_membership(lock)
 
     async def _follow_admin(self, own: Membership, now: float) -> Membership | None:
         """Return the membership in a cluster whose admin has invited this node, or has entered its code."""

@@ -64,8 +64,10 @@ class Newcomers:
 
     async def waiting(self) -> WaitingResource:
         """Return who waits for an admin of this cluster, and the code with which this node waits for another one."""
-        nodes = [Newcomer(kind="node", name=node.node_name, address=node.address) for node in self._waiting_nodes()]
         hosts = await self.bootstrap.awaited_hosts()
+        # A used node that this one should join is alone, too, but must not be asked to give up its cluster.
+        waiting = [node for node in self._waiting_nodes() if node.single_node or node.node_name not in hosts]
+        nodes = [Newcomer(kind="node", name=node.node_name, address=node.address) for node in waiting]
         return WaitingResource(
             newcomers=list(dict.fromkeys([*nodes, *map(_newcomer, self._all_waiting_clients())])),
             code=await self.bootstrap.own_code.get() if self.local_node.is_alone else "",
