@@ -14,6 +14,7 @@ from . import available
 from .downloads import all_completed, downloading, submit, tasks
 from .host import Host
 from .lab import Lab
+from .networks.steps import join_with_code
 from .swarm import LanSwarm, count_packets, has_open_ports, lan_swarm, sent_packets, upload
 
 pytestmark = [pytest.mark.integration, available.needed]
@@ -216,10 +217,10 @@ async def test_setting_comes_along_into_another_cluster(home: Home, is_locked: b
         await other.lock()
         arguments = shlex.split((await other.cli("cluster", "invite")).output.splitlines()[-1])[2:]
         joined = await plain.cli("join", *arguments, "--yes")
+        assert joined.code == 0, joined.output
     else:
         # The cluster that is used less moves.
         await all_completed(lab, other, [await submit(other, swarm.origin, f"file{number}") for number in range(16)])
-        joined, _ = await asyncio.gather(plain.cli("join", other.api, "--yes"), other.allow(plain))
-    assert joined.code == 0, joined.output
+        await join_with_code(plain, other, f"join {other.api} --yes")
     await waits(other, task_id, "Only nodes with vpn=yes may use BitTorrent")
     assert await sent_packets(plain) == await sent_packets(other) == 0

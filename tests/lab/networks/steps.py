@@ -1,6 +1,10 @@
 """The steps that the tests of this folder share."""
 
 import asyncio
+import os
+import re
+import shlex
+import sys
 from itertools import permutations
 from typing import Any
 
@@ -30,6 +34,25 @@ async def start(lab: Lab, host: Host, *flags: str) -> None:
 async def invitation(member: Host, address: str = "") -> str:
     """Return a new invitation for `--join`, which leads to this address of the member."""
     return f"{address or member.address}/{(await member.post(routes.CLUSTER_INVITATIONS))['code']}"
+
+
+async def join_with_code(host: Host, member: Host, arguments: str) -> None:
+    """Run `ariacluster ARGUMENTS` on the host, and enter the code that it shows at the member."""
+    output = host.log.with_name("join-output")
+    command = sys.executable, "-m", "ariacluster", *shlex.split(arguments)
+    with open(os.devnull, "rb") as nothing, output.open("wb") as file:  # noqa: ASYNC230
+        joining = asyncio.create_task(host.exec(*command, files=[nothing.fileno(), file.fileno(), file.fileno()]))
+
+        def shown_code() -> str:
+            assert not joining.done(), output.read_text()
+            found = re.search(r"ariacluster allow (\S+)\n", output.read_text())
+            return found[1] if found else ""
+
+        try:
+            await member.post(routes.CLUSTER_ALLOW, {"code": await until(shown_code, f"{host.name} shows its code")})
+            assert (await joining).code == 0, output.read_text()
+        finally:
+            joining.cancel()
 
 
 async def all_online(lab: Lab, *hosts: Host) -> None:

@@ -15,7 +15,7 @@ from tests.lab.machine import SUBNET
 from tests.support.waiting import until
 
 from .equipment import Internet, enable_firewall, make_container, shell
-from .steps import invitation, start
+from .steps import invitation, join_with_code, start
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, available.networks_needed]
 
@@ -52,7 +52,7 @@ async def test_workstation_with_a_firewall_may_start_first_and_its_links_and_inv
         task = await submit(workstation, origin, "file", size=1000)
         await all_completed(lab, workstation, [task])
         await start(lab, nas)
-        await asyncio.gather(run(workstation, "join --yes"), nas.allow(workstation))
+        await join_with_code(workstation, nas, "join --yes")
         await lab.one_cluster()
         await run(workstation, "join")
         for host in (nas, workstation):
@@ -76,8 +76,7 @@ async def test_status_has_the_command_for_a_used_workstation_that_hears_no_mdns(
         await start(lab, workstation)
         await workstation.post("/tasks", UNFINISHED)
         await start(lab, nas)
-        command = printed_join(await problem_with(lab, nas, UFW))
-        await asyncio.gather(run(workstation, command), nas.allow(workstation))
+        await join_with_code(workstation, nas, printed_join(await problem_with(lab, nas, UFW)))
         await lab.one_cluster()
 
 
@@ -138,7 +137,7 @@ async def test_older_containers_with_the_same_address_join_a_new_nas() -> None:
             await start(lab, container)
         await start(lab, nas)
         for container in containers:
-            await asyncio.gather(run(container, f"join {nas.address} --yes"), nas.allow(container))
+            await join_with_code(container, nas, f"join {nas.address} --yes")
         assert [node["status"] for node in await nas.get("/nodes")] == ["online"] * 3
 
 

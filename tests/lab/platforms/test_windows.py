@@ -169,6 +169,10 @@ async def test_windows_node_downloads_over_https_and_bittorrent_and_serves_the_w
             chromium() as browser,
             visiting(browser, url) as watched,
         ):
+            # The forwarded connection belongs to no Windows user.
+            link = urlsplit((await desktop.post(routes.LOGIN_LINKS))["url"])
+            await watched.page.goto(f"{url}{link.path}#{link.fragment}")
+            await watched.page.wait_for_selector("#app", state="attached")
             page = await watched.open("/downloads")
             await expect(page.locator(f"[data-task='{torrent}']")).to_contain_text(album.name)
             watched.clean()
