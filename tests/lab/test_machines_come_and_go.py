@@ -60,7 +60,7 @@ async def test_machines_join_die_and_are_replaced(home: Home) -> None:  # noqa: 
     assert f"pi ({home.pi.address}) is allowed" in await nas.run((await pi_node.shows(ALLOW))[0])
     await pi_node.shows("pi is ready")
     await status_shows(pi, "3 nodes")
-    assert pi_node.output.count("Warning") <= 1
+    assert pi_node.output.count("Warning") == 1
 
     # The NAS dies with its disk, and the laptop goes on.
     await home.nas.kill()
