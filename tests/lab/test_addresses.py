@@ -159,6 +159,7 @@ async def test_wiped_host_is_a_new_node(lan: Lab) -> None:
         await wiped.wipe()
         await wiped.start()
         await lab.alive()
+        await now.leader.allow(wiped)
         await lab.one_cluster(members=MEMBERS + 1)
         after = await id_of(wiped)
         assert after != before

@@ -82,6 +82,10 @@ class ManualJoin:
         is_reversed = not self._moves_into(other, code)
         if is_reversed and (entrance := await self._find_entrance(other)):
             return await self._ask_other_side(other, entrance)
+        if other.cluster_id in (self.local_node.cluster_id, self.cluster_merge.destination):
+            # An admin has entered the code meanwhile, and the node has begun to move by itself.
+            await self._wait_until_working(other.cluster_id)
+            return self._joined()
         expected = self._confirmation(other)
         if confirm and confirm != expected:
             raise Conflict("refused.access_changed", field="confirm")

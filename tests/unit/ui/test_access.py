@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -130,7 +130,8 @@ async def test_closed_join_dialog_stops_asking(visitor: Visitor, monkeypatch: py
 
 
 async def test_tab_gets_a_new_ticket_after_a_change_of_access_and_shares_none(visitor: Visitor) -> None:
-    await visitor.open("/")
+    with patch("ariacluster_ui.app.keep_ticket", tickets.keep_ticket):  # The visitor's other tabs ask for none.
+        await visitor.open("/")
     assert not visitor.one(AppFrame).props["hasLogin"]
     await visitor.pushes(2)
     visitor.scripts.clear()
