@@ -121,7 +121,9 @@ async def test_attacks_reach_no_other_files(tmp_path: Path) -> None:
             answer = await fetch(node, f"{path}/files/1", Range=f"bytes={asked}")
             assert answer[::2] in ((200, b"public"), (416, b"")), asked
         for suffix in ("", "/1", "/1/digests"):
-            assert (await fetch(node, f"/peers/files/{task['id']}{suffix}?offset=0&length=1"))[0] == 403
+            for_peers = f"/peers/files/{task['id']}{suffix}?offset=0&length=1"
+            assert (await fetch(node, for_peers, Authorization="Bearer wrong"))[0] == 401
+            assert (await fetch(node, for_peers, Authorization=f"Bearer {node.token}"))[0] == 403
         shared = URL((await node.post(f"{path}/share", {}))[1]["url"]).raw_path
         for link, target in ((node.downloads / "d" / "f", secret), (node.downloads / "d", secret.parent)):
             link.rename(link.with_name("moved"))
