@@ -87,7 +87,13 @@ async def test_files_of_lost_node_are_replaced_and_deleted_when_it_returns(tmp_p
         assert (await third.get(f"/tasks/{alone['id']}"))[1]["reason_code"] == "file_error.holder_removed"
         assert (await third.post(f"/tasks/{alone['id']}/retry"))[0] == 200
         await until(lambda: any((node.downloads / "alone").exists() for node in (second, third)), "the file is back")
-        await first.start("--no-mdns")
+        await first.start("--no-mdns", "--join", third.address)
+        await first.ready()
+
+        async def code() -> str:
+            return (await first.get("/cluster/allow"))[1]["code"]
+
+        assert (await third.post("/cluster/allow", {"code": await until(code, "it is alone")}))[0] == 200
         await until(lambda: not list(tmp_path.glob("*/downloads/f*")), "all copies are deleted")
 
 
