@@ -363,7 +363,7 @@ class Checkpoint(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class Provenance(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """The facts about a task's senders that decide whether it can be trusted. Only `state/trust.py` uses the fields."""
+    """The facts about a task's senders that decide whether it can be trusted. See `state/trust.py`."""
 
     is_anonymous: bool = False
     """Whether somebody without a credential has added the task or changed its spec."""
@@ -377,9 +377,9 @@ class Provenance(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_o
     A proxy or a `Host` header may have supplied the listing, so this stays set when that option is removed.
     """
     is_reviewed: bool = False
-    """Whether the locked cluster has checked the task for a stranger's link, proxy or right to replace files.
+    """Whether the cluster has checked the task for a stranger's link, proxy or right to replace files.
 
-    The check happens only once, unless the spec is changed in an open cluster again.
+    The check happens only once, unless the spec is changed without a valid credential again.
     """
     plain_link_node: str = ""
     """For a task with one plain link: the node whose owner has added it while the cluster was open.

@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.messages import message
 from ariacluster.protocol.cluster_resources import NamedId
 
 ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
@@ -48,6 +49,12 @@ def login_proof(key: bytes, step: Literal["request", "response"], dialed: str) -
     return hmac.new(key, f"ariacluster login {step} {dialed}".encode(errors="replace"), "sha256").hexdigest()
 
 
+def code_advice(code: str, hosts: list[str], *, has_losses: bool) -> list[str]:
+    """Return the messages that say how to add a lone node to the cluster of `hosts`; see `WaitingResource`."""
+    advice = message("allow.this_node", nodes=hosts, code=code)
+    return [advice, "allow.losses"] if has_losses else [advice]
+
+
 class AllowRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The body of `POST /cluster/allow`."""
 
@@ -75,6 +82,8 @@ class WaitingResource(msgspec.Struct, frozen=True, kw_only=True):
     """The names of the nodes whose cluster this node should join with its `code`; empty if it knows none."""
     unconfirmed: list[NamedId]
     """The members that an admin must confirm before the cluster stores a password, cookie or token; usually none."""
+    has_losses: bool = False
+    """Whether this node has a password, tokens or settings, which end if another cluster allows its `code`."""
 
 
 class ConfirmRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -74,6 +74,10 @@ class KnownHosts:
         )
 
 
+LOCALHOST_NAMES = KnownHosts(loopback=True)
+"""The values of `Host` with which a request can count as the local user's."""
+
+
 def same_origin(origin: str, host: str) -> bool:
     """Return whether a page of `origin` was served by `host`. The scheme may differ behind a proxy."""
     try:

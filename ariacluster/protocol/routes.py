@@ -87,6 +87,7 @@ PEER_CONTENT = "/peers/content"
 PEER_CHECK = "/peers/tasks/{id}/check"
 PEER_CHECK_SHARED = "/peers/folders/{id}/check"
 PEER_CONFIRM = "/peers/confirm"
+PEER_REMOVAL = "/peers/removal"
 PEER_DOCUMENT = "/peers/documents/{digest}"
 
 SERVER_NAME = "ariacluster"
@@ -157,7 +158,7 @@ LOCAL_USER = "X-AriaCluster-Local-User"
 OUTGOING = "X-AriaCluster-Outgoing"
 """The header with which a node marks its requests for downloads and notifications, if they could pass for a user's.
 
-Somebody else chooses the target of such a request, so a node that receives one lets it only read.
+Somebody else chooses the target of such a request, so a node that receives one lets it only read, and only with a token.
 """
 
 PEER_CLUSTER = "X-AriaCluster-Cluster"

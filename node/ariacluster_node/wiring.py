@@ -83,6 +83,7 @@ from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.lock.newcomers import Newcomers
+from ariacluster_node.lock.removed_access import RemovedAccess
 from ariacluster_node.lock.sessions import Sessions
 from ariacluster_node.lock.upgrade import close_open_cluster
 from ariacluster_node.lock.wake_check import WakeCheck
@@ -310,6 +311,7 @@ class Wiring:
             self.copy_leader_loop.run,
             self.lost_node_monitor.run,
             self.node_removal.run,
+            self.removed_access.run,
             self.status_reporter.run,
             self.documents.run,
             self.usage.run,
@@ -467,7 +469,7 @@ class Wiring:
             clock,
             lambda: self.attention.counts(),
         )
-        self.node_removal = NodeRemoval(replica, node_status, self.node_actions, self.cluster_status, local_node, clock)
+        self.node_removal = NodeRemoval(replica, node_status, self.node_actions, self.cluster_status, clock)
 
     # -- the parts of the downloads ---------------------------------------------------------------------------------
 
@@ -719,7 +721,7 @@ class Wiring:
         self.lock = LockService(
             replica, local_node, self.node_status, authenticator, self.credentials, peers, clock, guess_limit
         )
-        self.sessions = Sessions(replica, authenticator, self.lock, clock)
+        self.sessions = Sessions(replica, local_node, authenticator, self.lock, clock)
         self.newcomers: Newcomers = Newcomers(
             replica,
             local_node,
@@ -730,5 +732,6 @@ class Wiring:
             self.sessions,
             clock,
         )
+        self.removed_access = RemovedAccess(replica, local_node, self.discovered, peers)
         self.wake_check = WakeCheck(local_node)
         self.share_links = ShareLinks(replica, clock, lambda: local_node.lock.signing_key)

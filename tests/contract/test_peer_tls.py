@@ -101,7 +101,7 @@ async def test_stranger_may_only_join_over_tls_and_only_discover_without(node: S
 
     async with session_as("", server.address) as tls, aiohttp.ClientSession(f"http://{server.address}") as plain:
         assert await allowed(tls, "/", 403) == {routes.PEER_JOIN}
-        discovery = {routes.PEER_NODES, routes.PEER_WAY_BACK}
+        discovery = {routes.PEER_NODES, routes.PEER_WAY_BACK, routes.PEER_REMOVAL}
         assert await allowed(plain, "/peers", 401) == {*discovery, routes.PEER_JOIN}
         assert await allowed(plain, routes.PEER_JOIN, 403) == set()
         plain.headers["Authorization"] = f"Bearer {node.services.owner_token}"

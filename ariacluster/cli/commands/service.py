@@ -21,9 +21,9 @@ from ariacluster.domain.errors import AriaClusterError, ConfigError, StartFailed
 from ariacluster.host import autostart
 from ariacluster.host.autostart import Folders, Service
 from ariacluster.installed_programs import find_program
-from ariacluster.messages import message, to_text
+from ariacluster.messages import to_text
 from ariacluster.node_settings import PATHS, Settings
-from ariacluster.protocol.codes import WaitingResource
+from ariacluster.protocol.codes import WaitingResource, code_advice
 
 SEARCH_S = 15
 """The longest wait for a new node to find its cluster, in seconds. It usually takes a few."""
@@ -123,7 +123,7 @@ async def _show_ways_in(client: NodeClient, settings: Settings, say: Callable[[s
     # The link comes last, because it belongs to the cluster that the node has chosen.
     waiting = await _wait_for_cluster_or_code(client, settings)
     if waiting and waiting.hosts:
-        say(to_text(message("allow.this_node", nodes=waiting.hosts, code=waiting.code)))
+        say(" ".join(map(to_text, code_advice(waiting.code, waiting.hosts, has_losses=waiting.has_losses))))
     if not settings.ui or (await client.access()).locked:
         return
     if not any(token.kind == "login" for token in await client.tokens()):

@@ -25,9 +25,9 @@ from ariacluster.cli.tables_and_bars import (
 )
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState, Trouble
-from ariacluster.messages import message, to_text
+from ariacluster.messages import to_text
 from ariacluster.protocol.cluster_resources import DiskResource, NodeResource, RouteResource, StatusResource
-from ariacluster.protocol.codes import WaitingResource
+from ariacluster.protocol.codes import WaitingResource, code_advice
 
 FILES_MISSING = "with files missing"
 
@@ -235,7 +235,8 @@ def own_code_lines(waiting: WaitingResource, width: int) -> list[Text]:
     """Return how to add this node to another cluster, if it is alone and has found one."""
     if not (waiting.code and waiting.hosts):
         return []
-    return _notice(to_text(message("allow.this_node", nodes=waiting.hosts, code=waiting.code)), width)
+    advice = code_advice(waiting.code, waiting.hosts, has_losses=waiting.has_losses)
+    return _notice(" ".join(map(to_text, advice)), width)
 
 
 def newcomer_lines(waiting: WaitingResource, width: int) -> list[Text]:

@@ -25,9 +25,10 @@ from ariacluster_node.api.authorization import address_of, bearer_token, princip
 from ariacluster_node.api.peers import require_member
 from ariacluster_node.api.request_parsing import check_query, parse_body
 from ariacluster_node.api.responses import json_response, read_response
-from ariacluster_node.api.route_declarations import ID, Parameter, Routes
+from ariacluster_node.api.route_declarations import ID, Parameter, Routes, needs
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.lock.lock_and_login import LockService
+from ariacluster_node.peers.node_info import RemovalNotice
 
 routes = Routes()
 
@@ -146,9 +147,9 @@ async def allow(request: web.Request) -> web.Response:
 async def confirm_nodes(request: web.Request) -> web.Response:
     """Record that the nodes which have joined by pairing are the user's."""
     body = await parse_body(request, ConfirmRequest)
-    await _lock_service(request)
-    newcomers = request.app[SERVICES].newcomers
+    service, newcomers = await _lock_service(request), request.app[SERVICES].newcomers
     await newcomers.confirm(body.nodes)
+    await service.wait_for_members()
     return json_response(await newcomers.waiting(), headers=NO_STORE)
 
 
@@ -269,6 +270,15 @@ async def confirm(request: web.Request) -> web.Response:
     require_member(request)
     await request.app[SERVICES].lock.confirm()
     return json_response({"message": "confirmed"})
+
+
+@routes.post(paths.PEER_REMOVAL)
+@needs("public")
+async def accept_removal(request: web.Request) -> web.Response:
+    """Take a leader's signed notice that this node was removed."""
+    notice = await parse_body(request, RemovalNotice, max_bytes=MAX_LOGIN_BYTES)
+    request.app[SERVICES].removed_access.accept(notice)
+    return json_response({"message": "accepted"})
 
 
 def _require_right_to_lock(request: web.Request) -> None:

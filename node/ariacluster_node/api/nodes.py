@@ -1,8 +1,11 @@
 """Handlers for nodes: list, set limits, drain and remove."""
 
-from aiohttp import web
+from contextlib import suppress
 
-from ariacluster.domain.errors import Conflict, NotFound, Unavailable
+from aiohttp import web
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, Unavailable
 from ariacluster.protocol import cluster_resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.cluster_resources import NodeResource
@@ -133,7 +136,8 @@ async def removal(request: web.Request) -> web.Response:
     needs_recovery = await services.node_removal.needs_recovery(name_or_id)
     await services.status_reporter.refresh()
     plan = await services.node_removal.plan(name_or_id, needs_recovery=needs_recovery)
-    return json_response(plan)
+    ending_tokens = services.removed_access.ending_tokens() if plan.is_member else []
+    return json_response(replace(plan, ending_tokens=ending_tokens))
 
 
 @routes.operation(
@@ -159,6 +163,9 @@ async def remove_node(request: web.Request) -> web.Response:
     deliver_to = resolve_here(request.query.get("deliver_to"), services.local_node.member)
     await services.status_reporter.refresh()
     removed = await services.node_removal.remove(request.match_info["id"], force=force, deliver_to=deliver_to)
+    if removed.id != services.replica.node_id:
+        with suppress(AriaClusterError):  # The leader tries again.
+            await services.removed_access.end()
     return json_response({"message": f"Removed {removed.name} from the cluster."})
 
 

@@ -25,6 +25,7 @@ from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.lock.newcomers import Newcomers
+from ariacluster_node.lock.removed_access import RemovedAccess
 from ariacluster_node.lock.sessions import Sessions
 from ariacluster_node.lock.wake_check import WakeCheck
 from ariacluster_node.peers.address_check import PeerAddresses
@@ -80,6 +81,7 @@ class Services(Protocol):
     lock: LockService
     sessions: Sessions
     newcomers: Newcomers
+    removed_access: RemovedAccess
     wake_check: WakeCheck
     locality: Locality
     owner_token: str

@@ -20,7 +20,7 @@ from ariacluster.domain.errors import (
 from ariacluster.domain.member import Member
 from ariacluster.messages import message, to_text
 from ariacluster.node_settings import Settings
-from ariacluster.protocol.codes import join_key
+from ariacluster.protocol.codes import code_advice, join_key
 from ariacluster.timing import Backoff
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
@@ -246,6 +246,8 @@ class Bootstrap:
         former = local_node.membership.predecessors if local_node.membership else {}
         for nodes in cluster_choice.other_clusters(own, self._discovered.nodes()):
             other = cluster_choice.best_informed(nodes)
+            if other.cluster_id in own.unreachable:
+                continue  # A code is of no use yet. The status says how to open the firewall.
             moves = not own.cluster_id or cluster_choice.moves_into(own, other)
             if other.cluster_id in former or (moves and not other.temporary and not await self._gets_in(other)):
                 return sorted(node.node_name for node in nodes)
@@ -260,7 +262,8 @@ class Bootstrap:
     async def log_code(self) -> None:
         """Tell the user once how to add this node to each cluster for which it needs its code."""
         if hosts := await self.awaited_hosts():
-            hint = to_text(message("allow.this_node", nodes=hosts, code=await self.own_code.get()))
+            code = await self.own_code.get()
+            hint = " ".join(map(to_text, code_advice(code, hosts, has_losses=self._local_node.has_own_setup)))
             if hint not in self._warned:
                 self._warned.add(hint)
                 log.warning("waiting to be allowed", hint=hint)

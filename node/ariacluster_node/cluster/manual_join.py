@@ -281,9 +281,7 @@ class ManualJoin:
     def _consequences(self, other: NodeInfo) -> list[str]:
         """Return messages that tell the user what moves and what is lost. Empty if the node has nothing to lose."""
         local_node, state = self.local_node, self.replica.state
-        has_credentials = bool(local_node.lock.password_hash or local_node.lock.program_tokens)
-        changed = state.settings.changed_fields(ClusterSettings())
-        if local_node.membership is None or (local_node.is_unused and not (has_credentials or changed)):
+        if local_node.membership is None or (local_node.is_unused and not local_node.has_own_setup):
             return []
         me = local_node.member
         companions = [member for member in state.members.values() if member.id != me.id]
@@ -301,12 +299,13 @@ class ManualJoin:
         if state.tasks:
             sentences.append(message("join.downloads_move", n=len(state.tasks)))
         sentences.append("join.history_lost")
+        changed = state.settings.changed_fields(ClusterSettings())
         # The other cluster accepts only `torrent_nodes`; see `restrict_import`.
         if combined := [name for name in changed if name == "torrent_nodes"]:
             sentences.append(message("join.settings_combined", names=combined, node=other.node_name))
         if lost := [name for name in changed if name not in combined]:
             sentences.append(message("join.settings_lost", names=lost, node=other.node_name))
-        if has_credentials:
+        if local_node.lock.password_hash or local_node.lock.program_tokens:
             sentences.append(message("join.password_lost", node=other.node_name))
         return sentences
 

@@ -12,6 +12,7 @@ import structlog
 from ariacluster.credential_detection import secret_fields
 from ariacluster.domain.errors import AriaClusterError, NoLeader, NotReady, StartFailed, UnconfirmedNodes
 from ariacluster.domain.member import DRAINED_AT_START, MAX_ADDRESSES, MachineKind, Member, host_port
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster.node_settings import Settings
 from ariacluster_node.cluster.cluster_choice import amount_of_use, is_empty
 from ariacluster_node.cluster.data_folder import DataFolder
@@ -138,6 +139,12 @@ class LocalNode:
         age_ms = self._clock.now() - self.membership.created_at
         is_young = self._pairing_ms > 0 and -CLOCK_TOLERANCE_MS < age_ms < self._pairing_ms
         return self.membership.is_new and is_young and not self._is_used
+
+    @property
+    def has_own_setup(self) -> bool:
+        """Whether the cluster has a password, programs' tokens or settings, which it loses if it joins another one."""
+        has_credentials = bool(self.lock.password_hash or self.lock.program_tokens)
+        return has_credentials or self._replica.state.settings != ClusterSettings()
 
     def unconfirmed_members(self) -> list[Member]:
         """Return the other members if one may be a neighbor's, because it has joined by pairing and nobody has confirmed it."""

@@ -193,6 +193,8 @@ class ClusterMerge:
                 return into
             await self._contact_missing(own, now)
             return await self._find_better_cluster(own, now)
+        if self.replica.was_removed and not self.bootstrap.unasked.has_join_secret:
+            return self._go_on_alone()
         if self._leaderless_since is None:
             self._leaderless_since = now
         interval_s = max(LEADERLESS_S, ASK_INTERVAL_PER_MEMBER_S * len(self.local_node.access.certificates))
@@ -203,12 +205,10 @@ class ClusterMerge:
             if into is None:
                 await self._ask_members(own)
             return into
-        return self._go_on_alone()
+        return None
 
-    def _go_on_alone(self) -> Membership | None:
-        """Return a new cluster for this node if it was removed. With the join secret, it returns at its next start instead."""
-        if not self.replica.was_removed or self.bootstrap.unasked.has_join_secret:
-            return None
+    def _go_on_alone(self) -> Membership:
+        """Return a new cluster for this removed node. One with the join secret needs none: it returns at its next start."""
         self._move = _Move(is_alone=True, is_after_removal=True)
         lock = msgspec.structs.replace(create_lock(None), password_hash=self.local_node.lock.password_hash)
         return self.bootstrap.create_membership(lock)
@@ -287,8 +287,9 @@ class ClusterMerge:
         nodes = [node for node in self.discovered.nodes() if node.cluster_id == own.cluster_id]
         known = [node for node in nodes if node.node_id in local_node.access.certificates]
         answers = [answer for answer in await asyncio.gather(*map(ask, _some_of(known))) if answer is not None]
-        if not answers and len(known) > MAX_ASKED:
-            return  # The members that were not asked may still refuse this node.
+        # The members that were not asked, or can't be reached, may still refuse this node.
+        if not answers and (len(known) > MAX_ASKED or self.replica.was_removed):
+            return
         unknown = [message("join.unknown_node", address=node.api_address) for node in nodes if node not in known]
         refusal = max(answers or unknown, default="")
         if refusal and refusal != self.replica.exclusion:
@@ -601,13 +602,14 @@ class ClusterMerge:
             raise NotReady("merge.in_progress") from None
 
     async def _log_other_clusters(self) -> None:
-        """Warn once of each other cluster, unless one of the two is about to join the other by itself."""
+        """Warn once of each other cluster, unless the two are about to unite, or this node shows its code for it."""
         own = self.local_node.announcement()
-        others = {}
+        others, hosts = {}, await self.bootstrap.awaited_hosts()
         for nodes in self.other_clusters():
             other = cluster_choice.best_informed(nodes)
             is_either_alone = 1 in (own.members, other.members)
-            if not (is_either_alone and await self.bootstrap.unasked.way_to(other.api_address)):
+            unites_unasked = is_either_alone and await self.bootstrap.unasked.way_to(other.api_address)
+            if not unites_unasked and other.node_name not in hosts:
                 others[nodes[0].cluster_id] = nodes
         for cluster_id in others.keys() - self._logged_clusters:
             nodes = others[cluster_id]

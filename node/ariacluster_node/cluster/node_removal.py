@@ -8,7 +8,6 @@ a node that was away.
 
 import asyncio
 import contextlib
-import secrets
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from itertools import islice
@@ -25,25 +24,21 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
     by_code,
 )
-from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import STAY, Member, RemovedMember
 from ariacluster.domain.task import FINAL, Task, name_of
 from ariacluster.messages import shorten
 from ariacluster.protocol.cluster_resources import NamedId, OnlyCopiesResource
 from ariacluster.protocol.removal import RemovalResource
-from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status.resources import MAX_NAMED_COPIES, ClusterStatus
 from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
-from ariacluster_node.peers.access import Lock
-from ariacluster_node.state.commands import Invite, Redirect, Refusal, SetRemoving, Unregister
+from ariacluster_node.state.commands import Redirect, Refusal, SetRemoving, Unregister
 from ariacluster_node.state.delivery_rules import Redirection, can_redirect
 from ariacluster_node.state.file_locations import folders_with_files, occupied_folders, size_of
 from ariacluster_node.state.handlers.member_handlers import successor_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
-from ariacluster_node.state.proposals import CREDENTIAL
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
@@ -72,7 +67,6 @@ class NodeRemoval:
     node_status: NodeStatuses
     node_actions: NodeActions
     cluster_status: ClusterStatus
-    local_node: LocalNode
     clock: Clock
 
     def __post_init__(self) -> None:
@@ -105,7 +99,6 @@ class NodeRemoval:
         """
         state, removed = self.replica.state, self._find(name_or_id)
         member, others = state.members.get(removed.id), self._members_without(removed)
-        lock = self.local_node.lock
         if not others:
             raise Conflict("refused.only_node", node=removed.name)
         # The user has not chosen a target yet. Any placeholder will do to count the tasks and settings that name the node.
@@ -116,7 +109,6 @@ class NodeRemoval:
             online=member is not None and not needs_recovery and self.node_actions.is_online(member),
             settings=list(redirection.settings(state.settings).changed_fields(state.settings)),
             targets=self._targets(others),
-            ending_tokens=[token.name for token in lock.tokens] if member and lock.has_unconfirmed_members else [],
             recovery=self.cluster_status.recovery() if needs_recovery else None,
         )
         return await asyncio.to_thread(_with_tasks, plan, list(state.tasks.values()), removed, others, redirection)
@@ -174,36 +166,7 @@ class NodeRemoval:
             return removed
         if isinstance(outcome, Refusal):
             raise by_code(outcome.code)(outcome.detail, field=outcome.field or None)
-        if removed.id != self.replica.node_id:
-            with contextlib.suppress(AriaClusterError):  # The leader does it otherwise.
-                await self._end_access_of_removed()
         return removed
-
-    async def _end_access_of_removed(self) -> None:
-        """Replace the signing key if a removed node knows it, and could forge share links and tickets.
-
-        If nobody has confirmed the members, that node may have been a neighbor's. Then the invitations, tokens and logins end,
-        too, except the credential of the current request.
-        """
-        state = self.replica.committed
-        if self._knows_key() and self.local_node.lock.has_unconfirmed_members:
-            invitations = state.invitations.items()
-            if ended := [Invite(key, 0) for key, known in invitations if known.expires_at and not known.used]:
-                await self.replica.propose(ended)
-
-        def renewed(lock: Lock) -> Lock:
-            if not self._knows_key():
-                return lock
-            own = tuple(token for token in lock.tokens if token.digest == CREDENTIAL.get())
-            tokens = own if lock.has_unconfirmed_members else lock.tokens
-            return replace(lock, signing_key=secrets.token_bytes(32), tokens=tokens)
-
-        await self.local_node.change_lock(renewed)
-
-    def _knows_key(self) -> bool:
-        """Return whether a node was removed since the cluster got its signing key."""
-        kinds = (entry.kind for entry in reversed(self.replica.committed.history.entries))
-        return next((kind for kind in kinds if kind in (Kind.NODE_LEFT, Kind.CLUSTER_LOCKED)), None) is Kind.NODE_LEFT
 
     async def _was_removed(self) -> bool:
         """Return whether a member says within a few seconds that this node was removed."""
@@ -264,8 +227,6 @@ class NodeRemoval:
 
     async def _redirect_unchecked(self) -> None:
         state = self.replica.state
-        if self._unchecked is None and state.removed_members and state.lock:
-            await self._end_access_of_removed()
         unchecked, self._unchecked = self._unchecked, set()
         redirection = Redirection(state.members.values(), state.removed_members.values())
         if not redirection:

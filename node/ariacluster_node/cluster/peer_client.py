@@ -48,7 +48,7 @@ from ariacluster_node.links.table import LinkSocket, LinkTable
 from ariacluster_node.links.websocket import LinkWebSocket
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
-from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
+from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo, RemovalNotice
 from ariacluster_node.storage.interface import (
     DIGEST_BYTES,
     MAX_BATCH_BYTES,
@@ -277,6 +277,9 @@ class PeerClient(Protocol):
 
     async def confirm_access(self, member: Member) -> None:
         """Return once that node enforces all committed changes of the lock, and has them on its disk."""
+
+    async def tell_removal(self, api_address: str, notice: RemovalNotice) -> None:
+        """Tell the node at this address that it was removed."""
 
     async def send_document(self, member: Member, digest: str, data: bytes) -> None:
         """Send an uploaded document; returns once it is on the other node's disk."""
@@ -602,6 +605,9 @@ class HttpPeerClient(PeerClient):
 
     async def confirm_access(self, member: Member) -> None:
         await self._request("POST", member, routes.PEER_CONFIRM, timeout=NODES_TIMEOUT, max_bytes=MAX_JSON_BYTES)
+
+    async def tell_removal(self, api_address: str, notice: RemovalNotice) -> None:
+        await self._post_json(api_address, routes.PEER_REMOVAL, notice, NODES_TIMEOUT, "plain")
 
     async def send_document(self, member: Member, digest: str, data: bytes) -> None:
         path = routes.PEER_DOCUMENT.format(digest=digest)

@@ -23,6 +23,7 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import check_link
 from ariacluster.domain.url_parser import PORTS, Url, server_of, split
 from ariacluster.messages import message
+from ariacluster.protocol.host_check import LOCALHOST_NAMES
 from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
 from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES, Egress, OriginNetwork
@@ -719,7 +720,9 @@ class OriginSession:
         if not self.trusts(url):
             lines, referer = list(public_headers(lines)), public_link(referer)
         headers = _parse_lines(lines)
-        for name, value in self._default_headers(referer, has_origin="Origin" in headers):
+        # Another node of this user would take a request for `localhost` as the user's own, as this one would behind a proxy.
+        is_for_localhost = headers.get("Host", exact_urls.parse(url).host_port_subcomponent) in LOCALHOST_NAMES
+        for name, value in self._default_headers(referer, is_marked=is_for_localhost or "Origin" in headers):
             if value:
                 headers.setdefault(name, value)
         return headers
@@ -739,7 +742,7 @@ class OriginSession:
         headers.update(extra)
         return headers
 
-    def _default_headers(self, referer: str, *, has_origin: bool) -> Iterator[tuple[str, str]]:
+    def _default_headers(self, referer: str, *, is_marked: bool) -> Iterator[tuple[str, str]]:
         yield "User-Agent", self.options.get("user-agent", USER_AGENT)
         yield "Referer", referer.strip()
         yield "Accept-Encoding", "identity"
@@ -748,7 +751,7 @@ class OriginSession:
             yield "Want-Digest", "SHA-512;q=1, SHA-256;q=1, SHA;q=0.1"
         if self.options.get("http-no-cache") == "true":
             yield from (("Cache-Control", "no-cache"), ("Pragma", "no-cache"))
-        if has_origin:
+        if is_marked:
             yield OUTGOING, "1"
 
 

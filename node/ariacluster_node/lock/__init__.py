@@ -9,6 +9,7 @@ Where each rule is (some lie in lower packages, because the CLI or the state mac
 - Names and number of tokens: `lock_and_login.py`. The stored lock and tokens: `peers/access.py`.
 - The scope that a request needs: at its route in `api/`, enforced by `api/authorization.py`. The handlers: `api/lock.py`.
 - Invitations: `cluster/invitations.py`. Admitting a node: `cluster/join_requests.py` and `cluster/unasked_joins.py`.
+- What a removed node could still use: `removed_access.py`.
 - A cluster that version 0.1.0 has left open: `upgrade.py`.
 
 Invariants:

@@ -72,6 +72,7 @@ class Newcomers:
             newcomers=list(dict.fromkeys([*nodes, *map(_newcomer, self._all_waiting_clients())])),
             code=await self.bootstrap.own_code.get() if self.local_node.is_alone else "",
             hosts=hosts,
+            has_losses=self.local_node.has_own_setup,
             unconfirmed=[NamedId(member.id, member.name) for member in self.local_node.unconfirmed_members()],
         )
 
@@ -84,7 +85,6 @@ class Newcomers:
             return replace(lock, has_unconfirmed_members=False)
 
         await self.local_node.change_lock(confirmed)
-        await self.sessions.lock.wait_for_members()
 
     async def allow(self, code: str) -> Newcomer:
         """Let in the node or client that shows this code, and return it.

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError, Unauthorized, Unavailable
 from ariacluster.protocol.lock import SessionResource, TicketResource
 from ariacluster.time_zones import to_datetime
+from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.lock.authentication import Authenticator, digest_of, expiry_of
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.peers.access import Lock, Token
@@ -44,6 +45,7 @@ class Sessions:
     """Opens logins, saves them in the lock, and carries them to another node with a ticket."""
 
     replica: Replica
+    local_node: LocalNode
     authenticator: Authenticator
     lock: LockService
     clock: Clock
@@ -63,7 +65,7 @@ class Sessions:
         if self.replica.has_leader:
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(SAVE_TIMEOUT_S):
-                    await self._save()
+                    await self.local_node.change_lock(self._with_unsaved)
                     await self.lock.wait_for_members()
         return SessionResource(session=secret, expires_at=to_datetime(expiry_of(token, authenticator.lock)))
 
@@ -72,7 +74,7 @@ class Sessions:
         while True:
             if self.authenticator.unsaved and self.replica.has_leader:
                 with suppress(AriaClusterError):
-                    await self._save()
+                    await self.local_node.change_lock(self._with_unsaved)
             await self._has_unsaved.wait(RETRY_DELAY_S if self.authenticator.unsaved else IDLE_INTERVAL_S)
 
     def create_ticket(self, secret: str) -> TicketResource:
@@ -102,9 +104,6 @@ class Sessions:
         """Return the key of tickets. It changes with the password and with the signing key, which ends them all."""
         lock = self.authenticator.lock
         return hmac.digest(lock.signing_key, b"ticket" + lock.login_digest, "sha256")
-
-    async def _save(self) -> None:
-        await self.lock.local_node.change_lock(self._with_unsaved)
 
     def _with_unsaved(self, lock: Lock) -> Lock:
         """Return the lock with this node's unsaved logins, and without the expired ones."""

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
-from ariacluster_node.state import log_codec, trust
+from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, LearnServerKeys, SetLock
 from ariacluster_node.state.commands.cluster_commands import ServerKeys
@@ -78,8 +78,6 @@ def _adoptions(state: ClusterState, task_ids: list[str]) -> list[Command]:
         return []
     tasks = filter(None, map(state.tasks.get, task_ids))
     commands = [
-        ImportTask(replace(task, provenance=None), replaces=task_hash(task))
-        for task in tasks
-        if trust.is_from_open_cluster(task)
+        ImportTask(replace(task, provenance=None), replaces=task_hash(task)) for task in tasks if task.provenance
     ]
     return [command for command in commands if log_codec.encoded_size(command) <= MAX_PROPOSAL_BYTES - HEAD_BYTES]

@@ -106,6 +106,16 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The other members of `from_cluster`, which an invitation admits together with this node; see the command `Admit`."""
 
 
+class RemovalNotice(msgspec.Struct, frozen=True):
+    """A leader's message to a node that it was removed. It is signed, because members have no TLS connection to such a node."""
+
+    sender: Word
+    """The id of the leader."""
+    access_version: int
+    """The version of a member list that lacks the node."""
+    signature: bytes
+
+
 class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A node's credentials for its cluster. They are sent to a node that is admitted, which stores them on disk."""
 

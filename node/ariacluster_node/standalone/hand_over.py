@@ -48,7 +48,7 @@ from ariacluster_node.state.file_locations import (
     surviving_keepers,
 )
 from ariacluster_node.state.handlers.file_handlers import files_hash
-from ariacluster_node.state.merge_rules import from_stranger, paused_for_review, recency, task_hash
+from ariacluster_node.state.merge_rules import as_unauthorized, paused_for_review, recency, task_hash
 from ariacluster_node.state.redownload import without_files
 from ariacluster_node.state.state_machine import apply
 
@@ -143,7 +143,7 @@ def _unauthorized_commands(
     version = task_hash(own) or short_hash((task_hash(base), me))
     if known is None:
         if own:
-            yield ImportTask(replace(from_stranger(cluster, own), handed_over=version), replaces=0)
+            yield ImportTask(replace(as_unauthorized(cluster, own), handed_over=version), replaces=0)
         else:
             yield ImportRemovals((base.id,))
     elif known.handed_over != version:

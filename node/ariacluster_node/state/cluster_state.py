@@ -6,7 +6,7 @@ freely.
 
 import heapq
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -144,11 +144,14 @@ class ClusterState:
         self._last_assignments: dict[str, int] = {}
         self.assignments = 0
         """The number of assignments since this node loaded the state. It is not replicated, so it may differ between nodes."""
-        self.begin_proposal(trust.Sender())
+        self.begin_proposal(lambda _before, task: task)
 
-    def begin_proposal(self, sender: trust.Sender) -> None:
-        """Reset the lists of changes and events for the next proposal, and remember who has sent it."""
-        self._sender = sender
+    def begin_proposal(self, with_sender: Callable[[Task | None, Task], Task]) -> None:
+        """Reset the lists of changes and events for the next proposal.
+
+        `with_sender` gets the old and the new version of each task that the proposal changes, and adds a note of its sender.
+        """
+        self._with_sender = with_sender
         self.changes: list[Change] = []
         self.members_changed = False
         self.notes: list[Note] = []
@@ -298,7 +301,7 @@ class ClusterState:
         before = self.tasks.get(task.id)
         if before is None or before.spec is not task.spec:
             check_indexable(task)
-            task = trust.with_sender(before, task, self._sender, is_locked=self.lock is not None)
+            task = self._with_sender(before, task)
         self.changes.append(Change(before, task))
         if before is not None:
             if before.spec is not task.spec:

@@ -151,7 +151,7 @@ def waits_for_review(task: Task) -> bool:
     return task.state is TaskState.PAUSED and cause_of(task.reason) is Cause.NEEDS_REVIEW
 
 
-def from_stranger(state: ClusterState, task: Task) -> Task:
+def as_unauthorized(state: ClusterState, task: Task) -> Task:
     """Return an imported task, which was added without a valid credential, in the harmless form that the cluster accepts.
 
     The task may no longer overwrite files, and is paused. If it has already ended, only its seeding is paused.
@@ -212,7 +212,7 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
         if state.lock or not trust.is_unowned(task, state.members) or (known and known.spec == task.spec):
             restricted.load(task)
         elif known is None:
-            restricted.load(from_stranger(state, _without_further_copies(task)))
+            restricted.load(as_unauthorized(state, _without_further_copies(task)))
         else:
             restricted.load(paused_for_review(state, task, task.updated_at))
     for task_id, with_data in state.removed_ids.items():

@@ -9,9 +9,10 @@ tests/properties compares the results.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
-from ariacluster.domain.task import LATEST_MS
+from ariacluster.domain.task import LATEST_MS, Task
 from ariacluster_node.peers.access import accepts
 from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
@@ -23,6 +24,7 @@ from ariacluster_node.state.handlers import (
     lock_handlers,
     member_handlers,
     merge_handlers,
+    open_cluster_replay,
     server_key_handlers,
     settings_handlers,
     task_handlers,
@@ -73,8 +75,7 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
     """Apply a committed proposal. A proposal id that was applied before changes nothing and returns the same outcomes."""
     if (known := state.recent_proposals.get(proposal.id)) is not None:
         return ApplyResult(known)
-    asked_at = proposal.node if proposal.requested_by else ""
-    state.begin_proposal(trust.Sender(proposal.is_anonymous, proposal.is_untrusted, asked_at))
+    state.begin_proposal(partial(_with_sender, state, proposal))
     state.command_version = max(state.command_version, proposal.version)
     settings, at = state.settings, min(max(proposal.at, 0), LATEST_MS)
     faults: list[Exception] = []
@@ -94,6 +95,12 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
         events=events,
         faults=tuple(faults),
     )
+
+
+def _with_sender(state: ClusterState, proposal: Proposal, before: Task | None, task: Task) -> Task:
+    if proposal.is_untrusted:
+        task = trust.with_untrusted_route(before, task)
+    return open_cluster_replay.with_sender(state, proposal, before, task)
 
 
 def _execute(state: ClusterState, command: Command, at: int, faults: list[Exception]) -> Outcome:
@@ -123,6 +130,8 @@ def _execute(state: ClusterState, command: Command, at: int, faults: list[Except
 
 def _dispatch(state: ClusterState, command: Any, at: int) -> Outcome:
     """Call the handler of the command, after looking up its task if it needs one."""
+    if refusal := open_cluster_replay.before_command(state, command, at):
+        return refusal
     if type(command) in HANDLERS:
         return HANDLERS[type(command)](state, command, at)
     needs_running_attempt = isinstance(command, AttemptCommand)

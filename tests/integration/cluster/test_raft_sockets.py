@@ -394,15 +394,17 @@ async def test_listener_failure_is_reported(start: Start, monkeypatch: pytest.Mo
 
 async def test_close_while_connecting_and_sending(start: Start) -> None:
     a, b = await linked(start, "a", "b")
-    a.links.set_address("c", "192.0.2.1:1")  # unreachable (RFC 5737)
-    a.links.set_address("d", "localhost:1")
-    a.links.want({"b", "c", "d"})
-    a.links.tick()
-    a.send_now("b", piece(500_000))
-    before = set(psutil.Process().net_connections("tcp"))
-    assert before
-    await a.stop()
-    await b.stop()
+    # A listener whose queue is full leaves further connections unanswered.
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
+        a.links.set_address("c", f"127.0.0.1:{full.getsockname()[1]}")
+        a.links.set_address("d", "localhost:1")
+        a.links.want({"b", "c", "d"})
+        a.links.tick()
+        a.send_now("b", piece(500_000))
+        before = set(psutil.Process().net_connections("tcp"))
+        assert before
+        await a.stop()
+        await b.stop()
     own = {connection.laddr.port for connection in psutil.Process().net_connections("tcp") if connection.laddr}
     assert not own & {a.port, b.port}
     assert a.sockets._tasks == set() and a.sockets._open == set()

@@ -198,7 +198,7 @@ async def test_unsafe_paths_options_and_headers_are_refused(node: Node) -> None:
             "/tasks", {"url": "ftp://192.0.2.1/f", "options": {option: value}, "paused": True}
         )
         assert (status, known["code"]) == (400, "invalid_input"), (option, known)
-        status, known = await node.post("/tasks/import", {"text": f"ftp://192.0.2.1/g\n  {option}={value}\n"})
+        status, known = await node.post("/tasks/import", {"text": f"ftp://127.0.0.1:9/g\n  {option}={value}\n"})
         result = known["results"][0] if status == 200 else {}
         is_ignored = option in (*result.get("skipped", ()), "dir", "out")
         assert status == 400 or known["accepted"] == 0 or is_ignored, (option, known)

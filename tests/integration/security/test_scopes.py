@@ -37,6 +37,7 @@ RPC = {"GET /jsonrpc", "POST /jsonrpc", "OPTIONS /jsonrpc", "POST /rpc"}
 PUBLIC = RPC | {
     "GET /", "GET /livez", "GET /readyz", "GET /access", "POST /login", "GET /share/{token}/{name}", "GET /openapi.json",
     "GET /docs", "GET /docs/page.js", "GET /docs/page.css", "POST /peers/nodes", "POST /peers/way-back",
+    "POST /peers/removal",
 }  # fmt: skip
 READ = PUBLIC | {
     "GET /status", "GET /cluster", "GET /nodes", "GET /nodes/{id}", "GET /workers", "GET /workers/{id}", "GET /events",

@@ -19,7 +19,7 @@ from ariacluster_node.cluster.peer_messages import (
     encode,
 )
 from ariacluster_node.links.table import LinkSocket
-from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
+from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo, RemovalNotice
 from ariacluster_node.storage.interface import BatchRequest, ContentAnswer, ContentRequest, Inventory, Rows, RowsRequest
 from ariacluster_node.tasks.file_pages import FileQuery
 from ariacluster_node.worker.status_reporting import LeaderStream
@@ -98,6 +98,9 @@ class FakePeerClient:
 
     async def confirm_access(self, member: Member) -> None:
         await (await self._call("confirm_access", member.api_address)).services.lock.confirm()
+
+    async def tell_removal(self, api_address: str, notice: RemovalNotice) -> None:
+        (await self._call("tell_removal", api_address)).removed_access.accept(notice)
 
     async def send_document(self, member: Member, digest: str, data: bytes) -> None:
         await (await self._call("send_document", member.api_address)).documents.accept(digest, data)

@@ -95,6 +95,7 @@ def codes(resource: WaitingResource) -> dict[str, Any] | None:
         "count": len(resource.newcomers),
         "own_code": own_code,
         "hosts": resource.hosts[:MAX_NEWCOMERS],
+        "has_losses": resource.has_losses,
     }
 
 

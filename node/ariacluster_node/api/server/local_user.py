@@ -11,8 +11,6 @@ from ariacluster_node.system.locality import Locality
 FOR_OTHERS = ("Forwarded", "Via", "X-Real-IP", paths.OUTGOING)
 """The headers of a request that is made for somebody else, besides those that begin with `X-Forwarded-`."""
 
-_LOCALHOST = host_check.KnownHosts(loopback=True)
-
 _by_connection: WeakKeyDictionary[object, bool] = WeakKeyDictionary()
 """Whether the local user has opened a connection, by the task that serves it."""
 
@@ -34,7 +32,7 @@ def _is_forwarded(request: web.Request) -> bool:
     """Return whether the request was meant for another host name, as with DNS rebinding, or has passed a proxy."""
     headers = request.headers
     # An nginx without further settings adds no header and sends its target as `Host`, but it speaks HTTP/1.0.
-    if request.version != HttpVersion11 or headers.get("Host", "") not in _LOCALHOST:
+    if request.version != HttpVersion11 or headers.get("Host", "") not in host_check.LOCALHOST_NAMES:
         return True
     return any(name in headers for name in FOR_OTHERS) or any(
         name.lower().startswith("x-forwarded-") for name in headers

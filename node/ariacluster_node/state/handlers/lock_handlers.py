@@ -14,7 +14,6 @@ from ariacluster_node.state.commands import (
     Refusal,
     SetLock,
 )
-from ariacluster_node.state.handlers import open_cluster_replay
 
 MAX_INVITATIONS = 100
 """The most invitations that are remembered. Used and expired ones are among them, so that a refusal can give its reason."""
@@ -44,11 +43,9 @@ def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> 
             state.put(trust.as_reviewed(task))
 
 
-def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
+def _set_lock(state: ClusterState, command: SetLock, _at: int) -> Outcome:
     if command.expected_version != state.access_version:
         return ACCESS_CHANGED
-    if refusal := open_cluster_replay.before_set_lock(state, command, at):
-        return refusal
     _note_lock_change(state, state.lock, command.lock)
     has_same_password = state.lock and command.lock and state.lock.password_hash == command.lock.password_hash
     if not has_same_password:

@@ -34,12 +34,6 @@ def has_room(state: ClusterState, keys: ServerKeys, unsent: int = 0) -> bool:
     return len(state.server_keys) + unsent < (MAX_FOR_STRANGERS if is_unowned(state, keys) else MAX_LEARNED)
 
 
-def forget_unowned(state: ClusterState) -> None:
-    """Forget the keys that may be a stranger's. The others stay trusted, even if their nodes leave."""
-    known = state.server_keys.items()
-    state.server_keys = {name: ServerKeys(keys.fingerprints) for name, keys in known if not is_unowned(state, keys)}
-
-
 def _learn(state: ClusterState, command: LearnServerKeys, _at: int) -> Outcome:
     new, known = command.keys, state.server_keys.get(command.server)
     if state.lock and is_unowned(state, new):

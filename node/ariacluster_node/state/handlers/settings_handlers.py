@@ -34,11 +34,6 @@ def update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> O
     """Replace the cluster settings, record who has set the sensitive ones, and add an event if any has changed."""
     if command.expected_hash not in (0, settings_hash(state.settings)):
         return Refusal("conflict", message("refused.settings_changed"))
-    if not state.lock and command.settings.hf_token not in ("", state.settings.hf_token):
-        # The cluster was unlocked after the API had checked the request.
-        return Refusal("conflict", "input.hub_token_needs_lock")
-    if not state.lock and command.settings.logins:
-        return Refusal("conflict", "login.needs_lock")
     before, after = sensitive_values(state.settings), sensitive_values(command.settings)
     unchanged = {name: node for name, node in state.setting_owners.items() if before.get(name) == after.get(name)}
     state.setting_owners = {name: node for name, node in (unchanged | command.owners).items() if name in after}

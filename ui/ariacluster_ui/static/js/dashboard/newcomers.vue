@@ -6,6 +6,7 @@
         <span>
           <b>{{ t('newcomers.own_title') }}</b>
           <small>{{ t('newcomers.own_text', { nodes: codes.hosts.join(', ') }) }}</small>
+          <small v-if="codes.has_losses">{{ t('allow.losses') }}</small>
         </span>
       </div>
       <Copyable :text="'ariacluster allow ' + codes.own_code" />
