@@ -139,7 +139,8 @@ async def test_new_nodes_beside_a_used_cluster_stay_alone_until_one_code_unites_
         await start(lab, [nas, pi])
         await shown_code(nas)
         code = await shown_code(pi)
-        assert (await nas.call("POST", routes.CLUSTER_ALLOW, {"code": new_code()}))[0] == 404
+        wrong = await nas.cli("allow", new_code())
+        assert wrong.code == 1 and "shows this code" in wrong.output, wrong.output
         await pi.stop()
         await start(lab, [pi])
         assert await shown_code(pi) == code
