@@ -180,6 +180,9 @@ class Bootstrap:
             self._report_refusal(api_address, error)
             if isinstance(error, Forbidden) and not code:
                 self._discovered.note_refusal(api_address)
+            if cause_of(error.message) is Cause.NEEDS_INVITATION and self.unasked.may_pair():
+                # That cluster has probably just been used, and its announcement doesn't say so yet.
+                await self._discovered.exchange_nodes([api_address])
             if isinstance(error, NoLeader) and self._leaderless_since is None:
                 self._leaderless_since = self._clock.monotonic()
             raise

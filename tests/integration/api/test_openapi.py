@@ -17,6 +17,9 @@ ENDLESS = "/events"
 LAST = ["/cluster/recover", "/cluster/merge"]
 """The event stream never ends, and these two operations replace the cluster."""
 
+WAITING = "POST /cluster/allow"
+"""With a random code, it waits longer for the newcomer than the tester waits for a response."""
+
 CHECKS = (
     "not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,"
     "response_schema_conformance,unsupported_method,allow_header_conformance"
@@ -43,6 +46,7 @@ async def test_responses_match_the_openapi_description(tmp_path: Path) -> None:
                 str(Path(sys.executable).with_name("schemathesis")), "run", f"http://{node.address}/openapi.json",
                 "--seed", "11", "--generation-database", "none", "--max-examples", "25", "--max-time", str(SECONDS),
                 "--phases", "examples,coverage,fuzzing", "--checks", CHECKS, "--mode", "all", "--continue-on-failure",
+                "--exclude-name", WAITING,
                 "--exclude-path", ENDLESS, *(word for path in LAST for word in ("--exclude-path", path)),
                 "--suppress-health-check", "all", "--warnings", "off", "--no-color", "--request-timeout", "10",
                 *(["--header", f"Authorization: Bearer {node.token}"] if node.cluster_token else []),
