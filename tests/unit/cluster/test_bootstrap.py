@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 import pytest
 
-from ariacluster.domain.errors import StartFailed, Unavailable
+from ariacluster.domain.errors import Forbidden, StartFailed, Unavailable
 from ariacluster.messages import to_text
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.peers.node_info import Membership
@@ -122,6 +122,18 @@ async def test_new_node_creates_its_own_cluster_beside_a_used_one(lan: FakeSite)
     membership = await asyncio.wait_for((await fresh(lan, "a")).bootstrap.run(), guard())
     assert membership.single_node and membership.access.lock
     assert calls(lan, "request_join") == []
+
+
+async def test_refusal_ends_the_pairing_although_the_announcement_is_outdated(lan: FakeSite) -> None:
+    lan.locality.is_one_user = False
+    [used] = await lan.up("m")
+    await used.discovery.start(msgspec.structs.replace(used.local_node.announcement(), is_new=True))
+    node = await fresh(lan, "a")
+    assert node.bootstrap.unasked.may_pair()
+    lan.clock.advance(1)
+    with pytest.raises(Forbidden):
+        await node.bootstrap.request_join(used.api_address)
+    assert not node.bootstrap.unasked.may_pair()
 
 
 async def test_successor_cluster_is_not_single_node(lan: FakeSite) -> None:
