@@ -20,7 +20,6 @@ from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.cluster.peer_messages import ReportFrame
 from ariacluster_node.peers.mutual_tls import Identity, PeerTls
 from ariacluster_node.peers.status_report import Progress, StatusReport
-from ariacluster_node.state.commands import Register
 from tests.support.fakes.site import FakeSite, SiteNode, identity_of
 from tests.support.peer_http import Server, member_at, served
 from tests.support.waiting import until
@@ -100,13 +99,8 @@ async def measure(way: str, seconds: float) -> Cost:
     site.clock.monotonic = time.monotonic  # type: ignore[method-assign]
     for number in range(NODES):
         name = BusyNode(number).id
-        await site.commit(
-            Register(
-                msgspec.structs.replace(
-                    SiteNode(site, "n").me, id=name, name=name, certificate=identity_of(name).certificate
-                )
-            )
-        )
+        certificate = identity_of(name).certificate
+        await site.enroll(msgspec.structs.replace(SiteNode(site, "n").me, id=name, name=name, certificate=certificate))
     stack = AsyncExitStack()
     server = await stack.enter_async_context(served(leader.create_app(), leader.adapters.peer_tls))
     nodes = await asyncio.create_subprocess_exec(

@@ -86,11 +86,15 @@ async def relay(size: int) -> list[Line]:
     """Read a file from its node and through another one. Then interrupt copies."""
     async with lan(4) as (lab, origin):
         holder, _, other, reader = lab.hosts
+        headers = {"Authorization": f"Bearer {await holder.create_token()}"}
         path = f"/tasks/{await download(lab, origin, size)}/files/1"
 
         async def speed(host: Host) -> float:
             began = time.perf_counter()
-            async with reader.session(host) as session, session.get(path, raise_for_status=True) as response:
+            async with (
+                reader.session(host) as session,
+                session.get(path, headers=headers, raise_for_status=True) as response,
+            ):
                 length = sum([len(block) async for block in response.content.iter_any()])
             return length / 1e6 / (time.perf_counter() - began)
 
