@@ -733,5 +733,5 @@ class Wiring:
             clock,
         )
         self.removed_access = RemovedAccess(replica, local_node, self.discovered, peers)
-        self.wake_check = WakeCheck(local_node)
+        self.wake_check = WakeCheck(local_node, clock)
         self.share_links = ShareLinks(replica, clock, lambda: local_node.lock.signing_key)

@@ -43,6 +43,10 @@ class ClusterClock:
         """Return this machine's monotonic clock, in seconds."""
         return self._machine.monotonic()
 
+    def boot_time(self) -> int:
+        """Return this machine's boot clock, which goes on during a suspend and never jumps, in ms."""
+        return self._machine.boot_time()
+
     def machine_now(self) -> int:
         """Return this machine's time, in ms."""
         return self._machine.now()

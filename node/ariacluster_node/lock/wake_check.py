@@ -4,8 +4,8 @@ import asyncio
 from contextlib import suppress
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.host.clocks import boot_time
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.system.clock import MachineClock
 from ariacluster_node.system.concurrency import until_next
 
 MAX_WAIT_S = 2.0
@@ -22,8 +22,9 @@ RETRY_DELAY_S = 0.1
 class WakeCheck:
     """Notices that the node has not been running, and lets requests wait until it enforces the cluster's current lock."""
 
-    def __init__(self, local_node: LocalNode) -> None:
+    def __init__(self, local_node: LocalNode, clock: MachineClock) -> None:
         self._local_node = local_node
+        self._clock = clock
         self._ran_at = float("-inf")
         """When the node was last seen running, in seconds of the boot clock, which goes on during a suspend."""
         self._waits_until = float("-inf")
@@ -37,10 +38,10 @@ class WakeCheck:
     async def wait(self) -> None:
         """Return once the lock is current, or `MAX_WAIT_S` after the node has woken up. Usually that is at once."""
         self._note_running()
-        if len(self._local_node.access.certificates) < 2 or boot_time() >= self._waits_until:
+        if len(self._local_node.access.certificates) < 2 or self._ran_at >= self._waits_until:
             return
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._waits_until - boot_time()):
+            async with asyncio.timeout(self._waits_until - self._ran_at):
                 while not await self._catch_up():  # noqa: ASYNC110  # no event reports that the network is back
                     await asyncio.sleep(RETRY_DELAY_S)
         self._waits_until = float("-inf")
@@ -53,7 +54,7 @@ class WakeCheck:
         return True
 
     def _note_running(self) -> None:
-        now = boot_time()
+        now = self._clock.boot_time() / 1000
         if now - self._ran_at > SLEEP_S:
             self._waits_until = now + MAX_WAIT_S
         self._ran_at = now
