@@ -39,6 +39,7 @@ async def test_only_an_allowed_page_loads_a_model(tmp_path: Path) -> None:
             chromium("--host-resolver-rules=MAP *.test 127.0.0.1") as browser,
         ):
             [node], page = cluster.nodes, await browser.new_page()
+            assert (await node.call("PATCH", "/settings", {"public_mirror": True}))[0] == 200
             # Over plain HTTP, the browser sends `Sec-Fetch-Site` to loopback, but not to a name such as this one.
             api = f"http://nas.test:{node.port}"
             weights = f"/hf/{resolve(served, WEIGHTS)}"

@@ -222,12 +222,16 @@ class Host:
         """Like `get`. If the node asks whether all members are the user's, the answer is yes."""
         status, answer = await self.call(method, path, body)
         if status == 409 and answer["code"] == "unconfirmed_nodes":
-            unconfirmed = (await self.get(CLUSTER_ALLOW))["unconfirmed"]
-            await self.post(CLUSTER_CONFIRM, {"nodes": [node["id"] for node in unconfirmed]})
+            await self.confirm_nodes()
             status, answer = await self.call(method, path, body)
         if status >= 400:
             raise Refused(f"{method} {path} on {self.name}", status, answer)
         return answer
+
+    async def confirm_nodes(self) -> None:
+        """Answer that all members are the user's."""
+        unconfirmed = (await self.get(CLUSTER_ALLOW))["unconfirmed"]
+        await self.post(CLUSTER_CONFIRM, {"nodes": [node["id"] for node in unconfirmed]})
 
     async def call(
         self, method: str, path: str, body: Any = None, *, of: Host | None = None, tls: bool = False

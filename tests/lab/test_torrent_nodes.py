@@ -180,6 +180,7 @@ async def test_torrents_wait_through_drain_death_removal_and_lock(home: Home) ->
 async def test_node_obeys_a_setting_that_it_has_missed_and_keeps_it_while_alone(home: Home) -> None:
     lab, swarm, leader, other = home
     (old, new, redirected), _ = await asyncio.gather(swarm.seed(*"abc", size=LARGE), home.start(""))
+    await leader.confirm_nodes()
     old_id = await add(leader, upload(old) | SLOW | {"node": other.name})
     await downloading(lab, leader, old_id)
     await other.kill()

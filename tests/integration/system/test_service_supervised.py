@@ -63,8 +63,8 @@ def test_link_is_shown_until_a_browser_has_logged_in(tmp_path: Path, capsys: pyt
         assert install(node, *with_web_app) == 0
         [link] = re.findall(r"http\S+", capsys.readouterr().err)
         assert link.startswith(node.web_app)
+        until(lambda: fetch(f"{node.url}/readyz"), "the cluster can save a login")
         assert node.post("/login", {"link_code": re.split("[=#/]", link)[-1]})["session"]
-        until(lambda: node.get("/tokens"), "the cluster has the login")
 
         assert install(node, *with_web_app) == 0
         assert "http" not in capsys.readouterr().err
