@@ -35,7 +35,7 @@ _fresh = itertools.count(1_000_000, 100_000)
 def task(number: int) -> dict[str, Any]:
     """Return a task that is accepted but neither probed nor downloaded."""
     kind = ("iso", "zip", "bin")[number % 3]
-    return {"url": f"ftp://192.0.2.1/pub/release-{number % 97}/file-{number:07}.{kind}", "paused": True}
+    return {"url": f"ftp://127.0.0.1:9/pub/release-{number % 97}/file-{number:07}.{kind}", "paused": True}
 
 
 def ms(seconds: float) -> float:

@@ -43,7 +43,7 @@ async def measure(work: Path, program: str, path: str, rounds: int) -> list[tupl
             try:
                 await node.ready()
                 if number == 0:
-                    tasks = [{"url": f"http://192.0.2.1/{name}.iso", "paused": True} for name in range(DOWNLOADS)]
+                    tasks = [{"url": f"http://127.0.0.1:9/{name}.iso", "paused": True} for name in range(DOWNLOADS)]
                     await node.post("/tasks/batch", {"tasks": tasks})
                 await asyncio.sleep(2)  # until the node has finished its own start
                 results["memory of the idle node", "MB"].append(
