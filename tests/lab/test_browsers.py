@@ -133,7 +133,8 @@ async def test_share_link_gives_a_stranger_its_file_and_nothing_else() -> None:
         await all_completed(lab, nas, [task])
         async with browsing(nas, LOCALHOST) as tab:
             page = await tab.open(f"/downloads/{task}")
-            await click(page, "Share")
+            await click(page, "More actions")
+            await page.get_by_role("menuitem", name="Share").click()
             await click(page, "Create link")
             link = await page.get_by_role("dialog").get_by_role("link").inner_text()
         fetched = await guest.exec("curl", "--fail", "--noproxy", "*", "--output", "got", link)

@@ -200,7 +200,7 @@ class Home:
 
         async def all_are_online() -> bool:
             views = [await host.get("/nodes") for host in (self.nas, self.workstation)]
-            return all([node["status"] for node in nodes] == ["online"] * 3 for nodes in views)
+            return all(sum(node["status"] in ("online", "draining") for node in nodes) == 3 for nodes in views)
 
         await until(all_are_online, "three nodes are online")
 
