@@ -30,9 +30,7 @@ class Locality:
     async def own_user_listens(self, api_address: str) -> bool:
         """Return whether this `HOST:PORT` is on this machine, and belongs to the user who runs this node."""
         host, _, port = api_address.rpartition(":")
-        return await asyncio.to_thread(
-            lambda: is_this_machine(host.strip("[]")) and socket_users.own_user_listens(int(port))
-        )
+        return await asyncio.to_thread(_own_user_listens, host.strip("[]"), int(port))
 
     async def is_on_lan(self, host: str) -> bool:
         """Return whether this IP address is another machine that no router or tunnel separates from this one."""
@@ -42,6 +40,11 @@ class Locality:
         if self.settings.is_published_on_loopback and str(ip_of(remote[0])) in networks.default_gateways():
             return True
         return socket_users.is_opened_by_user(remote, local, self.settings.owner)
+
+
+def _own_user_listens(host: str, port: int) -> bool:
+    # No other name counts, because the network could resolve it to a stranger.
+    return (host.lower() == "localhost" or is_this_machine(host)) and socket_users.own_user_listens(port)
 
 
 def _is_on_lan(host: str) -> bool:
