@@ -71,7 +71,7 @@ def _describe(services: Services, guard: RequestGuard) -> ClientSetupResource:
         https=bool(me.https_url),
         local_only=allowed_networks.contains(allowed_networks.LOCALHOST, me.address),
         sleeps=me.sleeps,
-        secret="token",
+        secret="rpc_secret" if guard.has_rpc_secret else "token",
         folders=[FolderResource(path, nodes) for path, nodes in names.items()],
         scattered=not delivered and len(folders) > 1,
         path_aliases=list(settings.alias_paths),
