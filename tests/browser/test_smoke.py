@@ -10,6 +10,7 @@ import pytest
 from playwright.async_api import Browser, expect
 
 from ariacluster import units
+from ariacluster.client.client import NodeClient
 from ariacluster_ui.i18n import TEXTS
 from tests.support import ports
 from tests.support.browser import Theme, Watched, visiting
@@ -185,7 +186,7 @@ async def test_page_continues_on_another_node(cluster: BusySite, browser: Browse
         app.kill()
         await app.wait()
         link = page.get_by_role("link", name=f"Continue on {cluster.nodes[1].me.name}")
-        await expect(link).to_have_attribute("href", re.compile(rf"{other}/downloads\?show=completed&sort=name#"))
+        await expect(link).to_have_attribute("href", re.compile(rf"{other}/owner#ticket="))
         await expect(page).to_have_url(f"{other}/downloads?show=completed&sort=name")  # by itself, after some seconds
         await expect(page.locator("[data-task]")).to_have_count(50)
 
@@ -197,7 +198,12 @@ async def test_app_works_below_a_path(cluster: BusySite, browser: Browser, tmp_p
         stripping_proxy(url, "/aria", ports.free_port()) as outside,
         visiting(browser, outside) as watched,
     ):
-        page = await watched.open("/")
+        page = watched.page
+        await page.goto(outside + "/")
+        async with NodeClient(cluster.url, token=cluster.api.node.services.owner_token) as owner:
+            await owner.allow(await page.locator("#code").inner_text())
+        await expect(page.locator("h1")).to_have_text("Dashboard")
+        await watched.open("/")
         await page.locator(".ac-sidebar").get_by_role("link", name="Activity").click()
         await expect(page.locator("h1")).to_have_text("Activity")
         await expect(page).to_have_url(f"{outside}/activity")  # NiceGUI sends the new page before its URL.

@@ -174,7 +174,7 @@ async def test_watch_and_events_outlive_the_own_node_and_log_out() -> None:
             await until(both_have_moved, "both commands have logged in at another node")
             origin.throttle(path, None)
             await watch.ends(0)
-            await events.shows("completed")
+            await events.shows("downloaded film.mkv")
             await events.interrupt()
             assert await logins(worker) == []
 

@@ -25,7 +25,7 @@ async def stripping_proxy(target: str, path: str, port: int) -> AsyncIterator[st
             async with session.request(
                 request.method, target + rest, headers=headers, data=await request.read(), allow_redirects=False
             ) as answer:
-                known = {name: value for name, value in answer.headers.items() if name.lower() not in HOP}
+                known = [(name, value) for name, value in answer.headers.items() if name.lower() not in HOP]
                 return web.Response(status=answer.status, body=await answer.read(), headers=known)
 
         app = web.Application()
