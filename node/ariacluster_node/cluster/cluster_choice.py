@@ -108,6 +108,12 @@ def best_informed(nodes: Iterable[NodeInfo]) -> NodeInfo:
     return max(nodes, key=lambda node: node.members)
 
 
+def waits_for_code(own: NodeInfo, other: NodeInfo) -> bool:
+    """Return whether the side that moves is a lone node, which joins as soon as its code is entered on the other side."""
+    moving, staying = (own, other) if moves_into(own, other) else (other, own)
+    return moving.shows_code and not staying.standalone and staying.cluster_id not in moving.unreachable
+
+
 def join_advice(own: NodeInfo, other: NodeInfo) -> str:
     """Return a message that says how two clusters become one: which command to run, and on which machine."""
     moving, staying = (own, other) if moves_into(own, other) else (other, own)

@@ -182,8 +182,9 @@ async def test_cluster_with_fewer_nodes_moves_and_the_other_names_the_machine(wo
             answer = await ask(nas, target)
             assert (answer.outcome, answer.machine) == ("elsewhere", "t")
             assert answer.command.startswith("ariacluster join n:8000/")
-        assert "`ariacluster join n` on t" in nas.cluster_status.status().problems[0]
-        assert "` on t" in trial.cluster_status.status().problems[0]
+        assert [newcomer.name for newcomer in (await nas.newcomers.waiting()).newcomers] == ["t"]
+        assert (await trial.newcomers.waiting()).hosts == ["l", "n"]
+        assert not [text for node in (nas, trial) for text in node.cluster_status.status().problems if "join" in text]
         question = await join(trial, answer.command)
     assert belongs(trial) == GROWN and len(nas.replica.state.tasks) == 10
     for words in ("t (t) leaves", "l and n", "10 downloads", "history", "min_free"):

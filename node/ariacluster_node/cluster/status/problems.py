@@ -20,7 +20,7 @@ from ariacluster.protocol.cluster_resources import (
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock, describe_error
-from ariacluster_node.cluster.cluster_choice import best_informed, join_advice, moves_into
+from ariacluster_node.cluster.cluster_choice import best_informed, join_advice, moves_into, waits_for_code
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.membership import LocalNode
@@ -102,6 +102,8 @@ class ClusterProblems:
             if own.standalone and not moves_into(own, other):
                 # The other cluster can't join until this one has a majority again. The first problem says how to get one.
                 continue
+            if waits_for_code(own, other):
+                continue  # That is no problem: one side shows its code, and the other who is waiting.
             names = sorted(info.node_name for info in cluster_nodes)
             problems.append(message("cluster.other", nodes=names, advice=join_advice(own, other)))
         return problems
