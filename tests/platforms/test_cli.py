@@ -12,6 +12,7 @@ from urllib.parse import quote, urlsplit
 import psutil
 import pytest
 
+from ariacluster.client import local_nodes
 from tests.platforms.nodes import PROGRAM, Node, fetch, until
 from tests.support.servers.origin import Origin
 from tests.support.waiting import guard
@@ -126,7 +127,9 @@ def test_web_app_refuses_requests_that_bypass_the_node(node: Node) -> None:
     websocket = "/_nicegui_ws/socket.io/?EIO=4&transport=websocket"
     proof = f"X-AriaCluster-Proxy-Secret: {secret}"
     assert [status("/healthz"), status("/healthz", f"{proof}0"), status(websocket, *upgrade)] == [403, 403, 403]
-    assert [status("/healthz", proof), status(websocket, *upgrade, proof)] == [200, 101]
+    assert [status("/healthz", proof), status(websocket, *upgrade, proof)] == [200, 403]
+    owner = f"Authorization: Bearer {(node.data / local_nodes.TOKEN_FILE).read_text('ascii').strip()}"
+    assert [status(websocket, *upgrade, owner), status(websocket, *upgrade, owner, proof)] == [403, 101]
 
 
 def test_join_starts_a_node_that_runs_until_ctrl_c(node: Node, tmp_path: Path) -> None:

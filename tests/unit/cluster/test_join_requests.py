@@ -210,8 +210,9 @@ async def test_node_that_was_removed_in_its_absence_goes_on_alone(world: World) 
     world.clusters[GROWN].voters.remove(laptop.me.id)
     await laptop.consensus.stop()
     await nas.replica.change(Unregister(laptop.me.id))
-    assert laptop.local_node.membership and laptop.cluster_merge._go_on_alone() is None
+    assert laptop.local_node.membership and not laptop.replica.was_removed
     await laptop.cluster_merge._ask_members(laptop.local_node.membership)
+    assert laptop.replica.was_removed
     alone = laptop.cluster_merge._go_on_alone()
     assert alone and alone.cluster_id != GROWN and set(alone.access.certificates) == {laptop.me.id}
     assert alone.access.lock not in (None, nas.local_node.lock) and not alone.is_new
