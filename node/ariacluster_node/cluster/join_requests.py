@@ -175,9 +175,8 @@ class JoinRequests:
         if request.member.id in self._replica.consensus.status().voters and not self._is_member(request.member):
             raise Conflict("join.duplicate_id", id=request.member.id, field="node_id")
         if self._replica.committed.lock is None:
-            raise NotReady(
-                "cluster.catching_up"
-            )  # This node is about to close a cluster that version 0.1.0 has left open.
+            # This node is about to close a cluster that version 0.1.0 has left open.
+            raise NotReady("cluster.catching_up")
         key = self._proven_key(request, channel)
         if request.proof and not key:
             raise Forbidden("join.wrong_code" if request.invited else "join.wrong_secret")

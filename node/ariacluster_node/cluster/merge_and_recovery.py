@@ -407,9 +407,9 @@ class ClusterMerge:
     async def _join_successor(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
         """Ask the successor of this cluster to admit this node, and return the membership there.
 
-        Returns None unless a member whose certificate we know has moved there. That member must have
-        known all that this node knows about the lock and the members. Otherwise somebody could recover the cluster on a node
-        that has missed a revocation, and the other members would follow.
+        Returns None unless a member whose certificate we know has moved there. That member must have known all that this
+        node knows about the lock and the members. Otherwise somebody could recover the cluster on a node that has missed a
+        revocation, and the other members would follow.
 
         `disconnected` means that `target` doesn't claim to be the successor; this node only asks whether it is.
         """
