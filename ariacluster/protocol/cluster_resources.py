@@ -288,7 +288,7 @@ class ClientSetupResource(msgspec.Struct, frozen=True, kw_only=True):
     sleeps: bool
     """Whether the node's machine is not always on."""
     secret: str
-    """What clients have to send: a `token`, or `rpc_secret` if the node's setting of that name works, too."""
+    """The kind of secret that clients send: `token`, or `rpc_secret` if the node's setting of that name works, too."""
     folders: list[FolderResource]
     """The download folders in which the files of new downloads end up."""
     scattered: bool

@@ -11,7 +11,7 @@ import aioaria2
 import aria2p
 import pytest
 
-from tests.support import nodes, ports, processes
+from tests.support import locked, nodes, ports, processes
 from tests.support.servers import torrent
 from tests.support.servers.origin import serving
 from tests.support.waiting import until
@@ -66,7 +66,10 @@ async def test_aria2p_controls_the_cluster_while_the_leader_is_killed(tmp_path: 
             assert await asyncio.to_thread(other.get_downloads) == []
             stats = await asyncio.to_thread(other.get_stats)
             assert (stats.num_active, stats.num_waiting, stats.num_stopped) == (0, 0, 0)
-            await wait(lambda: ("complete", later.gid) in events, "the listener is notified")
+            if locked.ENABLED:
+                assert events == [], "aria2p listens without its token, which only the local user may do"
+            else:
+                await wait(lambda: ("complete", later.gid) in events, "the listener is notified")
         finally:
             other.stop_listening()
             await asyncio.to_thread(listener.join)
