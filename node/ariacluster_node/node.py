@@ -518,7 +518,7 @@ class Node:
             downloads = str(settings.download_folder)
             log.info("node started", cluster=settings.cluster, api=me.api_url, downloads=downloads)
             if link := self._first_link():
-                log.info("open this link to allow your browser; it works once", link=link)
+                logs.log_secret("open this link to allow your browser; it works once", link=link)
             return
         if self._prints_events:
             return

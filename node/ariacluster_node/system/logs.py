@@ -83,6 +83,12 @@ def configure(level: str, form: Literal["text", "json", "terminal"]) -> None:
     logging.getLogger("zeroconf").addFilter(_omit_network_traceback)
 
 
+def log_secret(event: str, **fields: str) -> None:
+    """Log a secret that is meant for the log's reader, at the level `info`. In any other line, it would be hidden."""
+    processors = [processor for processor in structlog.get_config()["processors"] if processor is not _hide_secrets]
+    structlog.wrap_logger(None, processors).info(event, **fields)
+
+
 def _omit_network_traceback(record: logging.LogRecord) -> bool:
     """Remove the traceback of a network error from zeroconf's log record, so that it doesn't look like a crash.
 

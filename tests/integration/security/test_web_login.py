@@ -5,6 +5,7 @@ import json
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -331,6 +332,19 @@ async def test_link_logs_in_once_and_only_from_its_own_page(site: Site) -> None:
     assert (await site.call("POST /owner", code=code)).status == 401
     assert (await site.call("POST /owner", login, code=code)).status == 401
     assert (await site.call("GET /ui/state", login)).status == 200
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("log_format", ["text", "json"])
+async def test_link_in_the_log_of_a_new_node_logs_in(tmp_path: Path, log_format: str) -> None:
+    node = Node("nas", tmp_path, "test-first-link")
+    node.ui_port = ports.free_port()
+    await node.start("--no-mdns", "--log-format", log_format)
+    try:
+        [code] = re.findall(r'/owner#([^"\s]+)', await node.process.wait_for_text("/owner#"))
+        assert (await node.call("POST", "/login", {"link_code": code}, PROXIED))[0] == 200
+    finally:
+        await node.stop()
 
 
 async def test_cookie_that_has_set_the_password_is_useless_afterwards(site: Site) -> None:
