@@ -40,8 +40,8 @@ async def rm(
     """Remove a node, for example because its machine has died.
 
     It shows which files are lost, and asks where files go from now on. If the cluster can't work without the node, it offers
-    to recover the cluster. All share links end. If you start the node again, it works alone until you enter its code with
-    `ariacluster allow`. If two nodes have the name, the offline one is removed.
+    to recover the cluster. All share links and invitations end. If you start the node again, it works alone until you enter
+    its code with `ariacluster allow`. If two nodes have the name, the offline one is removed.
     """
     output = invocation.output
     async with invocation.client() as client:

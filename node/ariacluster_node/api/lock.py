@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from ariacluster.domain.errors import Conflict, NotFound, TooManyGuesses, Unauthorized
+from ariacluster.domain.errors import Conflict, NoLeader, NotFound, TooManyGuesses, Unauthorized
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.codes import AllowRequest, ConfirmRequest, Newcomer, WaitingResource
@@ -131,7 +131,10 @@ async def list_waiting(request: web.Request) -> web.Response:
 async def allow(request: web.Request) -> web.Response:
     """Give full access to the newcomer that shows this code, and answer once it is known who that is."""
     body = await parse_body(request, AllowRequest)
-    services = await write_services(request)
+    try:
+        services = await write_services(request)
+    except NoLeader as error:
+        raise type(error)("allow.no_leader", reason=error.message) from None
     return json_response(await services.newcomers.allow(body.code))
 
 

@@ -142,7 +142,7 @@ class Authenticator:
     def tokens(self) -> list[Token]:
         """Return the valid tokens of programs and logins, the oldest first."""
         now, lock = self._clock.now(), self.lock
-        return [token for token in (*lock.tokens, *self.unsaved) if not token.is_login or now < expiry_of(token, lock)]
+        return [*unexpired(lock, now), *(login for login in self.unsaved if now < expiry_of(login, lock))]
 
     def token_of(self, secret: str) -> Token | None:
         """Return the valid token that has this secret, if any."""
@@ -224,6 +224,11 @@ class Authenticator:
 def expiry_of(login: Token, lock: Lock) -> int:
     """Return when a login ends, in ms since the epoch."""
     return login.created_at + 1000 * (PASSWORD_LOGIN_LIFETIME_S if lock.password_hash else LOGIN_LIFETIME_S)
+
+
+def unexpired(lock: Lock, now: int) -> tuple[Token, ...]:
+    """Return the lock's tokens without the logins that have expired."""
+    return tuple(token for token in lock.tokens if not token.is_login or now < expiry_of(token, lock))
 
 
 def digest_of(token: str) -> bytes:

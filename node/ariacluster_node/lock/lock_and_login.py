@@ -27,7 +27,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.cluster_settings import without_secrets
-from ariacluster_node.lock.authentication import Authenticator, digest_of
+from ariacluster_node.lock.authentication import Authenticator, digest_of, unexpired
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.peers.access import Lock, Token
 from ariacluster_node.peers.passwords import create_lock, hash_password, verify_password
@@ -141,7 +141,12 @@ class LockService:
         """Remove the password. Raises `Conflict` if a member would set it again."""
         if names := sorted(member.name for member in self.replica.committed.members.values() if member.has_password):
             raise Conflict("auth.has_password", nodes=names)
-        await self.local_node.change_lock(lambda lock: replace(_require_password(lock), password_hash=""))
+
+        def without_password(lock: Lock) -> Lock:
+            # Logins last longer without a password, which must not revive those that have expired.
+            return replace(_require_password(lock), password_hash="", tokens=unexpired(lock, self.clock.now()))
+
+        await self.local_node.change_lock(without_password)
         return await self.wait_for_members()
 
     async def check_password(self, password: str, address: str) -> None:

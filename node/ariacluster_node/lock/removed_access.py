@@ -39,16 +39,16 @@ class RemovedAccess:
         return [token.name for token in lock.tokens] if lock.has_unconfirmed_members else []
 
     async def end(self) -> None:
-        """Replace the signing key if a removed node knows it, and so could forge share links and tickets.
+        """End the invitations and the signing key that a removed node knows. It could return, and forge links and tickets.
 
-        If nobody has confirmed the members, that node may have been a neighbor's. Then the invitations, tokens and logins end,
-        too, except the credential of the current request.
+        If nobody has confirmed the members, that node may have been a neighbor's. Then the tokens and logins end, too, except
+        the credential of the current request.
         """
         if not self._was_node_removed_since_new_key():
             return
         invitations = self.replica.committed.invitations.items()
         unused = [key for key, invitation in invitations if invitation.expires_at and not invitation.used]
-        if unused and self.local_node.lock.has_unconfirmed_members:
+        if unused:
             await self.replica.propose([Invite(key, 0) for key in unused])
         await self.local_node.change_lock(self._renewed)
 
@@ -97,4 +97,4 @@ class RemovedAccess:
             await self.peer_client.tell_removal(node.api_address, notice)
 
     def _text_to_sign(self, removed: str, access_version: int) -> bytes:
-        return f"ariacluster removed {self.local_node.cluster_fingerprint} {removed} {access_version}".encode()
+        return f"ariacluster-removal {self.local_node.cluster_fingerprint} {removed} {access_version}".encode()

@@ -17,7 +17,7 @@ from ariacluster.domain.errors import AriaClusterError, Unauthorized, Unavailabl
 from ariacluster.protocol.lock import SessionResource, TicketResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.lock.authentication import Authenticator, digest_of, expiry_of
+from ariacluster_node.lock.authentication import Authenticator, digest_of, expiry_of, unexpired
 from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.peers.access import Lock, Token
 from ariacluster_node.state.credential_encryption import decrypt_text, encrypt_text
@@ -107,8 +107,7 @@ class Sessions:
 
     def _with_unsaved(self, lock: Lock) -> Lock:
         """Return the lock with this node's unsaved logins, and without the expired ones."""
-        now = self.clock.now()
-        tokens = [token for token in lock.tokens if not token.is_login or now < expiry_of(token, lock)]
+        tokens = list(unexpired(lock, self.clock.now()))
         for token in self.authenticator.unsaved:
             tokens.append(_with_free_name(token, tokens))
         while len(logins := [token for token in tokens if token.is_login]) > MAX_LOGINS:

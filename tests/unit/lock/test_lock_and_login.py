@@ -184,6 +184,14 @@ async def test_session_expires_and_cannot_be_extended(
     assert identify(session).scope is None
 
 
+async def test_removing_the_password_revives_no_login(site: ServedSite, api: ServedApi, owner: NodeClient) -> None:
+    await lock(owner)
+    session = (await owner.login(PASSWORD)).session
+    site.clock.advance(PASSWORD_LOGIN_LIFETIME_S)
+    await owner.unlock()
+    assert api.node.services.authenticator.identify(session).scope is None
+
+
 async def test_cluster_without_a_password_accepts_none(client: NodeClient) -> None:
     for password in ("", PASSWORD):
         with pytest.raises(Conflict):

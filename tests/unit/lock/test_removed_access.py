@@ -1,4 +1,4 @@
-"""A leader's notice to a removed node."""
+"""What ends with a removal, and the leader's notice to the removed node."""
 
 import pytest
 from msgspec.structs import replace
@@ -22,6 +22,15 @@ async def removed():
     site.peers.tell_removal = keep
     await leader.removed_access._tell(node.local_node.announcement())
     return node, *notices
+
+
+async def test_invitations_end_because_the_removed_node_knows_their_keys():
+    site = await FakeSite.with_nodes("abc")
+    leader = site.leader()
+    await leader.invitations.create()
+    await leader.replica.change(Unregister(site.nodes["c"].me.id))
+    await leader.removed_access.end()
+    assert [invitation.expires_at for invitation in leader.replica.committed.invitations.values()] == [0]
 
 
 async def test_notice_of_a_member_ends_the_membership(removed):
