@@ -171,6 +171,8 @@ async def test_woken_node_refuses_a_revoked_token_and_logs_in_without_a_leader()
         assert await status_with(token, phone, laptop) == 401
 
         await nas.stop()
+        refused = await laptop.cli("allow", "7KQ2-M9XD-4HTB")
+        assert refused.code and nas.name in refused.output and "ariacluster ui" in refused.output, refused.output
         link = (await laptop.post(routes.LOGIN_LINKS))["url"]
         _, login = await phone.call("POST", routes.LOGIN, {"link_code": link.partition("#")[2]}, of=laptop)
         assert await status_with(login["session"], phone, laptop) == 200
