@@ -214,6 +214,7 @@ class Bootstrap:
             invited=bool(code),
             locked=local_node.has_password or way is Way.PAIRING,
             is_new=way is Way.PAIRING,
+            has_downloads=local_node.has_downloads,
             has_secrets=not pinned and await local_node.has_secrets(),
             from_cluster=local_node.membership.cluster_id if local_node.membership else "",
             disconnected=disconnected,

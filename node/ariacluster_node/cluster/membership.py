@@ -143,8 +143,13 @@ class LocalNode:
     @property
     def has_own_setup(self) -> bool:
         """Whether the cluster has a password, programs' tokens or settings, which it loses if it joins another one."""
-        has_credentials = bool(self.lock.password_hash or self.lock.program_tokens)
-        return has_credentials or self._replica.state.settings != ClusterSettings()
+        loses_password = self.lock.password_hash and not self.member.has_password
+        return bool(loses_password or self.lock.program_tokens) or self._replica.state.settings != ClusterSettings()
+
+    @property
+    def has_downloads(self) -> bool:
+        """Whether this node's cluster lists any download."""
+        return bool(self._replica.state.tasks)
 
     def unconfirmed_members(self) -> list[Member]:
         """Return the other members if one may be a neighbor's, because it has joined by pairing and nobody has confirmed it."""

@@ -1,6 +1,6 @@
 """Decide which nodes join each other without a code, an invitation or the join secret. Each side checks for itself.
 
-- One user's nodes on one machine always do.
+- One user's nodes on one machine do, unless the one that moves would lose its setup, or bring its files to a neighbor.
 - Two machines of a LAN *pair* while both are new (`LocalNode.is_new`), and neither sees a used cluster of their name. So a node
   that joins unasked finds an empty cluster, and brings nothing.
 """
@@ -56,7 +56,7 @@ class UnaskedJoins:
     async def way_from(self, request: JoinRequest, remote: SocketAddress, local: SocketAddress) -> Way | None:
         """Return why the node that sends this request on this connection may join unasked; None if it may not."""
         if await self.locality.is_own_user(remote, local) and await self._runs_here(request.member):
-            return Way.SAME_USER
+            return None if request.has_downloads and self.local_node.unconfirmed_members() else Way.SAME_USER
         is_on_lan = request.is_new and self.may_pair() and await self.locality.is_on_lan(remote[0])
         return Way.PAIRING if is_on_lan else None
 
@@ -69,6 +69,8 @@ class UnaskedJoins:
         others = [node for node in nodes if node.cluster_id not in ("", own.cluster_id)][:MAX_CHECKED]
         if self.has_join_secret and (own.single_node or local_node.membership is None):
             return others
+        if local_node.has_own_setup:
+            return []
         return [node for node in others if await self.way_to(node.api_address)]
 
     async def _runs_here(self, member: Member) -> bool:

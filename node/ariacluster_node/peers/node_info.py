@@ -96,6 +96,8 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the node must not end up in a cluster that version 0.1.0 has left open."""
     is_new: bool = False
     """Whether the node asks to pair."""
+    has_downloads: bool = False
+    """Whether the node brings any downloads."""
     has_secrets: bool = False
     """Whether the node brings downloads with a password, a cookie or a token."""
     from_cluster: str = ""

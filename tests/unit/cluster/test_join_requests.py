@@ -316,6 +316,29 @@ async def test_download_calls_off_a_pairing_that_is_under_way(world: World, monk
     assert belongs(node) == ALONE
 
 
+async def test_node_of_the_same_user_brings_downloads_only_to_confirmed_nodes(world: World) -> None:
+    world.site.locality.is_one_user = True
+    host, neighbor = await world.node("g", GROWN), await world.node("n", GROWN)
+    await host.local_node.change_lock(lambda lock: replace(lock, has_unconfirmed_members=True))
+    node = await world.node("a", ALONE, single_node=True, created_at=9)
+    await node.replica.change(Submit(T, SPEC))
+    with pytest.raises(Forbidden):
+        await node.bootstrap.request_join(host.api_address)
+    await host.newcomers.confirm([neighbor.me.id])
+    assert (await node.bootstrap.request_join(host.api_address)).membership.cluster_id == GROWN
+
+
+async def test_node_of_the_same_user_shows_its_code_instead_of_losing_its_settings(world: World) -> None:
+    world.site.locality.is_one_user = True
+    await world.node("g", GROWN)
+    node = await world.node("a", ALONE, single_node=True, created_at=9)
+    assert await node.cluster_merge._cluster_to_join()
+    await node.replica.change(UpdateSettings(ClusterSettings(min_free=5)))
+    assert await node.cluster_merge._cluster_to_join() is None
+    waiting = await node.newcomers.waiting()
+    assert (waiting.hosts, waiting.has_losses) == (["g"], True)
+
+
 async def test_stranger_cannot_pose_as_a_former_cluster(world: World) -> None:
     world.site.locality.is_one_user = True
     await world.node("x", GROWN)
