@@ -442,6 +442,9 @@ class Node:
 
     async def _run_in_clusters(self) -> None:
         """Join or create a cluster and work in it. Whenever it merges into another cluster, continue in that one."""
+        # The link comes first, because a node may wait for its cluster until somebody has read its code.
+        if not terminal_messages.is_used(self._settings) and (link := self._first_link()):
+            logs.log_secret("open this link to allow your browser; it works once", link=link)
         membership = await lifecycle.keep_running(self._wiring.bootstrap.run)
         await self._data_folder.tidy(membership.cluster_id)
         self._wiring.replica.import_done = await self._data_folder.pending_import(membership.cluster_id) is None
@@ -517,8 +520,6 @@ class Node:
         if not terminal_messages.is_used(settings):
             downloads = str(settings.download_folder)
             log.info("node started", cluster=settings.cluster, api=me.api_url, downloads=downloads)
-            if link := self._first_link():
-                logs.log_secret("open this link to allow your browser; it works once", link=link)
             return
         if self._prints_events:
             return

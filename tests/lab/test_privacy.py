@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import subprocess
 from pathlib import Path
 
@@ -19,8 +20,8 @@ from .test_voters import has_only_vote
 
 pytestmark = [pytest.mark.integration, available.needed]
 
-WITH_COOKIE = {"url": "http://192.0.2.1/private", "headers": ["Cookie: id=secret"], "paused": True}
-WITHOUT_SECRET = {"url": "http://192.0.2.1/public", "paused": True}
+WITH_COOKIE = {"url": "http://127.0.0.1:9/private", "headers": ["Cookie: id=secret"], "paused": True}
+WITHOUT_SECRET = {"url": "http://127.0.0.1:9/public", "paused": True}
 
 
 async def start(lab, hosts, *flags):
@@ -126,6 +127,22 @@ async def test_join_shows_a_code_without_multicast_once_the_pairing_time_is_over
         assert (await nas.cli(*asked["command"].split()[1:])).code == 0
         joined = await joining
         assert joined.code == 0, joined.output
+        await lab.one_cluster()
+
+
+@pytest.mark.slow
+async def test_log_of_a_node_that_waits_for_its_cluster_has_its_code_and_a_link():
+    async with Lab(hosts=2) as lab:
+        nas, container = lab.hosts
+        await start(lab, [nas], "--no-mdns", "--pairing-time", "0")
+        await start(lab, [container], "--no-mdns", "--ui", "--join", nas.address)
+
+        async def logged_commands():
+            return re.findall(r"`ariacluster (allow \S+)`", await container.log_text())
+
+        [command] = await until(logged_commands, "the log has the code")
+        assert re.search("/owner#[0-9a-f]{32}", await container.log_text())
+        assert (await nas.cli(*command.split())).code == 0
         await lab.one_cluster()
 
 

@@ -206,7 +206,7 @@ def other_clusters(own: NodeInfo, nodes: Iterable[NodeInfo]) -> list[tuple[NodeI
         "",
         own.cluster_id,
         own.recovered_from,
-        *(node.cluster_id for node in announced if node.recovered_from == own.cluster_id),
+        *(node.cluster_id for node in announced if own.cluster_id and node.recovered_from == own.cluster_id),
     }
     named = [
         node for node in announced if node.cluster_name == own.cluster_name and node.cluster_id not in related_clusters
