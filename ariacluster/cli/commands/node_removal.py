@@ -41,7 +41,7 @@ async def rm(
 
     It shows which files are lost, and asks where files go from now on. If the cluster can't work without the node, it offers
     to recover the cluster. All share links and invitations end. If you start the node again, it works alone until you enter
-    its code with `ariacluster allow`. If two nodes have the name, the offline one is removed.
+    its code with `ariacluster allow`, unless it has the join secret. If two nodes have the name, the offline one is removed.
     """
     output = invocation.output
     async with invocation.client() as client:
