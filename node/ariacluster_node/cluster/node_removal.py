@@ -7,7 +7,6 @@ a node that was away.
 """
 
 import asyncio
-import contextlib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from itertools import islice
@@ -34,7 +33,7 @@ from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status.resources import MAX_NAMED_COPIES, ClusterStatus
 from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
-from ariacluster_node.state.commands import Redirect, Refusal, SetRemoving, Unregister
+from ariacluster_node.state.commands import Command, Redirect, Refusal, SetRemoving, Unregister
 from ariacluster_node.state.delivery_rules import Redirection, can_redirect
 from ariacluster_node.state.file_locations import folders_with_files, occupied_folders, size_of
 from ariacluster_node.state.handlers.member_handlers import successor_of
@@ -42,7 +41,7 @@ from ariacluster_node.state.history import MAX_NAME_CHARS
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import WakeEvent
+from ariacluster_node.system.concurrency import WakeEvent, race
 
 log = structlog.get_logger()
 
@@ -156,25 +155,30 @@ class NodeRemoval:
         )
         if member and others and self._must_hand_over(member):
             await self._take_vote(member)
-        command = Unregister(removed.id, removed.deliver_to)
-        try:
-            outcome, *_ = await self.replica.propose([command, *redirects])
-        except UnknownOutcome:
-            # The others may disconnect a node before it has seen its own removal in the log.
-            if removed.id != self.replica.node_id or not await self._was_removed():
-                raise
-            return removed
-        if isinstance(outcome, Refusal):
-            raise by_code(outcome.code)(outcome.detail, field=outcome.field or None)
+        commands: list[Command] = [Unregister(removed.id, removed.deliver_to), *redirects]
+        if removed.id == self.replica.node_id:
+            # The others may disconnect a node before it has seen its own removal in the log. It then starts a cluster of its
+            # own, in which the proposal must not be repeated.
+            await race(self._commit(commands, patience_s=2 * LEADERLESS_S), self._wait_until_removed())
+        else:
+            await self._commit(commands)
         return removed
 
-    async def _was_removed(self) -> bool:
-        """Return whether a member says within a few seconds that this node was removed."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(2 * LEADERLESS_S):
-                while not self.replica.exclusion:  # noqa: ASYNC110  # no event reports this
-                    await asyncio.sleep(BUSY_INTERVAL_S)
-        return self.replica.was_removed
+    async def _commit(self, commands: list[Command], *, patience_s: float = 0) -> None:
+        """Commit a removal, or raise its refusal. An `UnknownOutcome` is raised only after `patience_s`."""
+        try:
+            outcome, *_ = await self.replica.propose(commands)
+        except UnknownOutcome:
+            await asyncio.sleep(patience_s)
+            raise
+        if isinstance(outcome, Refusal):
+            raise by_code(outcome.code)(outcome.detail, field=outcome.field or None)
+
+    async def _wait_until_removed(self) -> None:
+        """Return once a member has said that this node was removed, or this node's own state lacks it."""
+        replica = self.replica
+        while not replica.was_removed and replica.node_id in replica.committed.members:  # noqa: ASYNC110  # no event says so
+            await asyncio.sleep(BUSY_INTERVAL_S)
 
     def _must_hand_over(self, member: Member) -> bool:
         """Return whether this member must give up its vote before its removal, so that the other voters keep a majority.
