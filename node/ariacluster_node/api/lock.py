@@ -22,7 +22,7 @@ from ariacluster.protocol.lock import (
 )
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.api.authorization import address_of, bearer_token, principal_of
-from ariacluster_node.api.peers import require_member
+from ariacluster_node.api.peers import refuse_proxy, require_member
 from ariacluster_node.api.request_parsing import check_query, parse_body
 from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import ID, Parameter, Routes, needs
@@ -279,6 +279,7 @@ async def confirm(request: web.Request) -> web.Response:
 @needs("public")
 async def accept_removal(request: web.Request) -> web.Response:
     """Take a leader's signed notice that this node was removed."""
+    refuse_proxy(request)
     notice = await parse_body(request, RemovalNotice, max_bytes=MAX_LOGIN_BYTES)
     request.app[SERVICES].removed_access.accept(notice)
     return json_response({"message": "accepted"})

@@ -101,11 +101,15 @@ async def find_way_back(request: web.Request) -> web.Response:
     return json_response(await request.app[SERVICES].bootstrap.find_way_back(await _read_sender(request)))
 
 
-async def _read_sender(request: web.Request) -> NodeInfo:
-    """Return the sender's description of itself, with the address that its connection comes from."""
-    # Refuse requests through a reverse proxy, because we would remember the proxy's address as the sender's.
+def refuse_proxy(request: web.Request) -> None:
+    """Raise `Forbidden` if the request has passed a reverse proxy. Nodes never talk through one."""
     if any(name in request.headers for name in PROXY_HEADERS):
         raise Forbidden("peer.forwarded")
+
+
+async def _read_sender(request: web.Request) -> NodeInfo:
+    """Return the sender's description of itself, with the address that its connection comes from."""
+    refuse_proxy(request)  # We would remember the proxy's address as the sender's.
     sender = await parse_body(request, NodeInfo)
     # A dual-stack socket reports an IPv4 address with the prefix `::ffff:`.
     address = (request.remote or sender.address).removeprefix("::ffff:")

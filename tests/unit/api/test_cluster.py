@@ -95,7 +95,7 @@ async def test_get_cluster_returns_the_view_of_this_node(site: FakeSite) -> None
         assert (known["voters"], known["members"], known["has_quorum"]) == (3, 3, True)
         assert known["leader"] == {"id": "m" * 8, "name": "m"}
         assert (known["missing"], known["others"]) == ([], [])
-        await another(site, "z")
+        other = await another(site, "z")
         await another(site, "y")
         site.consensus.cut("o" * 8)
         known = (await ask("GET", "/cluster")).body
@@ -105,6 +105,7 @@ async def test_get_cluster_returns_the_view_of_this_node(site: FakeSite) -> None
         site.consensus.cut("m" * 8)
         known = (await ask("GET", "/cluster")).body
         assert (known["leader"], known["has_quorum"], len(known["missing"])) == (None, False, 2)
+        await other.discovery.update(msgspec.structs.replace(other.local_node.announcement(), members=2))
         status = (await ask("GET", "/status")).body
         assert status["cluster"] == known
         assert status["problems"][0].startswith("m and o are offline, so n works on its own")
