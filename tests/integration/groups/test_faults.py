@@ -440,10 +440,10 @@ async def test_canceled_replacement_needs_a_new_request(cluster: Cluster, source
     source.files["001.bin"], source.held["001.bin"] = b"changed", 0
     await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
     await ask(a, "POST", f"/tasks/{group['id']}/cancel")
-    source.held.clear()
     assert (await ask(a, "POST", f"/groups/{group['id']}/sync", {}))["changes"]["changed"]["paths"] == ["001.bin"]
     await completed(a, group)
     assert files_in(source.on(a)) == original
+    source.held.clear()  # Not earlier: the canceled attempt may still have been running.
     await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
     await completed(a, group)
     assert files_in(source.on(a)) == source.files
