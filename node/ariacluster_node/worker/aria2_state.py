@@ -280,8 +280,13 @@ class Aria2State:
 
     async def reorder(self, tasks: Mapping[str, Task]) -> None:
         """Reorder aria2's queue of waiting downloads, so that urgent ones start first."""
-        if gids := corrected_order(self.downloads, tasks):
-            await self.downloader.reorder(gids)
+        if self.down:
+            return
+        # Downloads that were added since the last poll are at the end of that queue.
+        added = {gid: Download(gid=gid, status="waiting") for gid in self.attempts if gid not in self.downloads}
+        if gids := corrected_order(self.downloads | added, tasks):
+            with suppress(Unavailable):  # The next poll reports that aria2 is down.
+                await self.downloader.reorder(gids)
 
     def forget_missing(self, present: Collection[str]) -> list[str]:
         """Mark the downloads whose staging folder has vanished for a restart, and return their GIDs.

@@ -287,6 +287,8 @@ class Worker:
         # These commands are built before the plan is executed, because it removes the downloads that they describe.
         commands = failures + self._crash_commands(tasks) + await self._aria2.keep_documents(tasks)
         result = await self._execute(self._plan(tasks))
+        # An urgent task that has just been added must not wait for the next round, because a slot may be free before that.
+        await self._aria2.reorder(self._replica.state.tasks)
         await self._report(commands + result.commands + seeding)
         # The next two steps follow the plan, because they apply only to tasks whose downloads it has stopped.
         await self._measure_spares(state)
@@ -356,12 +358,11 @@ class Worker:
     # -- plan --------------------------------------------------------------------------------------------------
 
     async def _adjust_aria2(self, state: ClusterState) -> None:
-        """Give aria2 the current limits, options and queue order, and mark downloads that hang after a change of address."""
+        """Give aria2 the current limits and options, and mark downloads that hang after a change of address."""
         me = self._replica.node_id
         speed_share, upload_share = self._speed_shares.own_share(), self._upload_shares.own_share()
         await self._aria2.set_limits(state.members.get(me), state.settings, state.tasks, speed_share, upload_share)
         await self._aria2.change_options(state.tasks)
-        await self._aria2.reorder(state.tasks)
         for gid in self._aria2.forget_disconnected(state.members.get(me, self._me).address):
             log.info("download reconnects from the new address", task=gid)
 

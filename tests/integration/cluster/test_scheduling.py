@@ -1,6 +1,7 @@
 """Priorities, and the return of a lost node, with real nodes and aria2c."""
 
 import asyncio
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -62,7 +63,11 @@ async def test_higher_priority_starts_before_tasks_that_are_queued_on_the_node(t
         await until(lambda: is_queued(low[1]), "the node has tasks of low priority")
         await node.call("PATCH", f"/tasks/{low[1]}", {"priority": "high"})
         urgent = [await add(f"/bytes/1000/urgent{number}", "urgent") for number in range(count)]
-        await wait_for_bytes(cluster, busy, (await cluster.tasks([busy]))[0]["completed_bytes"] + 50_000)
+        for task_id in urgent:
+            await until(partial(is_queued, task_id), "the node has the urgent task")
+        # The first report of new bytes may come from a round of the worker that began before these changes.
+        for _ in range(2):
+            await wait_for_bytes(cluster, busy, (await cluster.tasks([busy]))[0]["completed_bytes"] + 1)
         web.requests.clear()
         web.throttle("/bytes/2000000/busy", None)
         await cluster.finished(low + urgent)

@@ -1075,6 +1075,29 @@ async def test_urgent_task_overtakes_without_removing_downloads(site: FakeSite) 
     assert [job.gid for job in node.downloader.added] == [A, B, C]
 
 
+async def test_urgent_task_overtakes_in_the_round_that_adds_it(site: FakeSite) -> None:
+    """The next poll may be a second away, and aria2 may free a slot before that."""
+    [node] = await site.up("a")
+    poll, orders = node.downloader.poll, []
+
+    async def recorded() -> dict[str, Download]:
+        downloads = await poll()
+        if C in downloads:
+            orders.append(list(downloads))
+        return downloads
+
+    node.downloader.poll = recorded
+    async with working(node):
+        await site.commit(UpdateSettings(ClusterSettings(slots=1)))
+        await until(lambda: node.downloader.slots == 1)
+        await site.commit(*given(A, node), *given(B, node))
+        await until(lambda: B in node.downloader.jobs)
+        urgent = msgspec.structs.replace(SPEC, priority=Priority.URGENT)
+        await site.commit(Submit(C, urgent), Assign(C, 1, node.me.id, ""))
+        await until(lambda: orders, "a poll has found the urgent task")
+    assert orders[0] == [A, C, B]
+
+
 async def test_address_change_restarts_only_downloads_that_stop_moving(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
