@@ -9,6 +9,7 @@ from tests.platforms.nodes import Node
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.serial  # Each check has four seconds, and that of the ports reads the open files of all processes.
 def test_doctor_finds_the_node_with_its_lock_and_ports(node: Node) -> None:
     ran = node.cli("doctor", "--port", str(node.port), "-o", "json")
     assert (ran.returncode, ran.stderr) == (0, b""), ran.stdout
