@@ -22,7 +22,9 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
     deliveries: int = 0
     """The number of downloads that are meant for the node, and of folders that it keeps."""
     pinned: int = 0
-    """The number of downloads that no other node may run, because of their `node` or their `tags`."""
+    """The number of downloads that no other node may run, because of their `node`."""
+    needing_tags: int = 0
+    """The number of unfinished downloads whose `tags` no other node has. They keep them, and wait."""
     short_of_copies: int = 0
     """The number of downloads that ask for more `copies` than the other nodes can keep."""
     targets: list[str] = []
@@ -48,6 +50,11 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
         return choices
 
     @property
+    def default_choice(self) -> str:
+        """The one of `choices` to preselect. It lets no pinned download run on a node that the user hasn't chosen."""
+        return self.node.name if self.pinned else next(iter(self.choices))
+
+    @property
     def effects(self) -> list[str]:
         """Messages about the tokens and files that are lost, and about everything that names the node."""
         name = self.node.name
@@ -61,6 +68,8 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
             effects.append(message("remove.deliveries", node=name, n=self.deliveries))
         if self.pinned:
             effects.append(message("remove.pinned", node=name, n=self.pinned))
+        if self.needing_tags:
+            effects.append(message("remove.needs_tags", node=name, n=self.needing_tags))
         if self.short_of_copies:
             effects.append(message("remove.short_of_copies", n=self.short_of_copies))
         return effects

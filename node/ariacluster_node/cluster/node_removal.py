@@ -33,7 +33,7 @@ from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status.resources import MAX_NAMED_COPIES, ClusterStatus
 from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
-from ariacluster_node.state.commands import Command, Redirect, Refusal, SetRemoving, Unregister
+from ariacluster_node.state.commands import Command, Redirect, Refusal, SetRemoving, Unregister, required_version
 from ariacluster_node.state.delivery_rules import Redirection, can_redirect
 from ariacluster_node.state.file_locations import folders_with_files, occupied_folders, size_of
 from ariacluster_node.state.handlers.member_handlers import successor_of
@@ -153,6 +153,8 @@ class NodeRemoval:
         redirects = await asyncio.to_thread(
             _first_redirects, list(state.tasks.values()), Redirection(others, [removed])
         )
+        if member and member.command_version < required_version(redirects):
+            redirects = []  # The node is still a member when this entry is checked. The leader redirects the tasks afterwards.
         if member and others and self._must_hand_over(member):
             await self._take_vote(member)
         commands: list[Command] = [Unregister(removed.id, removed.deliver_to), *redirects]
@@ -238,7 +240,7 @@ class NodeRemoval:
         task_ids = list(state.tasks if unchecked is None else unchecked)
         for start in range(0, len(task_ids), TASKS_PER_STEP):
             tasks = filter(None, map(state.tasks.get, task_ids[start : start + TASKS_PER_STEP]))
-            redirects = [Redirect(task.id) for task in tasks if redirection.changes(task)]
+            redirects = list(filter(None, map(redirection.command, tasks)))
             for first in range(0, len(redirects), REDIRECTS_PER_ENTRY):
                 await self.replica.propose(redirects[first : first + REDIRECTS_PER_ENTRY])
             await asyncio.sleep(0)
@@ -248,8 +250,8 @@ def _first_redirects(tasks: list[Task], redirection: Redirection) -> list[Redire
     """Return the redirects that fit into one log entry, those of unfinished tasks first."""
     if not redirection:
         return []
-    named = (task for task in sorted(tasks, key=lambda task: task.state in FINAL) if redirection.changes(task))
-    return [Redirect(task.id) for task in islice(named, REDIRECTS_PER_ENTRY)]
+    commands = map(redirection.command, sorted(tasks, key=lambda task: task.state in FINAL))
+    return list(islice(filter(None, commands), REDIRECTS_PER_ENTRY))
 
 
 def _with_tasks(
@@ -259,13 +261,15 @@ def _with_tasks(
     folders = {member.folder for member in others}
     takes_folder_along = bool(removed.folder) and removed.folder not in folders
     lost: list[Task] = []
-    deliveries = pinned = short_of_copies = 0
+    deliveries = pinned = needing_tags = short_of_copies = 0
     for task in tasks:
         old, new = task.spec, redirection.spec(task)
         if new.deliver_to != old.deliver_to or redirection.replaced_keepers(task):
             deliveries += 1
-        if (new.node, new.tags) != (old.node, old.tags):
+        if new.node != old.node:
             pinned += 1
+        if _needs_tags_of(task, removed, others):
+            needing_tags += 1
         if takes_folder_along and _is_only_in(task, removed.folder, folders):
             lost.append(task)
         elif takes_folder_along and isinstance(old.copies, int) and old.copies > len(folders):
@@ -276,8 +280,17 @@ def _with_tasks(
         lost=only_copies if lost else None,
         deliveries=deliveries,
         pinned=pinned,
+        needing_tags=needing_tags,
         short_of_copies=short_of_copies,
     )
+
+
+def _needs_tags_of(task: Task, removed: RemovedMember, others: list[Member]) -> bool:
+    """Return whether the task is unfinished, and requires tags that only the removed node has."""
+    tags = task.spec.tags.items()
+    if not tags or task.state in FINAL:
+        return False
+    return tags <= removed.tags.items() and not any(member.may_run(None, tags) for member in others)
 
 
 def _first_names(tasks: list[Task]) -> list[str]:

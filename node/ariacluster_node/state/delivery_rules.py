@@ -13,6 +13,7 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, CopyState, Task, TaskState
 from ariacluster.domain.task_spec import HERE, TaskSpec
 from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import Redirect, required_version
 
 ALL = "all"
 """The value of `deliver_to` that means every node. Other values are the name or id of a node, or a tag (`KEY=VALUE`)."""
@@ -153,15 +154,36 @@ class Redirection:
         return msgspec.structs.replace(settings, delivery_rules=", ".join(map(str, rules)))
 
     def spec(self, task: Task) -> TaskSpec:
-        """Return the task's spec with removed nodes replaced in its target, pin and tags; the same object if unchanged."""
+        """Return the task's spec with removed nodes replaced in its target and pin; the same object if unchanged.
+
+        The required tags stay, because a tag such as `vpn=yes` may be all that keeps the task from the wrong connection.
+        """
         spec = task.spec
         deliver_to, node = self._target(spec.deliver_to), self._pin(spec.node)
-        tags = self._required_tags(task, node) if spec.tags else spec.tags
-        if (deliver_to, node, tags) == (spec.deliver_to, spec.node, spec.tags):
+        if (deliver_to, node) == (spec.deliver_to, spec.node):
             return spec
-        # A tag that is no longer required is still preferred, so that a later node with it gets the task.
+        return msgspec.structs.replace(spec, deliver_to=deliver_to, node=node)
+
+    def spec_with_fewer_tags(self, task: Task) -> TaskSpec:
+        """Return `spec` as version 0.1.0 has it: the required tags that only a removed node had become preferred ones."""
+        spec = self.spec(task)
+        tags = self._required_tags(task, spec.node) if spec.tags else spec.tags
+        if tags == spec.tags:
+            return spec
         preferred = spec.prefer_tags | {key: value for key, value in spec.tags.items() if key not in tags}
-        return msgspec.structs.replace(spec, deliver_to=deliver_to, node=node, tags=tags, prefer_tags=preferred)
+        return msgspec.structs.replace(spec, tags=tags, prefer_tags=preferred)
+
+    def command(self, task: Task) -> Redirect | None:
+        """Return the command that rewrites the task; None if it needs none.
+
+        A task that version 0.1.0 would rob of a required tag gets none until all members are upgraded.
+        """
+        if not self.changes(task):
+            return None
+        command = Redirect(task.id, keeps_tags=True)
+        if all(member.command_version >= required_version([command]) for member in self._members):
+            return command
+        return Redirect(task.id) if self.spec_with_fewer_tags(task).tags == task.spec.tags else None
 
     def replaced_keepers(self, task: Task) -> list[tuple[Copy, list[str] | None]]:
         """Return the copies of a group on removed nodes, each with the folders that must keep the group instead.

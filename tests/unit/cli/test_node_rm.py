@@ -5,10 +5,11 @@ import sys
 
 import pytest
 
+from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FileEntry, Result
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster_node.state.commands import Assign, Complete, MarkLost, Submit, UpdateSettings
+from ariacluster_node.state.commands import Assign, Complete, MarkLost, SetNodeLimits, Submit, UpdateSettings
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.unit.cli.test_commands import add_offline, lose_majority
@@ -75,6 +76,24 @@ async def test_rm_changes_nothing_without_both_answers(
     type_in(monkeypatch, text)
     assert (await run("node", "rm", "nas")).code == 1
     assert api.writes == []
+
+
+@pytest.mark.usefixtures("dead_nas")
+async def test_download_keeps_the_tag_that_only_the_removed_node_had(
+    site: ServedSite, api: ServedApi, run: Run
+) -> None:
+    spec = TaskSpec(urls=("http://origin/c",), tags={"vpn": "yes"}, deliver_to="nas")
+    await site.commit(SetNodeLimits(site.nodes["nas"].me.id, NodeLimits(tags={"vpn": "yes"})), Submit("c" * 16, spec))
+    ran = await run("node", "rm", "nas", "--yes", "--deliver-to", "alpha")
+    assert ran.code == 0 and "1 download needs tags that only nas has" in ran.err
+    spec = api.node.replica.state.tasks["c" * 16].spec
+    assert (spec.tags, spec.deliver_to) == ({"vpn": "yes"}, "alpha")
+
+
+@pytest.mark.usefixtures("dead_nas")
+async def test_preselected_answer_moves_no_pinned_download(api: ServedApi) -> None:
+    plan = await api.node.services.node_removal.plan("nas", needs_recovery=False)
+    assert plan.default_choice == "nas"
 
 
 async def test_token_for_downloads_recovers_nothing(

@@ -140,7 +140,7 @@ class NodeActions:
         fields = []
         if plan.needs_target:
             options = [(target, translate(label), "") for target, label in plan.choices.items()]
-            fields.append(radio_field("deliver_to", t("remove.question"), options[0][0], options))
+            fields.append(radio_field("deliver_to", t("remove.question"), plan.default_choice, options))
         if plan.online:
             fields.append(checkbox_field("force", t("remove.force")))
         if recovery and recovery.tokens:

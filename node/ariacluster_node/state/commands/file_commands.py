@@ -137,7 +137,9 @@ class RevokeLinks(msgspec.Struct, frozen=True, tag="revoke_links"):
     task: str
 
 
-class Redirect(msgspec.Struct, frozen=True, tag="redirect"):
+class Redirect(msgspec.Struct, frozen=True, omit_defaults=True, tag="redirect"):
     """Replace the removed nodes that a task names, as their `RemovedMember.deliver_to` says."""
 
     task: str
+    keeps_tags: bool = False
+    """Whether the task keeps the required tags that only a removed node had. Version 0.1.0 makes them preferred tags."""

@@ -206,12 +206,14 @@ def with_target(state: ClusterState, task: Task, deliver_to: str | None, at: int
     return _after_request(task, folders, at)
 
 
-def _redirect(state: ClusterState, task: Task, _command: Redirect, at: int) -> Outcome:
+def _redirect(state: ClusterState, task: Task, command: Redirect, at: int) -> Outcome:
     redirection = Redirection(state.members.values(), state.removed_members.values())
-    if not redirection.changes(task):
+    spec = redirection.spec(task) if command.keeps_tags else redirection.spec_with_fewer_tags(task)
+    replaced_keepers = redirection.replaced_keepers(task)
+    if spec is task.spec and not replaced_keepers:
         return None
-    folders, spec = folders_of(state.members), redirection.spec(task)
-    for keeper, successors in redirection.replaced_keepers(task):
+    folders = folders_of(state.members)
+    for keeper, successors in replaced_keepers:
         task = keepers.with_replaced_keeper(task, keeper, successors, folders, at)
     # Only a task that still waits for its target is delivered to the new one. The leader then makes that one a keeper.
     task = replace(task, spec=spec, delivery_due=task.delivery_due and bool(spec.deliver_to))
