@@ -597,6 +597,7 @@ class Wiring:
             ),
             errors=errors,
             wake=wake,
+            is_private=self.home_networks.is_private,
         )
 
     def _create_status_reports(self) -> None:

@@ -1,5 +1,6 @@
 """The state that the parts of the worker share: its view of the cluster, of aria2 and of the staging folders."""
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from ariacluster_node.state.replica import Replica
@@ -15,7 +16,7 @@ from ariacluster_node.worker.staging_index import StagingIndex
 
 @dataclass(frozen=True, kw_only=True)
 class WorkerContext:
-    """The objects that at least two of `Worker`, `ActionRunner`, `Completion` and `Seeder` use."""
+    """The objects that `Worker`, `ActionRunner`, `Completion` and `Seeder` work with."""
 
     replica: Replica
     storage: DownloadStorage
@@ -27,3 +28,5 @@ class WorkerContext:
     errors: TaskErrors
     wake: WakeEvent
     """Calling this event makes the worker start its next round at once."""
+    is_private: Callable[[], Awaitable[bool]]
+    """Returns whether this node is a laptop away from home, with or without a path to its cluster."""
