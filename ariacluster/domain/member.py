@@ -15,7 +15,9 @@ _ADDRESS = re.compile(r"(?:([0-9.]{7,15})|\[([0-9A-Fa-f:.]{2,45}(?:%[A-Za-z0-9_.
 _BLANK_LETTERS = "\u115f\u1160\u3164\uffa0"
 """The Hangul fillers, which count as letters but look like a space."""
 
-NAME_PATTERN = rf"\A(?!-)(?:(?![{_BLANK_LETTERS}])[\w.-]){{1,63}}\Z"
+MAX_NAME_CHARS = 63
+
+NAME_PATTERN = rf"\A(?!-)(?:(?![{_BLANK_LETTERS}])[\w.-]){{1,{MAX_NAME_CHARS}}}\Z"
 """Matches the name of a node or cluster. It is one word, so that a stranger's name can't pass for a part of our advice."""
 
 WORD_PATTERN = r"\A[0-9A-Za-z_.:%+-]{0,64}\Z"
@@ -25,6 +27,15 @@ WORD_PATTERN = r"\A[0-9A-Za-z_.:%+-]{0,64}\Z"
 def is_name(text: str) -> bool:
     """Return whether a node or cluster may have this name."""
     return re.match(NAME_PATTERN, text) is not None
+
+
+def substitute_name(name: str, node_id: str) -> str:
+    """Return the name that a node gets if another one has `name`, such as `raspberrypi-3fa2`.
+
+    It has the start of the id instead of a counter, so that nodes that join at the same time get different names.
+    """
+    suffix = f"-{node_id[:4]}"
+    return name.removesuffix(suffix)[: MAX_NAME_CHARS - len(suffix)] + suffix
 
 
 def is_word(text: str) -> bool:

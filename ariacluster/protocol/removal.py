@@ -15,6 +15,8 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
     is_member: bool = True
     """Whether the node still belongs to the cluster. For a removed node, you can still say where its files go."""
     online: bool = False
+    replacement: str = ""
+    """The node that has joined with this name since this one went offline. It gets the name, unless you choose a target."""
     lost: OnlyCopiesResource | None = None
     """The finished downloads whose files no other node has."""
     settings: list[str] = []
@@ -59,6 +61,8 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
         """Messages about the tokens and files that are lost, and about everything that names the node."""
         name = self.node.name
         effects = [message("remove.ending_tokens", names=self.ending_tokens)] if self.ending_tokens else []
+        if self.replacement:
+            effects.append(message("remove.successor", node=name, successor=self.replacement))
         if lost := self.lost:
             size = format_size(lost.total_bytes)
             effects.append(message("remove.lost", node=name, n=lost.count, size=size, names=lost.names))

@@ -16,6 +16,7 @@ from ariacluster.protocol.codes import join_key
 from ariacluster_node.cluster.cluster_choice import cluster_to_join
 from ariacluster_node.cluster.join_proofs import Channel
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.names.choice import as_admitted
 from ariacluster_node.cluster.unasked_joins import UnaskedJoins, Way
 from ariacluster_node.peers.access import Lock
 from ariacluster_node.peers.mutual_tls import is_signed_by
@@ -180,10 +181,13 @@ class JoinRequests:
         key = self._proven_key(request, channel)
         if request.proof and not key:
             raise Forbidden("join.wrong_code" if request.invited else "join.wrong_secret")
+        member, *companions = (
+            as_admitted(node, self._replica.committed) for node in (request.member, *request.companions)
+        )
         if request.invited:
-            command = Admit(request.member, key, companions=request.companions)
+            command = Admit(member, key, companions=tuple(companions))
         else:
-            command = Admit(request.member, knows_secret=bool(key) or (way is not None and not was_removed))
+            command = Admit(member, knows_secret=bool(key) or (way is not None and not was_removed))
         # The state machine decides. This check only keeps strangers from filling the log.
         if refusal := check_admission(self._replica.committed, command, self._clock.now()):
             raise by_code(refusal.code)(refusal.detail)

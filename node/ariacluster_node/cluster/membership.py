@@ -10,13 +10,14 @@ import msgspec
 import structlog
 
 from ariacluster.credential_detection import secret_fields
-from ariacluster.domain.errors import AriaClusterError, NoLeader, NotReady, StartFailed, UnconfirmedNodes
-from ariacluster.domain.member import DRAINED_AT_START, MAX_ADDRESSES, MachineKind, Member, host_port
+from ariacluster.domain.errors import AriaClusterError, NoLeader, NotReady, StartFailed, UnconfirmedNodes, by_code
+from ariacluster.domain.member import DRAINED_AT_START, MAX_ADDRESSES, MachineKind, Member, host_port, substitute_name
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.node_settings import Settings
 from ariacluster_node.cluster.cluster_choice import amount_of_use, is_empty
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.names.choice import own_name, return_aliases
 from ariacluster_node.peers.access import Access, Lock
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership, NodeInfo
@@ -72,6 +73,8 @@ class LocalNode:
         `is_temporary` says that this node runs only for a short time, so that no other node should join it.
         """
         self.member = member
+        """This node's record. Its name is a substitute if another member has the one that this node wants."""
+        self._wanted_name = member.name
         self.run_id = secrets.token_hex(8)
         """A random id for this run of the node. It tells this process from a node with a copy of the same data folder."""
         self.cluster_name = settings.cluster
@@ -272,12 +275,18 @@ class LocalNode:
                 await self._data_folder.save_membership(changed)
                 self.membership = changed
 
-    async def register(self) -> None:
-        """Wait until this node has caught up with the log, then add its member record to the state."""
+    async def register(self, folder_id: Callable[[], Awaitable[str]] | None = None) -> None:
+        """Wait until this node has caught up with the log, then add its member record to the state.
+
+        `folder_id` returns the record's `folder_marker`, which depends on the other members.
+        """
         self.has_registered = False
         last_reason = await self._wait_for_log()
         if self.membership is not None:
             await self._data_folder.record_log(self.membership.cluster_id)
+        if folder_id:
+            marker = await folder_id()
+            self.member = msgspec.structs.replace(self.member, folder_marker=marker)
         while not self._is_registered() or self._drain_at_start():
             try:
                 await self._propose_registration()
@@ -285,6 +294,13 @@ class LocalNode:
                 last_reason = self._log_once(last_reason, error.detail)
                 await asyncio.sleep(RETRY_DELAY_S)
         self.has_registered = True
+        if self.member.name != self._wanted_name:
+            log.warning(
+                "name means another node",
+                name=self._wanted_name,
+                using=self.member.name,
+                hint="choose a name with --name; if this machine replaces that node, run `ariacluster node rm`",
+            )
 
     async def _wait_for_log(self) -> str:
         """Wait until this node has caught up. Return the reason for waiting that was logged last; empty if there was none."""
@@ -308,7 +324,29 @@ class LocalNode:
             # Both commands go into one entry, so that the state is never without its lock.
             await self._replica.propose([Register(self.member), SetLock(self.access.lock, expected_version=1)])
             return
-        await self._replica.change(Register(self.member))
+        await self._register_record()
+
+    async def _register_record(self) -> None:
+        """Commit this node's current record. The name that it gives up goes back to its owner in the same log entry."""
+        state, commands = self._replica.committed, [Register(self.member)]
+        if self.member.id in state.members:
+            record = self._record()
+            commands = [Register(record), *return_aliases(record, state)]
+        outcome, *_ = await self._replica.propose(commands)
+        if outcome is not None:
+            raise by_code(outcome.code)(outcome.detail)
+
+    def _record(self) -> Member:
+        """Return the record to register, with a name that means no other member. This node must be a member."""
+        wanted = msgspec.structs.replace(self.member, name=self._wanted_name)
+        name = own_name(wanted, self._replica.committed, is_starting=not self.has_registered)
+        return msgspec.structs.replace(self.member, name=name)
+
+    def _adopt_name(self) -> None:
+        """Use the substitute name as long as the cluster's record has it."""
+        if known := self._replica.committed.members.get(self.member.id):
+            is_substitute = known.name == substitute_name(self._wanted_name, known.id)
+            self.member = msgspec.structs.replace(self.member, name=known.name if is_substitute else self._wanted_name)
 
     def is_joining(self, lacking_paths: Collection[str]) -> bool:
         """Return whether this node is not a full member yet, or the cluster is still on its way to three voters.
@@ -345,7 +383,10 @@ class LocalNode:
         # A new member with this node's name and address is taken for its successor. But two containers on different machines
         # can share both, so this node registers again, which shows that it still runs.
         is_replaced = any(self.member.id in member.aliases for member in members.values())
-        return known is not None and known == self.member.registered(known) and not is_replaced
+        if known is None or is_replaced:
+            return False
+        record = self._record()
+        return known == record.registered(known) and not any(return_aliases(record, self._replica.committed))
 
     @staticmethod
     def _log_once(last_reason: str, reason: str) -> str:
@@ -441,6 +482,7 @@ class LocalNode:
         if self._replica.committed.access_version > self.access.version:
             self._enforce(self._committed_access())
         if applied is None or applied.members_changed:
+            self._adopt_name()
             self._wake()
             self._record_changed()
 
@@ -543,7 +585,7 @@ class LocalNode:
             self.member = msgspec.structs.replace(self.member, folder_marker=known.folder_marker)
             if not self._is_registered():
                 try:
-                    await self._replica.change(Register(self.member))
+                    await self._register_record()
                     last_reason = ""
                 except AriaClusterError as error:
                     last_reason = self._log_once(last_reason, error.detail)

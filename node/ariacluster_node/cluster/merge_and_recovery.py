@@ -48,6 +48,7 @@ from ariacluster_node.cluster.cluster_choice import Join
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.names.imports import ImportedNames
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.cluster.unasked_joins import Way
 from ariacluster_node.peers.access import Access, Token
@@ -694,7 +695,8 @@ class ClusterMerge:
             shared_until = own.created_at if own and replaces_source else 0
             state = await asyncio.to_thread(restrict_import, state, self.replica.committed.tasks, shared_until)
         commands = export_commands(state, source, replaces_source=replaces_source, recovers=created_target)
-        while batch := list(islice(commands, CHUNK_SIZE)):
+        names = ImportedNames(state.members.values(), self.replica.committed.members.values())
+        while batch := list(map(names.adapt, islice(commands, CHUNK_SIZE))):
             await self._import_commands(batch)
 
     async def _import_commands(self, commands: list[Command]) -> None:

@@ -29,11 +29,21 @@ from ariacluster.messages import shorten
 from ariacluster.protocol.cluster_resources import NamedId, OnlyCopiesResource
 from ariacluster.protocol.removal import RemovalResource
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
+from ariacluster_node.cluster.names.choice import find_replacement
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status.resources import MAX_NAMED_COPIES, ClusterStatus
 from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
-from ariacluster_node.state.commands import Command, Redirect, Refusal, SetRemoving, Unregister, required_version
+from ariacluster_node.state.commands import (
+    Command,
+    MarkLost,
+    Redirect,
+    Refusal,
+    Register,
+    SetRemoving,
+    Unregister,
+    required_version,
+)
 from ariacluster_node.state.delivery_rules import Redirection, can_redirect
 from ariacluster_node.state.file_locations import folders_with_files, occupied_folders, size_of
 from ariacluster_node.state.handlers.member_handlers import successor_of
@@ -97,7 +107,9 @@ class NodeRemoval:
         The caller must have made sure that the nodes' status reports are recent. Raises `NotFound` or `Conflict`.
         """
         state, removed = self.replica.state, self._find(name_or_id)
-        member, others = state.members.get(removed.id), self._members_without(removed)
+        member = state.members.get(removed.id)
+        replacement = None if needs_recovery else self._replacement(member)
+        others = self._members_without(removed, replacement)
         if not others:
             raise Conflict("refused.only_node", node=removed.name)
         # The user has not chosen a target yet. Any placeholder will do to count the tasks and settings that name the node.
@@ -106,6 +118,7 @@ class NodeRemoval:
             node=NamedId(removed.id, removed.name),
             is_member=member is not None,
             online=member is not None and not needs_recovery and self.node_actions.is_online(member),
+            replacement=replacement.name if replacement else "",
             settings=list(redirection.settings(state.settings).changed_fields(state.settings)),
             targets=self._targets(others),
             recovery=self.cluster_status.recovery() if needs_recovery else None,
@@ -117,11 +130,26 @@ class NodeRemoval:
         node = self.node_actions.find_ever(name_or_id, prefer_online=False)
         return RemovedMember.of(node, self.clock.now()) if isinstance(node, Member) else node
 
-    def _members_without(self, removed: RemovedMember) -> list[Member]:
+    def _replacement(self, member: Member | None) -> Member | None:
+        """Return the node that has joined in place of this offline member, and could not have its name."""
+        if member is None or self.node_actions.is_online(member):
+            return None
+        return find_replacement(member, self._heard_at(member), self.replica.state.members.values())
+
+    def _heard_at(self, member: Member) -> int:
+        """Return when the leader last heard from the member, in ms since the epoch."""
+        silent_s = self.node_status.view(member.id).silent_for or 0.0
+        return member.lost_since or self.clock.now() - round(1000 * silent_s)
+
+    def _members_without(self, removed: RemovedMember, replacement: Member | None) -> list[Member]:
         """Return the members as they will be after the removal."""
         state = self.replica.state
         others = {member.id: member for member in state.members.values() if member.id != removed.id}
-        if removed.id in state.members and (successor := successor_of(state, state.members[removed.id])):
+        if replacement:
+            others[replacement.id] = replace(replacement, name=removed.name).with_aliases(
+                (replacement.name, *removed.references)
+            )
+        elif removed.id in state.members and (successor := successor_of(state, state.members[removed.id])):
             others[successor.id] = successor.with_aliases(removed.references)
         return list(others.values())
 
@@ -144,7 +172,9 @@ class NodeRemoval:
         to the node; see `RemovedMember`. The caller must have made sure that the nodes' status reports are recent.
         """
         state, removed = self.replica.state, self._find(name_or_id)
-        member, others = state.members.get(removed.id), self._members_without(removed)
+        member = state.members.get(removed.id)
+        replacement = self._replacement(member) if deliver_to in (None, removed.name, removed.id) else None
+        others = self._members_without(removed, replacement)
         if member and self.node_actions.is_online(member) and not force:
             raise Conflict("node_error.online", node=member.name)
         removed = replace(removed, deliver_to=removed.name if deliver_to == removed.id else deliver_to)
@@ -157,6 +187,10 @@ class NodeRemoval:
             redirects = []  # The node is still a member when this entry is checked. The leader redirects the tasks afterwards.
         if member and others and self._must_hand_over(member):
             await self._take_vote(member)
+        if member and replacement:
+            # `Unregister` then finds its successor: the only other member with the name of a lost one.
+            renamed = replace(state.members.get(replacement.id, replacement), name=member.name)
+            await self._commit([MarkLost(member.id, self._heard_at(member)), Register(renamed)])
         commands: list[Command] = [Unregister(removed.id, removed.deliver_to), *redirects]
         if removed.id == self.replica.node_id:
             # The others may disconnect a node before it has seen its own removal in the log. It then starts a cluster of its

@@ -15,7 +15,7 @@ import msgspec
 from sortedcontainers import SortedDict
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.member import Member, RemovedMember
+from ariacluster.domain.member import Member, RemovedMember, substitute_name
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FINAL, TRANSITIONS, CopyState, Task, TaskState, after_transition, name_of
 from ariacluster.domain.task_spec import TaskSpec, spec_size
@@ -289,8 +289,16 @@ class ClusterState:
         return member.name if member else node
 
     def record_of(self, me: Member) -> Member:
-        """Return a node's own record together with the fields that the cluster sets, such as its aliases."""
-        return me.registered(self.members.get(me.id, me))
+        """Return a node's own record together with the fields that the cluster sets, such as its aliases.
+
+        The node has the name that it has registered if it can't have the one that it wants.
+        """
+        known = self.members.get(me.id, me)
+        if known.name != me.name:
+            is_taken = any(me.name in other.references for other in self.members.values() if other.id != me.id)
+            if is_taken or known.name == substitute_name(me.name, me.id):
+                me = msgspec.structs.replace(me, name=known.name)
+        return me.registered(known)
 
     def busy_nodes(self) -> list[str]:
         """Return the sorted ids of the nodes that have at least one task assigned."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 
 import structlog
+from msgspec.structs import replace
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, explain
@@ -118,6 +119,7 @@ class Worker:
         self._checkpoints = Checkpoints(context.replica)
         self._stalls = StallTracker()
         self._wake = context.wake
+        self._is_private = context.is_private
         self.problem = "health.starting"
         """A message that says why this node accepts no tasks; empty if it accepts them."""
         self._speed_shares = speed_shares
@@ -268,6 +270,8 @@ class Worker:
 
         Raises the first error that concerns the node or the cluster.
         """
+        # This comes first, so that no torrent starts or goes on in a network that the laptop has only just entered.
+        self._me = replace(self._me, away=await self._is_private())
         if not await self._observe():
             return
         # Seeding is reconciled before the limits are set, because torrents that seed need slots in aria2.
@@ -536,12 +540,12 @@ class Worker:
         This waits until the cluster state has this node's current name and tags, or the leader would assign the tasks here
         again.
         """
-        member = self._replica.state.members.get(self._me.id)
-        if member is None or (member.name, member.own_tags) != (self._me.name, self._me.own_tags):
+        member, me = self._replica.state.members.get(self._me.id), self._replica.state.record_of(self._me)
+        if member is None or (member.name, member.own_tags) != (me.name, me.own_tags):
             return
         stopped = [task for task in misplaced if not self.writes(task.id)]
         if stopped:
-            await self._propose([Withdraw(task.id, task.attempt, self._misplaced_reason(task)) for task in stopped])
+            await self._propose([self._give_back(task) for task in stopped])
 
     async def _make_room(self, tasks: Sequence[Task]) -> None:
         """Return stalled downloads to the leader if other tasks wait for their slots. The leader assigns them again later."""
@@ -560,12 +564,14 @@ class Worker:
             log.info("stalled downloads make room", tasks=[command.task for command in commands])
             await self._propose([*commands])
 
-    def _misplaced_reason(self, task: Task) -> str:
+    def _give_back(self, task: Task) -> Withdraw:
+        """Return the command that gives a misplaced task back to the leader, with the reason."""
         state = self._replica.state
-        if task.needs_bittorrent and not state.settings.allows_bittorrent(state.record_of(self._me)):
-            return "released.bittorrent"
+        me = state.record_of(self._me)
+        if me.may_run(task.spec.node, task.spec.tags.items()):
+            return attempt_results.waits_for_torrent_node(task)
         pinned = message("released.pinned", node=state.name_of(task.spec.node or ""))
-        return _lacking_tags(state.record_of(self._me), task) or pinned
+        return Withdraw(task.id, task.attempt, _lacking_tags(me, task) or pinned)
 
 
 def _lacking_tags(node: Member, task: Task) -> str:
