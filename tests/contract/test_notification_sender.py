@@ -49,3 +49,14 @@ async def test_services_of_this_machine_are_refused() -> None:
         with pytest.raises(Unavailable, match="--allow-local"):
             await send(f"http://{address.replace('127.0.0.1', 'localhost')}/hook", "hello")
     assert texts == []
+
+
+async def test_redirect_delivers_the_message_or_is_an_error() -> None:
+    async with webhook() as (address, texts), AppriseSender(allow_local=True).open() as send:
+        for scheme in ("http", "json"):
+            for status in (301, 302, 303):
+                with pytest.raises(Unavailable, match="redirect"):
+                    await send(f"{scheme}://{address}/redirect{status}", "lost")
+            for status in (307, 308):
+                await send(f"{scheme}://{address}/redirect{status}", str(status))
+    assert texts == ["307", "308"] * 2

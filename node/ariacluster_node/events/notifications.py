@@ -1,8 +1,7 @@
 """Send events to webhooks, ntfy and e-mail addresses.
 
 The replicated state has the last event that each target got, so a new leader continues where the old one stopped. The leader
-marks events as sent in the log right before it sends them, and takes that back if the target doesn't accept them. So two
-leaders never send the same event, and an event is only lost if the leader fails during the request itself.
+marks events as sent in the log once the target has accepted them. If it fails in between, the next leader sends them again.
 """
 
 from collections.abc import Sequence
@@ -69,6 +68,8 @@ class Notifications:
         self._replica = replica
         self._credentials = credentials
         self._sender = sender
+        self._unrecorded: dict[str, MarkNotified] = {}
+        """By target, the events that it has accepted, but that the log doesn't have as sent yet."""
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
 
@@ -77,11 +78,13 @@ class Notifications:
         backoff = Backoff(PAUSE_S, MAX_RETRY_S)
         while True:
             await self._wake.wait(backoff.next_delay(), at_least=PAUSE_S)
-            if not self._replica.leads_tasks or await self.send_pending():
+            if await self.send_pending():
                 backoff.reset()
 
     async def send_pending(self) -> bool:
-        """Send each target the events that it is missing. Return whether all accepted them."""
+        """If this node leads, send each target the events that it is missing. Return False if that must be tried again."""
+        if not self._replica.leads_tasks:
+            return True
         targets = [target for target in self._replica.state.notified if self._pending(target)]
         if not targets:
             return True
@@ -117,15 +120,24 @@ class Notifications:
 
     async def _send_events(self, send: SendMessage, target: str) -> bool:
         """Send one target the events that it is missing, and return whether it has accepted them."""
-        if not (entries := self._pending(target)):
+        await self._record_sent(target)
+        # The lead may have moved while the sender started, or while another target answered.
+        if not (self._replica.leads_tasks and (entries := self._pending(target))):
             return True
-        before, last = self._replica.state.notified[target], entries[-1].seq
-        await self._replica.change(MarkNotified(target, before, last))
+        sent = MarkNotified(target, self._replica.state.notified[target], entries[-1].seq)
         if reason := await self._send(send, target, _describe(entries)):
             log.warning("notification failed", target=redact_target(target, self._credentials), reason=to_text(reason))
-            with suppress(Conflict):  # A conflict means that the target was removed meanwhile.
-                await self._replica.change(MarkNotified(target, last, before))
-        return not reason
+            return False
+        self._unrecorded[target] = sent
+        await self._record_sent(target)
+        return True
+
+    async def _record_sent(self, target: str) -> None:
+        """Write to the log what the target has accepted. Until that succeeds, the target gets nothing, and so no repetition."""
+        if sent := self._unrecorded.get(target):
+            with suppress(Conflict):  # The target was removed meanwhile, or another leader has sent the events.
+                await self._replica.change(sent)
+            del self._unrecorded[target]
 
     async def _send(self, send: SendMessage, target: str, text: str) -> str:
         """Send a text to one target. Return a message that says why that failed, or an empty string on success."""

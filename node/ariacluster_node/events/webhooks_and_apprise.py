@@ -53,6 +53,9 @@ WEBHOOK_TIMEOUT = aiohttp.ClientTimeout(total=10.0)
 MAX_RESPONSE_BYTES = 1024 * 1024
 """Maximum bytes of HTTP headers and SMTP replies that Apprise may read for one message."""
 
+DROPPING_REDIRECTS = (301, 302, 303)
+"""The redirects that turn a POST into a GET without a body (RFC 9110, 15.4). Its answer says nothing about the message."""
+
 TITLE = "Aria Cluster"
 
 ALLOW_LOCAL = "--allow-local"
@@ -104,21 +107,27 @@ async def _end(process: asyncio.subprocess.Process) -> None:
     await process.wait()
 
 
-class _LocalGuard:
-    """Blocks the connections of the sending process to this machine, unless `allow_local` is set.
+class _RequestGuard:
+    """Blocks redirects that drop the message, and connections to this machine unless `allow_local` is set.
 
     Messages must be sent one at a time, with a `reset` before each.
     """
 
     def __init__(self, *, allow_local: bool) -> None:
-        self.has_refused = False
-        """Whether a connection has been blocked since the last `reset`."""
+        self.refusal = ""
+        """The message that says what has been blocked since the last `reset`; empty if nothing was."""
         self._is_proxied = False
         self._allow_local = allow_local
         sys.addaudithook(self._check_connection)
 
     def reset(self) -> None:
-        self.has_refused = self._is_proxied = False
+        self.refusal, self._is_proxied = "", False
+
+    def check_status(self, status: int) -> None:
+        """Raise `PermissionError` for a redirect that would drop the message. Call this for each response."""
+        if status in DROPPING_REDIRECTS:
+            self.refusal = "notify.redirected"
+            raise PermissionError
 
     def check_request(self, host: str, *, is_proxied: bool) -> None:
         """Raise `PermissionError` if an HTTP request would reach this machine through a proxy. Call this before each request.
@@ -136,16 +145,20 @@ class _LocalGuard:
 
     def _refuse(self) -> None:
         if not self._allow_local:
-            self.has_refused = True
+            self.refusal = message("notify.local", flag=ALLOW_LOCAL)
             raise PermissionError
 
 
-async def _post(url: str, text: str, local_guard: _LocalGuard) -> bool:
+async def _post(url: str, text: str, request_guard: _RequestGuard) -> bool:
     """Post the text to exactly this URL, in the format of Apprise's `json://`. Return whether it was accepted."""
 
     async def check(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-        local_guard.check_request(request.url.raw_host or "", is_proxied=request.proxy is not None)
-        return await send(request)
+        request_guard.check_request(request.url.raw_host or "", is_proxied=request.proxy is not None)
+        response = await send(request)
+        if response.status in DROPPING_REDIRECTS:
+            response.close()
+        request_guard.check_status(response.status)
+        return response
 
     body = {"version": "1.0", "title": TITLE, "message": text, "attachments": [], "type": "info"}
     tls = ssl.create_default_context()
@@ -169,11 +182,11 @@ async def _post(url: str, text: str, local_guard: _LocalGuard) -> bool:
 class _AppriseGuard:
     """Patches the libraries that Apprise uses, to restrict its requests. Apprise has no options for that.
 
-    Each HTTP request is checked by `local_guard`, and gets the header `OUTGOING`. The bodies of responses are not read, and
+    Each HTTP request is checked by `request_guard`, and gets the header `OUTGOING`. The bodies of responses are not read, and
     of everything else at most `bytes_left` bytes.
     """
 
-    def __init__(self, local_guard: _LocalGuard) -> None:
+    def __init__(self, request_guard: _RequestGuard) -> None:
         from requests.adapters import HTTPAdapter
         from requests.utils import select_proxy
 
@@ -181,7 +194,7 @@ class _AppriseGuard:
         build_response, read_into = HTTPAdapter.build_response, socket.SocketIO.readinto
 
         def mark(_adapter: HTTPAdapter, request: Any, *, proxies: Any, **_options: Any) -> None:
-            local_guard.check_request(
+            request_guard.check_request(
                 URL(request.url).raw_host or "", is_proxied=bool(select_proxy(request.url, proxies))
             )
             request.headers[OUTGOING] = "1"
@@ -189,6 +202,7 @@ class _AppriseGuard:
         def without_body(adapter: HTTPAdapter, request: Any, raw: Any) -> Any:
             response = build_response(adapter, request, raw)
             raw.close()
+            request_guard.check_status(response.status_code)
             response.raw = io.BytesIO()
             return response
 
@@ -210,14 +224,14 @@ def _serve(*, allow_local: bool) -> None:
 
     def deliver(url: str, text: str) -> bool:
         if url.startswith(("http://", "https://")):
-            return asyncio.run(_post(url, text, local_guard))
+            return asyncio.run(_post(url, text, request_guard))
         targets = apprise.Apprise()
         if not targets.add([url]):  # The URL is passed in a list, because Apprise would split a string at its commas.
             raise ValueError
         return bool(targets.notify(text, title=TITLE, body_format=apprise.NotifyFormat.TEXT))
 
     def send(url: str, text: str) -> str:
-        local_guard.reset()
+        request_guard.reset()
         apprise_guard.bytes_left = MAX_RESPONSE_BYTES
         try:
             if deliver(url, text):
@@ -226,10 +240,10 @@ def _serve(*, allow_local: bool) -> None:
             pass
         except ValueError:
             return "notify.incomplete"
-        return message("notify.local", flag=ALLOW_LOCAL) if local_guard.has_refused else "notify.unreachable"
+        return request_guard.refusal or "notify.unreachable"
 
-    local_guard = _LocalGuard(allow_local=allow_local)
-    apprise_guard = _AppriseGuard(local_guard)
+    request_guard = _RequestGuard(allow_local=allow_local)
+    apprise_guard = _AppriseGuard(request_guard)
     logging.disable()  # Apprise would log parts of the secret URLs.
     apprise.Apprise("json://localhost")  # This loads Apprise's plugins, which takes most of the time.
     os.write(1, b'""\n')

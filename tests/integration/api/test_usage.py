@@ -22,8 +22,12 @@ async def test_notifications_and_statistics_survive_the_leader(tmp_path: Path) -
         await leader.kill()
         await cluster.leader()
         await first.post("/tasks", {"url": origin.url("/bytes/234/b.bin"), "node": second.name})
-        await until(lambda: len(texts) > 1, "the second notification arrives")
-        assert texts == [f"{first.name} downloaded a.bin.", f"{second.name} downloaded b.bin."]
+        await until(lambda: "b.bin" in texts[-1], "the second notification arrives")
+        # The first event comes again if the leader died before it had recorded it as sent.
+        assert list(dict.fromkeys("\n".join(texts).splitlines())) == [
+            f"{first.name} downloaded a.bin.",
+            f"{second.name} downloaded b.bin.",
+        ]
         _, statistics = await second.get("/statistics")
         counts = {name: count for day in statistics["days"] for name, count in day["nodes"].items()}
         assert counts == {first.name: 1000, second.name: 234}

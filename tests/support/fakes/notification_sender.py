@@ -29,12 +29,16 @@ class FakeNotificationSender:
 
 @asynccontextmanager
 async def webhook() -> AsyncIterator[tuple[str, list[str]]]:
-    """Yield `host:port` of a server, and the texts that it got. It refuses those for the path /down."""
+    """Yield `host:port` of a server, and the texts that it got. It refuses /down, and redirects /redirectSTATUS."""
     texts: list[str] = []
 
     async def receive(request: web.BaseRequest) -> web.Response:
         if request.path == "/down":
             return web.Response(status=500)
+        if request.path.startswith("/redirect"):
+            return web.Response(status=int(request.path[-3:]), headers={"Location": "/hook"})
+        if request.method == "GET":
+            return web.Response()
         texts.append((await request.json())["message"])
         return web.json_response({})
 

@@ -1,4 +1,4 @@
-"""Each target gets each event once."""
+"""Each target gets each event, and twice only if the leader fails while it sends."""
 
 import asyncio
 
@@ -23,7 +23,7 @@ async def site() -> FakeSite:
     return site
 
 
-async def test_two_leaders_send_an_event_once(site: FakeSite) -> None:
+async def test_only_the_leader_sends_an_event(site: FakeSite) -> None:
     await asyncio.gather(*(node.services.notifications.send_pending() for node in site.nodes.values()))
     assert site.notification_sender.sent == [(HOOK, "n is offline."), (TOPIC, "n is offline.")]
 
@@ -34,9 +34,37 @@ async def test_next_leader_retries_only_the_target_that_failed(site: FakeSite) -
     assert not await m.services.notifications.send_pending()
     await site.settled()
     site.notification_sender.down = set()
+    site.consensus.lead(n.me.id)
+    await site.settled()
     n.replica.state = snapshot.restore(snapshot.parts(snapshot.take(n.replica.state)))
     assert await n.services.notifications.send_pending()
     assert [url for url, _ in site.notification_sender.sent] == [TOPIC, HOOK]
+
+
+async def test_next_leader_sends_what_a_dying_one_could_not(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    m, n = site.nodes.values()
+
+    async def die(*_: str) -> None:
+        raise asyncio.CancelledError
+
+    monkeypatch.setattr(site.notification_sender, "_send", die)
+    with pytest.raises(asyncio.CancelledError):
+        await m.services.notifications.send_pending()
+    monkeypatch.undo()
+    site.consensus.lead(n.me.id)
+    await site.settled()
+    await n.services.notifications.send_pending()
+    assert [url for url, _ in site.notification_sender.sent] == [HOOK, TOPIC]
+
+
+async def test_event_is_not_repeated_while_the_log_is_full(site: FakeSite) -> None:
+    notifications = site.leader().services.notifications
+    site.consensus.full = True
+    assert not await notifications.send_pending()
+    assert not await notifications.send_pending()
+    site.consensus.full = False
+    assert await notifications.send_pending()
+    assert [url for url, _ in site.notification_sender.sent] == [HOOK, TOPIC]
 
 
 async def test_hidden_target_can_be_kept(site: FakeSite) -> None:

@@ -102,10 +102,10 @@ class MarkNotified(msgspec.Struct, frozen=True, tag="mark_notified"):
     expected: int
     """The number of the last event that the target got before.
 
-    The command is refused if the state has another number, so that two leaders can't both send the same events.
+    The command is refused if the state has another number, so that a late command can't turn the number back.
     """
     seq: int
-    """The number of the last event that is sent now."""
+    """The number of the last event that the target has got now."""
 
 
 class RecordLeader(msgspec.Struct, frozen=True, tag="record_leader"):
