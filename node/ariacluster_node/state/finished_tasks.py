@@ -3,14 +3,26 @@
 import heapq
 from collections.abc import Collection, Iterator
 from itertools import islice, takewhile
+from typing import NamedTuple
 
 from sortedcontainers import SortedList
 
-from ariacluster.domain.settings import DAY_S
+from ariacluster.domain.settings import DAY_S, ClusterSettings
 from ariacluster.domain.task import CopyState, Task, TaskState
 
 MIN_AGE_MS = 1000 * DAY_S
 """The shortest time that an ended task stays in the list: a day, so that users can see the results of a long batch."""
+
+
+DEFAULT_LIMIT = ClusterSettings().keep_finished
+"""The default of `keep_finished`. It removes no task with files, because the cluster would no longer list or serve those."""
+
+
+class _Files(NamedTuple):
+    """Where the files of an ended task are."""
+
+    exist: bool
+    needed_folders: frozenset[str]
 
 
 class FinishedTasks:
@@ -23,7 +35,7 @@ class FinishedTasks:
     def __init__(self) -> None:
         self.count = 0
         """The number of completed and canceled single downloads, including those that can't be removed yet."""
-        self._unused: dict[frozenset[str], SortedList[tuple[int, str]]] = {}
+        self._unused: dict[_Files, SortedList[tuple[int, str]]] = {}
         """The tasks that aren't in use, as sorted pairs of `_kept_until` and id, grouped by the folders that have their files.
 
         A task whose folders have all left the cluster must stay in the list. The task itself doesn't change when that happens,
@@ -37,10 +49,10 @@ class FinishedTasks:
         self.count += 1
         if _is_in_use(task):
             return
-        needed = _needed_folders(task)
-        if needed not in self._unused:
-            self._unused[needed] = SortedList()
-        self._unused[needed].add((_kept_until(task), task.id))
+        files = _files_of(task)
+        if files not in self._unused:
+            self._unused[files] = SortedList()
+        self._unused[files].add((_kept_until(task), task.id))
 
     def remove(self, task: Task) -> None:
         """Remove a task from the index. Pass the same version of the task as to `add`."""
@@ -49,10 +61,10 @@ class FinishedTasks:
         self.count -= 1
         if _is_in_use(task):
             return
-        needed = _needed_folders(task)
-        self._unused[needed].remove((_kept_until(task), task.id))
-        if not self._unused[needed]:
-            del self._unused[needed]
+        files = _files_of(task)
+        self._unused[files].remove((_kept_until(task), task.id))
+        if not self._unused[files]:
+            del self._unused[files]
 
     def excess(self, limit: int) -> int:
         """Return the number of tasks beyond `limit`. A limit of 0 keeps all."""
@@ -60,13 +72,16 @@ class FinishedTasks:
 
     def expired(self, limit: int, folders: Collection[str], now: int) -> Iterator[str]:
         """Yield the ids of the tasks to remove, the oldest first."""
-        lists = [entries for needed, entries in self._unused.items() if not _has_lost_folders(needed, folders)]
+        lists = [entries for files, entries in self._unused.items() if _may_forget(files, limit, folders)]
         old_enough = takewhile(lambda entry: entry[0] < now, heapq.merge(*lists))
         for _, task_id in islice(old_enough, self.excess(limit)):
             yield task_id
 
     def may_expire(self, task: Task, limit: int, folders: Collection[str], now: int) -> bool:
-        """Return whether `keep_finished` allows removing this task now, even if older ones exist."""
+        """Return whether `keep_finished` allows removing this task now, even if older ones exist.
+
+        This decides whether `Expire` applies, so it must go on allowing what a leader of version 0.1.0 proposes.
+        """
         if not self.excess(limit) or not _is_counted(task) or _is_in_use(task):
             return False
         return _kept_until(task) < now and not _has_lost_folders(_needed_folders(task), folders)
@@ -90,6 +105,16 @@ def _is_in_use(task: Task) -> bool:
 def _kept_until(task: Task) -> int:
     """Return when the task is a day old and has no valid share link, in ms since the epoch."""
     return max(task.updated_at + MIN_AGE_MS, task.shared_until)
+
+
+def _files_of(task: Task) -> _Files:
+    return _Files(any(copy.state is not CopyState.WANTED for copy in task.copies), _needed_folders(task))
+
+
+def _may_forget(files: _Files, limit: int, folders: Collection[str]) -> bool:
+    if files.exist and limit == DEFAULT_LIMIT:
+        return False
+    return not _has_lost_folders(files.needed_folders, folders)
 
 
 def _needed_folders(task: Task) -> frozenset[str]:

@@ -94,6 +94,14 @@ def test_tasks_that_ended_first_are_removed_down_to_the_limit() -> None:
     assert decision(state) == []
 
 
+def test_default_limit_removes_only_tasks_without_files() -> None:
+    limit = ClusterSettings().keep_finished
+    state = state_with(*REMOVED.values(), *[{}] * limit, limit=limit)
+    cases = list(REMOVED)
+    assert decision(state) == [Expire(str(cases.index(case))) for case in ("canceled", "dry run")]
+    assert commit(state, Expire("0")) == (None,), "a leader of version 0.1.0 removes any task"
+
+
 @pytest.mark.parametrize("limit", [0, 2])
 def test_nothing_is_removed_within_the_limit(limit: int) -> None:
     assert decision(state_with({}, {}, limit=limit)) == []
