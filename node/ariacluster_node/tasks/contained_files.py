@@ -102,6 +102,11 @@ def has_more_files(task: Task) -> bool:
     return task.torrent is not None or _has_unlisted_files(task) or _offers_files(task)
 
 
+def has_unsearched_files(task: Task) -> bool:
+    """Return whether a search needs more paths of the task than the replicated state has."""
+    return task.is_group or _has_unlisted_files(task) or (task.result is None and task.torrent is not None)
+
+
 def _offers_files(task: Task) -> bool:
     """Return whether the task is paused after fetching its linked torrent or Metalink, so that a client can choose files."""
     return task.state is TaskState.PAUSED and task.linked_document is not None and task.checkpoint is None
@@ -119,7 +124,7 @@ class TaskContents:
 
     def __init__(self, documents: Documents, task_files: TaskFiles) -> None:
         self._documents = documents
-        self._listings = Listings(documents)
+        self.listings = Listings(documents)
         self._task_files = task_files
         self._cache: OrderedDict[str, tuple[object, Contents]] = OrderedDict()
         self._cached_bytes = 0
@@ -172,7 +177,7 @@ class TaskContents:
     async def _first_files(self, group: Task, listing: StoredListing) -> list[ContentFile]:
         files: list[ContentFile] = []
         for index in range(len(listing.pages)):
-            page = await self._listings.page(listing, index)
+            page = await self.listings.page(listing, index)
             entries = islice((entry for entry in page.values() if not entry.is_dropped), MAX_GROUP_FILES - len(files))
             files += (ContentFile(f"{group.spec.path}/{entry.path}", entry.size or 0) for entry in entries)
             if len(files) == MAX_GROUP_FILES:

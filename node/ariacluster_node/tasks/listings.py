@@ -1,5 +1,6 @@
 """Store and read the listings of groups. Each page of a listing is compressed, and replicated as a document."""
 
+import asyncio
 import zlib
 from collections.abc import AsyncIterator, Sequence
 
@@ -38,6 +39,11 @@ class Listings:
         except Unavailable:
             return False
         return True
+
+    async def fetch_page(self, digest: str, timeout: float) -> None:
+        """Fetch a page if this node lacks it. Raises `Unavailable`, or `TimeoutError` after `timeout` seconds."""
+        async with asyncio.timeout(timeout):
+            await self._documents.ensure_local(digest)
 
     async def page(self, listing: StoredListing, index: int) -> dict[int, Entry]:
         """Return the entries of a page by file number, including dropped entries. The first page has the index 0.

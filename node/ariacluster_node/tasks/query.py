@@ -27,6 +27,7 @@ from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.contained_files import TaskContents
+from ariacluster_node.tasks.file_search import FileSearch
 from ariacluster_node.tasks.filters import FileSelector, NodeSelector, TaskSelector
 from ariacluster_node.tasks.sort_and_search_index import SCAN_CHUNK_SIZE, TaskIndex, chunks, seqs_of
 
@@ -89,6 +90,9 @@ class TaskQuery:
     _snapshots: dict[str, tuple[ListSnapshot, float]] = field(default_factory=dict, init=False)
     """The snapshots by the token in their cursors, each with the time of its last use (monotonic seconds)."""
     _cache: dict[tuple[TaskSelector, str], CachedResult] = field(default_factory=dict, init=False)
+
+    def __post_init__(self) -> None:
+        self._file_search = FileSearch(self.contents)
 
     def parse_filter(self, request: TaskFilter) -> TaskSelector:
         """Parse a filter. Raises `InvalidInput` for unknown values."""
@@ -241,6 +245,8 @@ class TaskQuery:
             seqs.reverse()
         found = array("Q", await self._filter(selector, seqs))
         self._cache.pop(cache_key, None)
+        if selector.q and self._file_search.has_gaps:
+            return found
         while len(self._cache) >= CACHE_SIZE:
             del self._cache[next(iter(self._cache))]
         self._cache[cache_key] = CachedResult(version, now, found)
@@ -265,29 +271,19 @@ class TaskQuery:
         if selector.by_state_only and not selector.states:
             return seqs
         texts = await self.task_index.search_texts() if selector.q else {}
-        groups = await self._groups_with_file(selector.q) if selector.q else set()
+        with_file = await self._tasks_with_file(selector.q) if selector.q else set()
         found: list[int] = []
         for chunk in chunks(seqs, SCAN_CHUNK_SIZE):
             matches = _search(selector.q, chunk, texts)
-            if groups:
-                matches = list(filter(groups.union(matches).__contains__, chunk))
+            if with_file:
+                matches = list(filter(with_file.union(matches).__contains__, chunk))
             found += self._filter_chunk(selector, matches)
             await asyncio.sleep(0)
         return found
 
-    async def _groups_with_file(self, words: str) -> set[int]:
-        """Return the sequence numbers of the groups that have a file whose path contains all the search words.
-
-        Only the first files of each group are searched, as with a torrent.
-        """
-        state, found = self.replica.state, set()
-        for group in [state.tasks[task_id] for task_id in state.groups]:
-            contents = await self.contents.read(group)
-            paths = {place: file.path.casefold() for place, file in enumerate(contents.files if contents else ())}
-            if _search(words, list(paths), paths):
-                found.add(group.seq)
-            await asyncio.sleep(0)
-        return found
+    async def _tasks_with_file(self, words: str) -> set[int]:
+        """Return the sequence numbers of the groups, torrents and Metalinks with a file whose path has all the words."""
+        return await self._file_search.find(await self.task_index.tasks_with_more_files(), words.split())
 
     def _filter_chunk(self, selector: TaskSelector, chunk: Sequence[int]) -> Sequence[int]:
         state = self.replica.state

@@ -17,6 +17,7 @@ from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.tasks.contained_files import has_unsearched_files
 from ariacluster_node.tasks.filters import moved_to, search_text
 
 CHUNK_SIZE = 500
@@ -195,15 +196,22 @@ class SearchIndex(LazyIndex):
     def __init__(self, replica: Replica, clock: Clock) -> None:
         super().__init__(replica, clock)
         self.by_seq: dict[int, str] = {}
+        self.with_more_files: set[str] = set()
+        """The ids of the tasks for which `has_unsearched_files` is true."""
 
     def read(self, task: Task) -> None:
         self.by_seq[task.seq] = search_text(task)
+        if has_unsearched_files(task):
+            self.with_more_files.add(task.id)
+        else:
+            self.with_more_files.discard(task.id)
 
     def change(self, change: Change) -> None:
         before, after = change
         if after is None:
             if before is not None:
                 self.by_seq.pop(before.seq, None)
+                self.with_more_files.discard(before.id)
         elif (
             before is None
             or before.spec is not after.spec
@@ -214,7 +222,7 @@ class SearchIndex(LazyIndex):
             self.read(after)
 
     def clear(self) -> None:
-        self.by_seq = {}
+        self.by_seq, self.with_more_files = {}, set()
 
 
 class TaskIndex:
@@ -262,6 +270,11 @@ class TaskIndex:
         """
         await self._search.ready()
         return self._search.by_seq
+
+    async def tasks_with_more_files(self) -> list[Task]:
+        """Return the tasks that have files which their `search_texts` lack."""
+        await self._search.ready()
+        return list(filter(None, map(self._replica.state.tasks.get, self._search.with_more_files)))
 
     def _running(self) -> dict[int, tuple[int, float]]:
         """Return the speed (bytes/s) and completed fraction of each unfinished task in a status report, by sequence number."""
