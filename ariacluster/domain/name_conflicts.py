@@ -19,15 +19,14 @@ class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     merges: bool = False
     """Whether the files go into existing folders, provided that each of them can have its name there."""
     added_at: int = 0
-    """When the task was added, in ms since the epoch. A late copy doesn't replace the files of a newer task."""
+    """When the task was added, in ms since the epoch. A late copy doesn't replace the files of a newer task.
+
+    A model counts as added anew with each request to update it, because that compares all its files with the hub's.
+    """
     group_depth: int | None = None
     """For a group: the number of folders above the group's own. Deleting the group removes empty folders only below them."""
     replace_asked_at: int = 0
-    """For a group: when a user last asked it to replace files, in ms since the epoch.
-
-    It may replace the files that it has taken over from removed groups of the same source, if those were listed before that
-    time.
-    """
+    """For a group: when a user last asked it to replace files, in ms since the epoch; see `Owner.gives_way_to`."""
     may_move_users_files: bool = msgspec.field(default=False, name="moves_users_files")
     """For a model: whether files that the user has put there move aside, if they have the content of an earlier commit."""
     keeps_older: bool = False
@@ -53,10 +52,10 @@ def naming_of(task: Task, *, is_destination: bool, is_temporary: bool = False) -
     renames = spec.options.get("auto-file-renaming") != "false"
     if task.listing:
         asked_at = task.listing.replace_asked_at
-        may_move = task.is_model and asked_at > 0 and task.listing.may_move_users_files
-        return replace(
-            naming, overwrites=overwrites, renames=False, replace_asked_at=asked_at, may_move_users_files=may_move
-        )
+        if task.is_model and asked_at:
+            added_at = max(task.created_at, asked_at)
+            naming = replace(naming, added_at=added_at, may_move_users_files=task.listing.may_move_users_files)
+        return replace(naming, overwrites=overwrites, renames=False, replace_asked_at=asked_at)
     # aria2's RPC method `addMetalink` makes one task per file, so these tasks must be able to share their folders.
     is_part = spec.from_rpc and spec.document is not None and spec.document.kind == "metalink"
     return replace(

@@ -179,17 +179,6 @@ def extended(group: GroupSpec, added: Selection) -> GroupSpec:
     return replace(group, include=include, exclude=added.exclude, earlier=needed)
 
 
-def united(group: GroupSpec, other: GroupSpec) -> GroupSpec:
-    """Return `group` extended by the selections of `other`, even by files that `group` excludes.
-
-    Otherwise an excluded file would stay at its old version, and replace the newer one that `other` has downloaded.
-    """
-    for added in selections_of(other):
-        if not any(_contains(old, added) for old in selections_of(group)):
-            group = replace(group, earlier=(*group.earlier, added))
-    return group
-
-
 def merged(base: GroupSpec, later: GroupSpec, earlier: GroupSpec) -> GroupSpec:
     """Merge the patterns of two versions of the group `base` that were changed without knowing of each other.
 

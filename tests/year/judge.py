@@ -4,7 +4,7 @@ The checks yield a sentence for each problem.
 """
 
 import os
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -117,10 +117,6 @@ class Judge:
         sides = {wish.side for wish in self._recent_wishes if wish.place.model in models}
         if is_final and removal.with_data and removal.side != UNSURE and sides <= {removal.side}:
             self._deleted.update(removal.places)
-
-    def on_twins(self, places: Iterable[Place]) -> None:
-        """An absorbed group is removed without its data. Its files stay in a place that doesn't get the other group."""
-        self._unlisted.update(places)
 
     def on_reinstall(self, computer: Computer) -> None:
         self._unlisted.update(Place(computer, model) for model in self.models)

@@ -301,7 +301,7 @@ class Life:
         tasks = await self._tasks(self.nas)
         keepers = self._keepers(tasks)
         # A group from a trip also meets the files of a twin that was removed meanwhile.
-        refused = self._keepers([task for task in tasks if "another commit" in task["reason"]])
+        refused = self._keepers([task for task in tasks if _meets_other_download(task)])
         for place in dict.fromkeys(keepers):
             if keepers.count(place) > 1 or (place in refused and self._has_twins(place.model)):
                 await self._join_groups(place)
@@ -315,7 +315,9 @@ class Life:
     # -- parts of steps ------------------------------------------------------------------------------------------
 
     async def _join_groups(self, place: Place) -> None:
-        """Add a model again where two groups have met, which must leave one."""
+        """Do as the errors advise where two groups have met: remove all but one, and add the model again."""
+        if others := [group["id"] for group in await self._groups(place)][1:]:
+            await self._remove_from_list(place.computer, [place.model], *others)
         await self.add(place)
         if len(await self._kept_groups(place)) > 1:
             self.fail(f"one folder has two groups: {place}")
@@ -367,15 +369,13 @@ class Life:
             self._report(self.judge.check_everywhere(wish))
         is_for_other = computer is not wish.place.computer
         may_fail = lacks_space or wish.is_in_doubt or (is_for_other and not accepted.is_set())
-        # A group may be absorbed by its twin, or meet the twin's files after a trip (see docs/reference/folders.md).
+        # Without a leader, a model that others have, too, is not updated.
+        may_fail |= wish.side != CLUSTER and not accepted.is_set() and "standalone.shared_folder" in "".join(lines)
+        # A request is refused if it would bring two groups into one folder, and a group fails if they meet after a trip.
         has_twin = self._has_twins(wish.place.model)
-        # A request merges only the twins that the cluster has at that moment, and not one that a laptop brings home later.
+        # A refusal concerns only the twins that the cluster has at that moment, and not one that a laptop brings home later.
         has_laptop_returned = self._homecomings > homecomings
         may_fail |= has_twin and (wish.side != CLUSTER or has_laptop_returned or " is failed " not in told)
-        if has_twin:
-            # If a laptop has merged the groups on its own, the NAS learns of that only later, too.
-            computers = self.laptops if wish.side == CLUSTER else self.computers
-            self.judge.on_twins(Place(one, wish.place.model) for one in computers)
         if code and not may_fail:
             self.fail(f"--watch has failed for no reason: {wish.place}, exit code {code}, {told}")
 
@@ -522,6 +522,10 @@ class Life:
             for group in groups
             for keeper in group["group"]["keepers"]
         ]
+
+
+def _meets_other_download(task: Task) -> bool:
+    return "another commit" in task["reason"] or "belongs to the download" in task["reason"]
 
 
 async def _listed(problems: Iterable[str]) -> list[str]:

@@ -10,7 +10,7 @@ from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster.timing import loop_time
-from ariacluster_node.files import model_folder
+from ariacluster_node.files import group_folder
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.file_locations import folders_of, senders_of
@@ -82,7 +82,7 @@ class GroupCopy:
                 return
             if not has_space:
                 try:
-                    await model_folder.check_updatable(self._context, self._group)
+                    await group_folder.check_updatable(self._context, self._group)
                 except Conflict:
                     return  # `match_result` reports this, because a copy's error can only fail a group that has its result.
                 await self.transfer.space.reserve(self._read_page)
@@ -142,7 +142,7 @@ class GroupCopy:
         assert result is not None
         if not (members := self._senders(group)):
             return False
-        await model_folder.check_updatable(self._context, group)
+        await group_folder.check_updatable(self._context, group)
         await self.transfer.space.reserve(self._read_page)
         senders = Senders(group.id, members, self._upstream)
         first_error: AriaClusterError | None = None
@@ -176,7 +176,7 @@ class GroupCopy:
             raise first_error
         if extra or group.is_model:
             await self._check_result()
-            await model_folder.move_superseded(self._context, group)
+            await group_folder.move_superseded(self._context, group)
             # These files have left the group, and stay on the disk as the user's.
             await self._files.change_rows(self.transfer.head, extra, as_removed)
         return True

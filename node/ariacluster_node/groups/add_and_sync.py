@@ -170,7 +170,6 @@ class Groups:
                 drops_moved_files=bool(request.exclude),
             )
             if spec.urls:
-                self._absorb_twins(plan, group)
                 await self.planner.plan_sync(plan, group, request.exclude)
             else:
                 await self.planner.plan_exclusion(plan, request.exclude)
@@ -268,26 +267,12 @@ class Groups:
         plan.is_suspect = trust.is_unowned(known, self.replica.state.members)
         if plan.is_suspect and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.anonymous_route", id=known.id, name=name_of(known), field="options")
-        self._absorb_twins(plan, known)
         added = Selection(tuple(request.include), tuple(request.exclude))
         # The patterns of a group that has had all its files must stay, so that a sync still compares those files.
         if known.state is TaskState.CANCELED and not known.has_arrived:
             plan.group = replace(plan.group, include=added.include, exclude=added.exclude, earlier=())
         else:
             plan.group = path_patterns.extended(plan.group, added)
-
-    def _absorb_twins(self, plan: Plan, known: Task) -> None:
-        """Find duplicates of `known` that share a keeper (`Plan.twins`), and add their patterns and `copies` to the plan."""
-        if not known.spec.urls:  # Two named lists with the same name are no duplicates, because their links differ.
-            return
-        folders = self.targets.folders
-        keepers = set(folders if plan.spec.copies == ALL else self.targets.keepers(plan))
-        for other in self._groups_like(self.credentials.decrypt(known.spec)):
-            shares_keeper = not keepers.isdisjoint(keeping_folders(other, folders))
-            if other.id != known.id and other.spec.path == known.spec.path and shares_keeper:
-                plan.twins.append(other)
-                plan.group = path_patterns.united(plan.group, group_of(other.spec))
-                plan.spec = replace(plan.spec, copies=plan.spec.copies or other.spec.copies)
 
     def _validate(self, request: GroupCreate) -> TaskSpec:
         """Validate a request, and return the spec of the requested group with decrypted secrets. It may have no name yet."""
@@ -317,11 +302,8 @@ class Groups:
         """Return which of the existing `groups` a request for `target` synchronizes; None if it needs a new group."""
         folders = self.targets.folders
         targets = set(named_folders(target, folders))
-        kept = [group for group in groups if not targets.isdisjoint(keeping_folders(group, folders))]
-        if kept:
-            # If two groups share a folder, the one with the later listing has the newer files.
-            twins = (group for group in kept if group.spec.path == kept[0].spec.path)
-            return max(twins, key=lambda group: group_of(group.spec).listing.listed_at)
+        if kept := next((group for group in groups if not targets.isdisjoint(keeping_folders(group, folders))), None):
+            return kept
         # A group whose files are only on removed nodes is not synchronized. Such a node may come back, and a new download
         # must not replace the files that it has kept.
         sources = [group for group in groups if not _has_lost_its_keepers(group, folders)]
@@ -365,7 +347,7 @@ class Groups:
         target = plan.target if self.targets.new_keepers(plan) else None
         is_stuck = plan.known.state in INACTIVE or self._waits_for_other_nodes(plan.known)
         # A problem that a scheduled check has recorded is only cleared by running the group.
-        must_run = bool(target or plan.twins or plan.known.sync_problem) or plan.changes_files or is_stuck
+        must_run = bool(target or plan.known.sync_problem) or plan.changes_files or is_stuck
         if not target and (target := self._waiting_keeper(plan, must_run)):
             must_run = True
         await self._store_tree(plan)
@@ -380,8 +362,7 @@ class Groups:
             spec = replace(spec, headers=(), options=shared_options(spec.options))
         stored = await self._stored(plan, replace(spec, group=plan.group, copies=spec.copies or plan.spec.copies))
         if must_run:
-            twins = tuple(twin.id for twin in plan.twins)
-            await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused, twins))
+            await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused))
         elif stored != current.spec:
             await self.replica.change(Edit(plan.id, stored, spec_hash(current.spec)))
 

@@ -1,7 +1,7 @@
 """Find out which files of a group the nodes have downloaded, one page of the listing at a time."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -46,12 +46,7 @@ class KnownFile(NamedTuple):
     is_restored: bool = False
     """Whether `entry` has been reset to the version on the disk, because the download of a newer version was canceled."""
     is_borrowed: bool = False
-    """Whether a node uses an identical file that was already in its folder (`ManifestFile.is_borrowed`).
-
-    Such a file is taken for the user's. The field stays False for a folder in which a twin of the group has a copy, because
-    the twin may have downloaded the file. Only that folder's node can tell, and it refuses an update of the user's file
-    (`check_updatable`).
-    """
+    """Whether a node uses an identical file that was already in its folder (`ManifestFile.is_borrowed`): the user's."""
     is_moved_away: bool = False
     """Whether a user has taken the file from a group that `accepts_moved_files`, now or before its entry was dropped."""
 
@@ -66,8 +61,6 @@ class _PageEvidence(NamedTuple):
 
     answers: list[_Rows]
     """The rows of each folder whose node has answered."""
-    without_twin: list[_Rows]
-    """The answers of the folders in which no twin of the group has a copy."""
     tidied: _Rows
     """The answer of the only keeper, if the group `accepts_moved_files`."""
     settled: list[_Rows]
@@ -84,10 +77,10 @@ class DownloadedFiles:
     listings: Listings
     task_files: TaskFiles
 
-    async def pages(self, group: Task | None, twins: Sequence[Task] = ()) -> AsyncIterator[list[KnownFile]]:
+    async def pages(self, group: Task | None) -> AsyncIterator[list[KnownFile]]:
         """Yield each page of the group's listing, with the download status of every entry, including dropped entries.
 
-        `twins` are the groups that it absorbs (`Plan.twins`). Raises `Unavailable` if the listing can't be read.
+        Raises `Unavailable` if the listing can't be read.
         """
         if group is None or group.listing is None:
             return
@@ -109,8 +102,7 @@ class DownloadedFiles:
                 rows[copy.folder] for copy in copies if copy.folder in rows and _is_settled(group, copy, keepers)
             ]
             tidied = rows.get(keepers[0], {}) if may_be_tidied else {}
-            without_twin = [rows[folder] for folder in rows if not any(twin.copy_in(folder) for twin in twins)]
-            evidence = _PageEvidence(list(rows.values()), without_twin, tidied, settled, unasked)
+            evidence = _PageEvidence(list(rows.values()), tidied, settled, unasked)
             yield [_judge_file(group, number, entry, evidence) async for number, entry in in_turns(entries.items())]
 
     async def entries(self, group: Task | None) -> AsyncIterator[Entry]:
@@ -187,7 +179,6 @@ def _judge_download(group: Task, number: int, entry: Entry, evidence: _PageEvide
     found.sort(key=lambda row: (row.file.changed_at, row.file.attempt), reverse=True)
     if stored := next((row for row in found if _has_file(row, entry)), None):
         is_lacking = not all(_has_file(rows.get(number), entry) for rows in evidence.settled)
-        rows_without_twin = (rows[number] for rows in evidence.without_twin if number in rows)
         return KnownFile(
             entry,
             is_downloaded=True,
@@ -195,7 +186,7 @@ def _judge_download(group: Task, number: int, entry: Entry, evidence: _PageEvide
             needs_retry=is_lacking,
             size=stored.file.size,
             validator=stored.file.validator,
-            is_borrowed=any(row.file.is_borrowed and not row.fault for row in rows_without_twin),
+            is_borrowed=any(row.file.is_borrowed and not row.fault for row in found),
         )
     # A model can't go back, because its other files may be replaced already. A node that is off may have the newer file.
     may_go_back = group.state is TaskState.CANCELED and not group.is_model and not evidence.unasked

@@ -22,6 +22,7 @@ from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER, OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
 from ariacluster_node.groups.model_commits import at_commit
+from ariacluster_node.groups.model_weights import Weights
 from ariacluster_node.groups.plan import Plan
 from ariacluster_node.sources.gguf import Quantizations, is_gguf
 from ariacluster_node.sources.interface import Listing
@@ -57,35 +58,44 @@ class FolderPlanner:
         """For each entry of the source's listing, by number, whether the group has an entry with the same path."""
         self._kept_ggufs: set[str] = set()
         """The GGUF files of which the user has kept at least one part, as paths without the part's number."""
+        self._weights = Weights()
         self._valid_folder: str | None = None
         self._probe_deadline = loop_time() + LISTING_TIMEOUT_S
 
     async def run(self, downloaded: DownloadedFiles) -> None:
         """Plan the group's existing files, and then the files that are new at the source.
 
-        Raises `ListingFailed`, and `Conflict` if the request may not move the user's files out of a model's folder.
+        Raises `ListingFailed`, `InvalidInput` if a model would lose its weights, and `Conflict` if the request may not move
+        the user's files out of a model's folder.
         """
         plan = self._plan
         if namesakes := self._listing.namesakes:
             async for entry in downloaded.entries(plan.known):
                 namesakes.restore(entry)
         self._is_known = bytearray(self._listing.entries.next_number)
-        async for page in downloaded.pages(plan.known, plan.twins):
+        async for page in downloaded.pages(plan.known):
             await self._add_page(page)
         async for skipped in in_turns(self._listing.entries.skipped()):
             self._skip(skipped)
         unusable_count = 0
         async for number, listed in in_turns(self._listing.entries):
-            if not self._is_known[number] and self._is_selected(listed.path):
+            if not self._is_selected(listed.path):
+                self._weights.leave_out(listed.path)
+            elif not self._is_known[number]:
                 if problem := self._problem_of(listed):
                     self._skip(SkippedEntry(shown(listed.path), problem, is_blocking=True))
                     unusable_count += 1
                     continue
-                plan.count_new(listed)
+                self._count_new(listed)
                 plan.draft.append_new(_without_login(listed))
             if self._is_requested(listed.path):
                 plan.select(listed)
         plan.excluded_count = self._listing.file_count - plan.selected.count - unusable_count
+        self._weights.check()
+
+    def _count_new(self, entry: Entry) -> None:
+        self._plan.count_new(entry)
+        self._weights.gain(entry.path)
 
     def _skip(self, entry: SkippedEntry) -> None:
         """Count an entry of the source that can't be read or saved, unless the group's patterns exclude it anyway."""
@@ -140,12 +150,14 @@ class FolderPlanner:
         plan.has_gaps = True
         is_unwanted = (old.is_dropped and not old.is_superseded) or self._is_given_up(file)
         is_wanted = self._is_selected(old.path) and (self._is_requested(old.path) or not is_unwanted)
+        if updated.is_superseded and is_wanted and not old.is_dropped:
+            self._weights.lose(old.path)
         if updated.is_superseded or not is_wanted:
             if not old.is_dropped:
                 (plan.gone if updated.is_superseded and plan.replaces else plan.dropped).add(old)
             return replace(updated, is_dropped=True)
         if old.is_dropped:
-            plan.count_new(updated)
+            self._count_new(updated)
         elif plan.replaces:
             plan.count_changed(updated, file.size)
         else:
@@ -217,7 +229,7 @@ class FolderPlanner:
         if old.is_dropped and not self._is_requested(old.path):
             return old
         if old.is_dropped:
-            plan.count_new(listed)
+            self._count_new(listed)
             return replace(old, is_dropped=False) if file.is_downloaded else self._current(old, listed)
         if self._is_given_up(file) and not self._is_requested(old.path):
             plan.dropped.add(old)

@@ -194,11 +194,6 @@ class Plan:
     """The nodes that the request wants as keepers, as in `deliver_to`."""
     is_target_implied: bool = False
     """Whether neither the request nor the cluster's settings have named `target`."""
-    twins: list[Task] = field(default_factory=list)
-    """Duplicates of the existing group, which it absorbs: groups with the same source and folder on one of its keepers.
-
-    They arise when a node adds a folder while it is away from the cluster, or when clusters merge.
-    """
     patch: TaskPatch = field(default_factory=TaskPatch)
     """The edit that the request makes to an existing group."""
     login: str = ""

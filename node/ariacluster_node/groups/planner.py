@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.causes import Cause, causes_in
-from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, ListingFailed
+from ariacluster.domain.errors import Conflict, InvalidInput, ListingFailed
 from ariacluster.domain.hub_links import SOURCE, parse_address
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
@@ -26,7 +26,6 @@ from ariacluster_node.sources import gguf
 from ariacluster_node.sources.interface import Lister, Listing
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.handlers.file_handlers import request_of
-from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.tasks.listings import Listings
@@ -194,10 +193,7 @@ class Planner:
         """Raise an error if the planned group's folder name or size is invalid, or if another group has its folder."""
         task_validation.validate_folder(plan.spec.path, "name")
         task_validation.validate_size(self.credentials.encrypt(plan.spec))
-        placed = replace(plan.spec, deliver_to=plan.target)
-        ignored = [plan.id, *(twin.id for twin in plan.twins)]
-        if self.targets.new_keepers(plan) and (refusal := refuse_taken_folder(self.replica.state, placed, ignored)):
-            raise Duplicate(refusal.detail, field="name", task=refusal.task)
+        self.targets.check_sole_owner(plan)
 
 
 async def _quantizations_in(listing: Listing, group: GroupSpec) -> gguf.Quantizations:

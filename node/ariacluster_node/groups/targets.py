@@ -3,7 +3,9 @@
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ariacluster.domain.errors import NotEnoughSpace
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import Duplicate, NotEnoughSpace
 from ariacluster.domain.member import UNKNOWN_FREE
 from ariacluster.domain.task import CopyJob, Task
 from ariacluster.domain.task_spec import TaskSpec
@@ -17,7 +19,9 @@ from ariacluster_node.groups.preview import holders_of
 from ariacluster_node.peers.status_report import disk_problem
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
+from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.state.file_locations import Folders, folders_of, keeping_folders, named_folders
+from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
 
 
@@ -70,9 +74,8 @@ class Targets:
         return max(nodes, key=lambda node: (node.view.online, node.view.member.drain_until is None, node.free)).id
 
     def _old_keepers(self, plan: Plan) -> list[str]:
-        """Return the ids of the download folders that already keep the plan's existing group or its duplicates."""
-        groups = [plan.known, *plan.twins] if plan.known else []
-        return list(dict.fromkeys(folder for group in groups for folder in keeping_folders(group, self.folders)))
+        """Return the ids of the download folders that already keep the plan's existing group."""
+        return keeping_folders(plan.known, self.folders) if plan.known else []
 
     def new_keepers(self, plan: Plan) -> list[str]:
         """Return the ids of the plan's target folders that are not yet permanent keepers of the group.
@@ -93,6 +96,15 @@ class Targets:
         """Return the name of one node for each of these download folders, sorted."""
         folders = self.folders
         return sorted(folders[keeper].members[0].name for keeper in keepers)
+
+    def check_sole_owner(self, plan: Plan) -> None:
+        """Raise `Duplicate` if another group keeps the plan's folder on a node that is to keep this group."""
+        folders, old_keepers = self.folders, self._old_keepers(plan)
+        for keeper in folders if plan.spec.copies == ALL else self.keepers(plan):
+            node = folders[keeper].members[0]
+            if refusal := refuse_taken_folder(self.replica.state, replace(plan.spec, deliver_to=node.id), [plan.id]):
+                shared = message("group.folder_shared", node=node.name, folder=plan.spec.path, id=refusal.task)
+                raise Duplicate(shared if keeper in old_keepers else refusal.detail, field="name", task=refusal.task)
 
     async def estimate_space(self, plan: Plan) -> SpaceCheck:
         """Estimate whether the group's files fit on the nodes that the request names as targets.

@@ -1,19 +1,22 @@
 """Apply commands to a standalone node's copy of the state, and record the changes for `hand_over.py`."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Container, Iterable
 from itertools import islice
 from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
+from ariacluster.domain.errors import NoQuorum
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import (
     CopyState,
     Task,
     TaskState,
     after_transition,
+    name_of,
 )
+from ariacluster.messages import message
 from ariacluster_node.standalone import ownership
 from ariacluster_node.standalone.ownership import Reach
 from ariacluster_node.state.cluster_state import Change, ClusterState
@@ -56,9 +59,9 @@ from ariacluster_node.state.file_locations import (
     folders_with_files,
     is_delivered,
     is_wanted_in,
-    surviving_keepers,
+    keepers_of,
 )
-from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES
+from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, files_hash
 from ariacluster_node.state.history import History
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.redownload import without_files
@@ -132,6 +135,8 @@ class LocalTable:
         It is None until the first check, and again once a leader is back.
         """
         self._me = state.record_of(me)
+        self._committed: Container[str] = state.tasks
+        """The ids of the tasks that the cluster is known to have."""
         self._folders = folders_of(state.members)
         self._claimed = {task_id for task_id, change in changes.items() if not change.is_foreign}
         """The ids of the tasks that this node has added, run or taken over, or that a user has paused or resumed here.
@@ -170,6 +175,7 @@ class LocalTable:
         `me` is this node's own record, because the replicated state may not have it yet.
         """
         state, known = self.state, committed.members.get(me.id)
+        self._committed = committed.tasks
         self._me = replace(me.registered(known), lost_since=0) if known else me
         if known:  # A node that is still joining keeps the members and settings that it has brought.
             state.members, state.settings, state.usage = committed.members, committed.settings, committed.usage
@@ -233,8 +239,8 @@ class LocalTable:
         passed_on: dict[int, Command] = {}
         taken: list[Change] = []
         for position, command in enumerate(proposal.commands):
-            if not self._allows(command):
-                outcomes[position] = refusal
+            outcomes[position] = self._refuse_shared_update(command) if self._allows(command) else refusal
+            if outcomes[position]:
                 continue
             if task := self._task_to_take_over(command):
                 taken.append(self._take_over(task, proposal.at))
@@ -284,7 +290,7 @@ class LocalTable:
 
     def _allows(self, command: Command) -> bool:
         """Return whether this node may apply the command without a leader."""
-        # A sync is allowed for any group, because a user may add the link of any group again.
+        # A user may add the link of any group again, to get its files here.
         if isinstance(command, Submit | Sync):
             return True
         if not isinstance(command, _LOCAL):
@@ -298,17 +304,24 @@ class LocalTable:
             # This node has nothing to delete, and must not delete the files of others.
             has_files_elsewhere = task.has_arrived or bool(folders_with_files(task))
             return self.is_own(task) and not has_files_elsewhere
-        if isinstance(command, Remove) and not command.data and self._has_sync_for_other_keepers(task):
-            # The group may stay in the cluster with its older listing, and would then bring the older files back.
-            return False
         return self.is_own(task)
 
-    def _has_sync_for_other_keepers(self, task: Task) -> bool:
-        """Return whether this node has synced a group without a leader, and other folders keep that group, too."""
-        change = self.changes.get(task.id)
-        if change is None or change.base.listing == task.listing:
-            return False
-        return bool(surviving_keepers(change.base, self._me.folder, self._folders))
+    def _refuse_shared_update(self, command: Command) -> Outcome:
+        """Return a refusal if the command changes which files a group of the cluster has, and other folders keep it, too.
+
+        They may update the group as well, and nobody could tell afterwards which files belong together.
+        """
+        if not (isinstance(command, Sync) and command.task in self._committed):
+            return None
+        group = self.state.tasks.get(command.task)
+        # The hub mirror only adds files, and has each commit in a folder of its own.
+        if group is None or group.is_for_hub_mirror or files_hash(command.spec) == files_hash(group.spec):
+            return None
+        others = [copy.folder for copy in keepers_of(group, self._folders) if copy.folder != self._me.folder]
+        if not others:
+            return None
+        nodes = sorted(self._folders[folder].members[0].name for folder in others)
+        return Refusal(NoQuorum.code, message("standalone.shared_folder", name=name_of(group), nodes=nodes))
 
     def _task_to_take_over(self, command: Command) -> Task | None:
         """Return the task that this node takes over because of a user's pause, resume, retry or cancel, if any.

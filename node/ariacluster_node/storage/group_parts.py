@@ -192,7 +192,7 @@ class PartPublisher:
                 may_be_identical = size == row.size and not (owners and _is_known_to_differ(owners[0].file, row))
                 if is_left_over and _has_same_content(owners[0].file, row):
                     forecast.inherited.add(number)
-                elif may_be_identical or self._publisher.replaceable(path, head, own_name=row.name):
+                elif may_be_identical or self._replaceable(head, replace(row, path=path), owners):
                     forecast.overlaps[number] = min(size, row.size)
                 elif is_left_over:
                     forecast.has_older_files = True
@@ -311,16 +311,26 @@ class PartPublisher:
             previous = owner.file
         if previous and previous.replaces and previous.replaces == fingerprint_of(lstat(target)):
             return replace(row, replaces=previous.replaces)
-        if replaces := self._publisher.replaceable(row.path, head, own_name=row.name):
-            if is_own and head.naming.keeps_older and owners[0].file.has_entry_of(row):
-                return self._yield_to_older(head, file, owners[0])
+        if replaces := self._replaceable(head, row, owners):
             return replace(row, replaces=replaces)
+        if is_own and self._publisher.has_its_bytes(owners[0].file):
+            return self._yield_to_older(head, file, owners[0])
         if head.naming.may_move_users_files:
             self._superseded.move_aside(head, [row.path])
         # The name is free if its file has just moved aside, or has been deleted with a removed task.
         if not os.path.lexists(target):
             return row
         return self._displace(head, file, owners)
+
+    def _replaceable(self, head: Manifest, row: ManifestFile, owners: list[Owner]) -> str:
+        """Return the fingerprint of the file at the row's path if the row's file may overwrite it; else an empty string."""
+        if not owners:
+            return ""
+        is_inherited = owners[0].is_left_to(head) and not head.naming.overwrites
+        is_other_version = head.is_kept and (is_inherited or owners[0].is_version_of(head, row.name))
+        if is_other_version and not owners[0].gives_way_to(head, row.changed_at):
+            return ""
+        return self._publisher.replaceable(row.path, head, own_name=row.name)
 
     def _yield_to_older(self, head: Manifest, file: _Staged, older: Owner) -> ManifestFile:
         """Return the row for storing a file in `ORIGINALS`, because the group's earlier download of it keeps the name."""

@@ -162,9 +162,23 @@ class Owner(NamedTuple):
         """
         return self.fate is Fate.GONE and heir.has_parts and heir.is_kept and self.head.source == heir.source
 
+    def gives_way_to(self, group: Manifest, changed_at: int) -> bool:
+        """Return whether the group may replace this file, its own or an inherited one, with the version `changed_at`.
+
+        That version must be known to be newer, and a user must have asked to replace files since it was listed.
+        """
+        if self.belongs_to(group) and self.file.changed_at == changed_at:
+            return not group.naming.keeps_older  # This is a later download for the same entry.
+        is_newer = self._listed_at(group) < max(group.naming.added_at, changed_at)
+        return is_newer and self.predates_request_of(group) and changed_at <= group.naming.replace_asked_at
+
     def predates_request_of(self, group: Manifest) -> bool:
         """Return whether a user has asked the group to replace files after this file's version was listed."""
-        return max(self.head.naming.added_at, self.file.changed_at) < group.naming.replace_asked_at
+        return self._listed_at(group) < group.naming.replace_asked_at
+
+    def _listed_at(self, group: Manifest) -> int:
+        """Return when this file's version was listed, in ms since the epoch. It is 0 in the first listing of `group`."""
+        return self.file.changed_at if self.belongs_to(group) else max(self.head.naming.added_at, self.file.changed_at)
 
     def belongs_to(self, group: Manifest) -> bool:
         """Return whether the group has recorded this file, even if its row was removed or set aside."""

@@ -18,7 +18,7 @@ from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page, wa
 from ariacluster.domain.task import MAX_HOME_NOTES, FailureKind, Result
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download, Job
-from ariacluster_node.files import model_folder
+from ariacluster_node.files import group_folder
 from ariacluster_node.files.content_lookup import POLL_S, ContentLookup
 from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files
 from ariacluster_node.files.running_files import MAX_OPEN_FILES
@@ -217,9 +217,11 @@ class GroupRun:
             await self._context.before_fetch(self._group.id)
         await self._space.reserve(self._page)
         try:
-            await model_folder.check_updatable(self._context, self._group)
+            await group_folder.check_updatable(self._context, self._group)
         except Conflict as error:
-            raise GatewayError(retry.UNKNOWN_ERROR, self._on_this_node(error.message), kind=FailureKind.LINK) from None
+            # Another node may be able to pass a model on, whereas only the user can clear a keeper's folder.
+            kind = FailureKind.NODE if isinstance(error, group_folder.InTheWay) else FailureKind.LINK
+            raise GatewayError(retry.UNKNOWN_ERROR, self._on_this_node(error.message), kind=kind) from None
         for number in range(1, MAX_PASSES + 1):
             found = self._present if number == 1 else _Totals()
             self._is_fetching = True
@@ -236,7 +238,7 @@ class GroupRun:
                 break
         if self._listing.skipped.blocking_count:
             raise self._incomplete_listing()
-        await model_folder.move_superseded(self._context, self._group)
+        await group_folder.move_superseded(self._context, self._group)
         await self._files.change_rows(self._transfer.head, self._dropped, as_removed)
         if self._before_report:
             await self._before_report(self._group, True)

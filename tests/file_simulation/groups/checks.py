@@ -36,8 +36,6 @@ class GroupChecks:
         """By group and `Entry.changed_at`, the time at which the first listing with such a changed entry was committed."""
         self._moved_from: dict[tuple[str, str], Folder] = {}
         """By group and path, the only keeper of a folder with a schedule, from which the user has taken that file."""
-        self._without_keeper: set[str] = set()
-        """The groups whose latest download has run after all their keepers were removed from the cluster."""
 
     def on_changed(self, group: Task) -> None:
         for member in self._cluster.truth.members.values():
@@ -53,6 +51,9 @@ class GroupChecks:
         self._listed[group.id] = paths
         self._disks.unlisted[group.id] = {path for owner, path in self._dropped if owner == group.id} - paths
         keepers = {self._markers[copy.folder] for copy in group.copies if copy.is_keeper}
+        may_replace = group.listing is not None and group.listing.replace_asked_at > 0
+        self._disks.may_replace[group.id] |= may_replace
+        self._disks.listed_keepers[group.id] = keepers
         self._disks.former_keepers[group.id] |= {folder for folder in keepers if not self._lacks(group, folder)}
         # A folder that has dropped its copy no longer knows the files that had left the group.
         holders = {self._markers[copy.folder] for copy in group.copies if copy.state is not CopyState.WANTED}
@@ -63,10 +64,6 @@ class GroupChecks:
         left = self._disks.released[group.id] - holders
         self._adopted -= {(group.id, folder, path) for folder in left for path in folder.files}
         self._note_last_visible(group)
-        if group.result is None:
-            self._without_keeper.discard(group.id)
-            if keepers and not keepers_of(group, folders_of(self._cluster.truth.members)):
-                self._without_keeper.add(group.id)
 
     def _note_last_visible(self, group: Task) -> None:
         reachable = {one.folder for one in self._cluster.machines.values() if one.node and not one.is_cut}
@@ -183,7 +180,7 @@ class GroupChecks:
         self._disks.touched_at = {place: at for place, at in touched.items() if _is_users(*place)}
         for group in self._groups.values():
             keepers = self._keepers(group) & self._running()
-            if not (keepers and self.can_run(group)) or self._meets_other_group(group):
+            if not (keepers and self.can_run(group)):
                 continue
             if group.state is not TaskState.COMPLETED:
                 yield f"a group does not complete: {group}"
@@ -261,22 +258,21 @@ class GroupChecks:
         """Return the files that are missing or have another version, and which the user has not touched."""
         entries = self._origin.entries(group)
         untouched = [path for path in entries if (folder, path) not in self._disks.touched_at]
-        if self._is_shared(folder):
-            return [path for path in untouched if path not in folder.files]
         contents = ((path, self._offered(group, folder, path)) for path in untouched)
         return [path for path, content in contents if not self._origin.is_right(path, entries[path], content)]
 
     def _offered(self, group: Task, folder: Folder, path: str) -> bytes | None:
-        """Return the content of the group's file. It waits in `ORIGINALS` if the old one may have been edited."""
+        """Return the content of the group's file. It waits in `ORIGINALS` if the old one may not be replaced."""
         reports = (copy.kept for copy in group.copies if self._markers[copy.folder] is folder)
         is_reported = any(kept and path in kept.paths for kept in reports)
         is_temporary = folder not in self._keepers(group)  # Only keepers report the files that they have kept.
-        is_doubted = (is_reported or is_temporary) and path in folder.files and folder.files[path].may_stay
-        displaced = f"{ORIGINALS}/{group.id}/{path}"
-        return _content(folder, displaced if is_doubted and displaced in folder.files else path)
+        visible, displaced = folder.files.get(path), f"{ORIGINALS}/{group.id}/{path}"
+        must_stay = visible is not None and (visible.may_stay or not group.is_model)
+        waits = (is_reported or is_temporary) and must_stay and displaced in folder.files
+        return _content(folder, displaced if waits else path)
 
     def _is_shared(self, folder: Folder) -> bool:
-        """Return whether two groups have been in the folder. One may have borrowed a file that the other replaces."""
+        """Return whether two groups have been in the folder. One may have borrowed a file of the other."""
         return len(self._disks.visitors[folder]) > 1
 
     def _incomplete(self, group: Task, keepers: set[Folder], when: str) -> Iterator[str]:
@@ -288,7 +284,7 @@ class GroupChecks:
         for path in self._origin.entries(group):
             silent = (one for one in keepers if not self._has_kept_older(group, one, path))
             untouched = (one for one in silent if (one, path) not in self._disks.touched_at)
-            if len({self._offered(group, folder, path) for folder in untouched if not self._is_shared(folder)}) > 1:
+            if len({self._offered(group, folder, path) for folder in untouched}) > 1:
                 yield f"{group.id} {when} its keepers have two versions of {path}"
 
     def _has_kept_older(self, group: Task, folder: Folder, path: str) -> bool:
@@ -302,8 +298,6 @@ class GroupChecks:
         """Return the files in a model's folder that are its concern, and that the source doesn't have at the model's commit."""
         spec = model.spec.group
         assert spec is not None
-        if self._meets_other_group(model):
-            return []
         commit, is_selected, foreign = self._origin.models[spec.revision], group_selector(spec), []
         for path, file in folder.files.items():
             if not path.startswith(f"{MODEL}/") or file.may_stay:
@@ -313,15 +307,10 @@ class GroupChecks:
                     self._adopted.add((model.id, folder, path))
                 continue
             is_inherited = file.task in self._disks.removed and is_selected(path.removeprefix(f"{MODEL}/"))
-            is_inherited &= model.id not in self._without_keeper  # Only a keeper inherits files.
             is_adopted = (model.id, folder, path) in self._adopted and self._origin.commit_of(path, file.content)
             if file.task == model.id or is_inherited or is_adopted:
                 foreign.append(path)
         return foreign
-
-    def _meets_other_group(self, group: Task) -> bool:
-        """Return whether another group has had a copy in one of its folders. Each may keep its version of a file."""
-        return any(group.id in ids and len(ids & self._groups.keys()) > 1 for ids in self._disks.visitors.values())
 
     def _own_files(self, folder: Folder, group_id: str) -> list[str]:
         """Return the files that a group must take along. One that another group may have borrowed stays for good."""

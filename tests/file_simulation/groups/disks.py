@@ -37,6 +37,10 @@ class GroupDisks(Disks):
         """By group, the files that have left it and have not come back."""
         self.former_keepers: dict[str, set[Folder]] = defaultdict(set)
         """By group, the folders that have ever had all its files as keepers."""
+        self.listed_keepers: dict[str, set[Folder]] = defaultdict(set)
+        """By group, the folders that the table has as its keepers."""
+        self.may_replace: dict[str, bool] = defaultdict(bool)
+        """By group, whether a request has ever asked it to replace files."""
         self.touched_at: dict[tuple[Folder, str], float] = {}
         """When the user has last written or deleted the file at a path."""
 
@@ -68,6 +72,8 @@ class GroupDisks(Disks):
                 self._fail(f"a file of the user was overwritten: {folder.name}/{path}")
             elif is_of_other_keeper and old.content != content:
                 self._fail(f"a file of another group was overwritten: {folder.name}/{path} of {old.task}")
+            elif old.content != content and self._needs_request(folder, path, old.task, group_id):
+                self._fail(f"a file was replaced without a request: {folder.name}/{path} of {old.task}")
         # A displaced file takes the place of the group's visible one, too: other nodes get it, and `--replace` shows it.
         visible = folder.files.get(usual_path(path))
         replaced = visible if visible and visible.task == group_id else old
@@ -77,6 +83,12 @@ class GroupDisks(Disks):
         if (left := self._place_of(Path(source))) and not os.path.lexists(source):
             del folder.files[left[1]]
         self.arrivals[folder.name, group_id, content] += 1
+
+    def _needs_request(self, folder: Folder, path: str, writer: str, group_id: str) -> bool:
+        """Return whether the file is part of a finished copy that stays, and nobody has asked to replace any."""
+        is_finished = folder in self.former_keepers[writer] and folder in self.listed_keepers[group_id]
+        is_wanted = path == usual_path(path) and not self.wishes[writer].is_deleted
+        return is_finished and is_wanted and not self.may_replace[group_id]
 
     def _on_moved_aside(self, folder: Folder, path: str, source: Path) -> None:
         """A file that has left the model's folder is the user's from now on."""

@@ -73,7 +73,7 @@ MUTATIONS = {
     ),
     "edits-stay": Mutation(
         PartPublisher._plan,
-        "self._publisher.replaceable(row.path, head, own_name=row.name)",
+        "self._replaceable(head, row, owners)",
         "fingerprint_of(os.lstat(target))",
         "a file of the user was overwritten",
         "add rest change_file update rest",

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from random import Random
 
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.errors import AriaClusterError, Duplicate
 from ariacluster.domain.task import SYNCED_ON_SCHEDULE, CopyState, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
@@ -229,13 +229,23 @@ class GroupSteps(Steps):
 
     async def finish_all(self) -> None:
         """Ask for all files of each group, as a user would who wants to get it completed."""
-        for group in list(self._cluster.truth.tasks.values()):
+        groups = self._cluster.truth.tasks
+        for group in filter(lambda group: group.id in groups, list(groups.values())):
             node = self._node()
             self._note(f"the user finishes {group.id}")
             with suppress(AriaClusterError):
-                await answered(node, node.groups.sync(group.id, SyncRequest(replace=True, force=True)))
+                await self._sync_as_sole_owner(node, group)
             if group.state is TaskState.PAUSED:
                 await answered(node, node.task_actions.run_action("resume", group.id))
+
+    async def _sync_as_sole_owner(self, node: Node, group: Task) -> None:
+        """Sync the group, and remove each other one that has its folder, as the refusal advises."""
+        while True:
+            try:
+                await answered(node, node.groups.sync(group.id, SyncRequest(replace=True, force=True)))
+                return
+            except Duplicate as refusal:
+                await answered(node, node.task_actions.remove(refusal.task))
 
     async def give_up_lost_files(self) -> bool:
         """Exclude the files that nobody can send, as the error of their group advises. Return whether there were any."""

@@ -1,7 +1,6 @@
 """Mutations that each take one safeguard out of a function of the program. The year must notice all of them."""
 
 from ariacluster.cli.task_watch import Watch
-from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.standalone import hand_over, local_changes, ownership
 from ariacluster_node.storage.disk_account import DiskAccount
 from ariacluster_node.storage.manifests import Owner
@@ -70,12 +69,5 @@ MUTATIONS = {
         "",
         "min_free is broken",
         "leave:b wait add_everywhere:a stay fill:b wait wait come_home:b wait wait",
-    ),
-    "twins": Mutation(
-        Groups._absorb_twins,
-        "not known.spec.urls",
-        "True",
-        "one folder has two groups",
-        "leave:b wait add:b add_everywhere:a",
     ),
 }

@@ -124,14 +124,17 @@ async def test_model_of_a_removed_keeper_is_downloaded_again(tmp_path: Path, mod
 
 
 @pytest.mark.parametrize("field", ["deliver_to", "copies"])
-async def test_two_downloads_become_one_when_they_get_a_common_keeper(cluster: Cluster, model: Hub, field: str) -> None:
+async def test_second_download_into_a_folder_is_refused(cluster: Cluster, model: Hub, field: str) -> None:
     nas, laptop = cluster.nodes
     first = await add(nas, model, include=["*Q8*", "*.json"])
     second = await add(laptop, model, include=["*Q4*", "*.json"], defaults=HERE)
     model.commit(updated := MODEL | {"config.json": b"{1}"})
-    both = await add(nas, model, include=["*.json"], replace=True, defaults={field: "all"})
-    # The download that the request's target keeps goes on; of several, the one with the later listing.
-    kept, absorbed = (second, first) if field == "deliver_to" else (first, second)
-    assert (both["task"]["id"], keepers(both)) == (kept["task"]["id"], [nas.name, laptop.name])
-    assert (await nas.get(f"/tasks/{absorbed['task']['id']}"))[0] == 404
+    everywhere = request_for(model, include=["*.json", "*Q4*"], replace=True, defaults={field: "all"})
+    status, refusal = await nas.post("/groups", everywhere)
+    assert (status, second["task"]["id"] in refusal["detail"]) == (409, True)
+    assert [stored(nas, model), stored(laptop, model)] == [CONFIG | Q8, CONFIG | Q4]
+
+    await nas.call("DELETE", f"/tasks/{second['task']['id']}")
+    both = await completed(nas, "/groups", everywhere)
+    assert (both["task"]["id"], keepers(both)) == (first["task"]["id"], [nas.name, laptop.name])
     assert [stored(nas, model), stored(laptop, model)] == [updated, updated]

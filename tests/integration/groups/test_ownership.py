@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ariacluster_node.storage.interface import ORIGINALS
-from tests.integration.files.steps import ask, gone, restart, stored_on, task_when
+from tests.integration.files.steps import ask, gone, restart, task_when
 from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.nodes import Cluster, Node
@@ -159,40 +159,6 @@ async def test_only_an_admin_updates_a_model_that_the_user_has_put_there(cluster
     await ask(nas, "DELETE", f"/tasks/{group}?data=true")
     await gone(*(folder(nas, model) / path for path in SHARDED))
     assert (stored(nas, model), superseded(nas, result)) == (Q4, CONFIG | Q8)
-
-
-async def add_twins(cluster: Cluster, model: Hub) -> str:
-    """Bring two downloads of the model into the NAS's folder, and return the id of the one that came second."""
-    nas, laptop = cluster.nodes
-    second = (await add(laptop, model, exclude=["*.md"]))["task"]
-    await add(nas, model)
-    await ask(nas, "POST", f"/tasks/{second['id']}/copy", {"node": nas.name})
-    await stored_on(second, nas, laptop)
-    return str(second["id"])
-
-
-@pytest.mark.own_access
-async def test_anybody_updates_a_model_whose_files_its_twin_has_downloaded(cluster: Cluster, model: Hub) -> None:
-    nas, laptop = cluster.nodes
-    group = await add_twins(cluster, model)
-    model.commit(SHARDED)
-    assert (await sync_without_admin(nas, group))[0] == 200
-    assert (await Cluster([nas]).finished([group]))[0]["status"] == "completed"
-    assert [stored(nas, model), stored(laptop, model)] == [SHARDED, SHARDED]
-
-
-@pytest.mark.own_access
-async def test_twin_lets_nobody_but_an_admin_move_the_users_files(cluster: Cluster, model: Hub) -> None:
-    nas = cluster.nodes[0]
-    put(nas, model, MODEL)
-    group = await add_twins(cluster, model)
-    model.commit(SHARDED)
-    _, result = await sync_without_admin(nas, group)
-    await task_when(nas, result["task"], lambda task: "group.users_commit" in str(task), "the NAS has refused")
-    assert stored(nas, model) == MODEL
-    await nas.post(f"/groups/{group}/sync", {"replace": True}, Authorization=f"Bearer {nas.token}")
-    await task_when(nas, result["task"], lambda task: task["status"] == "completed", "the owner's update has ended")
-    assert (stored(nas, model), superseded(nas, result)) == (SHARDED, MODEL)
 
 
 @pytest.mark.parametrize("editor", [0, 1], ids=["downloader", "further keeper"])

@@ -1,6 +1,7 @@
 """Models on a laptop that leaves home, and on a NAS whose laptops sleep. A frozen node stands for one that is out of reach."""
 
 import asyncio
+import re
 import signal
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -51,14 +52,15 @@ async def frozen(*members: Node) -> AsyncIterator[None]:
         await asyncio.gather(*(node.process.signal_family(signal.SIGCONT) for node in members))
 
 
-async def run(node: Node, *arguments: str) -> Ran:
+async def run(node: Node, *arguments: str, code: int = 0) -> Ran:
     ran = await ariacluster(*arguments, url=node.address, environ={"HF_TOKEN": "", "HF_ENDPOINT": ""})
-    assert ran.code == 0, ran
+    assert ran.code == code, ran
     return ran
 
 
-async def get(node: Node, model: Hub, *options: str) -> None:
-    await run(node, "add", f"hf://{model.repository}", "--hf-endpoint", model.site.url, "--watch", *options)
+async def get(node: Node, model: Hub, *options: str, code: int = 0) -> Ran:
+    link = f"hf://{model.repository}"
+    return await run(node, "add", link, "--hf-endpoint", model.site.url, "--watch", *options, code=code)
 
 
 async def begin(node: Node, model: Hub, **defaults: Any) -> str:
@@ -134,9 +136,7 @@ async def test_nas_finishes_its_model_and_the_waiting_downloads_while_both_lapto
 
 
 @pytest.mark.slow
-async def test_model_that_was_added_on_a_trip_and_at_home_becomes_one_download_with_its_next_update(
-    tmp_path: Path,
-) -> None:
+async def test_model_that_was_added_on_a_trip_and_at_home_is_updated_once_one_is_removed(tmp_path: Path) -> None:
     async with home(tmp_path, 1) as cluster, hub("org/model", MODEL) as model:
         nas, laptop = cluster.nodes
         async with frozen(nas):
@@ -150,22 +150,44 @@ async def test_model_that_was_added_on_a_trip_and_at_home_becomes_one_download_w
         assert (len((await nas.get("/tasks"))[1]), stored(nas, model)) == (2, second)
 
         model.commit(third := MODEL | {"config.json": b"{3}", "shard-1": b"3"})
-        await get(laptop, model, "--replace")
+        refused = await get(laptop, model, "--replace", code=1)
+        assert (stored(nas, model), stored(laptop, model)) == (second, MODEL)
+        [other] = re.findall(r"the download (\w+)", refused.err)
+        await run(laptop, "rm", other, "--yes")
+        await get(laptop, model, "--replace", "--copies", "all")
         assert (len((await nas.get("/tasks"))[1]), stored(nas, model), stored(laptop, model)) == (1, third, third)
         await run(laptop, "rm", "model", "--data", "--yes")
         await until(lambda: not (stored(nas, model) or stored(laptop, model)), "the files are deleted")
 
 
 @pytest.mark.slow
+async def test_model_that_others_have_too_is_not_updated_on_a_trip(tmp_path: Path) -> None:
+    async with home(tmp_path, 1) as cluster, hub("org/model", MODEL) as model:
+        nas, laptop = cluster.nodes
+        await get(nas, model, "--deliver-to", "all")
+        await until(lambda: stored(laptop, model) == MODEL, "the laptop has it")
+        async with frozen(nas):
+            (laptop.downloads / "model/shard-1").unlink()
+            await get(laptop, model)
+            model.commit(updated := MODEL | {"config.json": b"{2}"})
+            assert "is on nas, too" in (await get(laptop, model, "--replace", code=4)).err
+            assert stored(laptop, model) == MODEL
+        await synced(laptop)
+        await get(laptop, model, "--replace")
+        await until(lambda: stored(nas, model) == stored(laptop, model) == updated, "both are updated")
+
+
+@pytest.mark.slow
 async def test_update_on_a_trip_and_a_later_sync_at_home_both_count(tmp_path: Path) -> None:
     async with home(tmp_path, 1) as cluster, hub("org/model", MODEL) as model:
         nas, laptop = cluster.nodes
-        await get(nas, model, "--deliver-to", "all", "--include", "*.json")
+        await get(laptop, model, "--include", "*.json")
         model.commit(updated := MODEL | {"config.json": b"{2}"})
         async with frozen(nas):
             await get(laptop, model, "--replace", "--include", "*.json", "--include", "shard-1")
             await laptop.stop()
-        await get(nas, model, "--include", "shard-2")
+        link = f"hf://{model.repository}"
+        await run(nas, "add", link, "--hf-endpoint", model.site.url, "--include", "shard-2", "--deliver-to", "all")
         await laptop.start("--no-mdns", "--machine", "laptop")
         await laptop.ready()
         await synced(laptop)

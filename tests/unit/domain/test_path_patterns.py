@@ -12,7 +12,6 @@ from ariacluster.domain.path_patterns import (
     matcher,
     selector,
     short_pattern_for,
-    united,
 )
 from ariacluster.domain.task_spec import GroupSpec, Selection
 
@@ -45,11 +44,6 @@ def test_further_request_adds_its_files_and_takes_away_only_what_it_excludes() -
             is_excluded, is_added = matcher(added.exclude), selector(added.include, added.exclude)
             expected = [is_added(path) or (path in before and not is_excluded(path)) for path in paths]
             assert list(map(group_selector(group), paths)) == expected
-
-
-def test_united_groups_have_the_files_that_only_one_of_them_excludes() -> None:
-    group = united(GroupSpec(source="http", exclude=("a", "b")), GroupSpec(source="http", exclude=("b", "c")))
-    assert list(filter(group_selector(group), "abcd")) == ["a", "c", "d"]
 
 
 @pytest.mark.parametrize("path", ["c [1].bin", "deep/" * 500 + "c [1].bin"], ids=["short", "long"])

@@ -440,9 +440,49 @@ async def test_sync_fails_while_a_quantization_is_gone(home: Home) -> None:
 
 
 async def test_check_fails_if_the_patterns_match_nothing_in_the_new_commit(home: Home) -> None:
-    home.serve_model("first", "m.bin")
-    await home.add("hf://o/d", hub=HUB, replace=True, include=["*.bin"])
+    home.serve_model("first", "a.json")
+    await home.add("hf://o/d", hub=HUB, replace=True, include=["*.json"])
     await home.download()
-    home.serve_model("second", "m.safetensors")
+    home.serve_model("second", "a.yaml")
     await home.wait(DAY)
     assert "leave out all files" in home.shown.problem
+
+
+@pytest.mark.parametrize(
+    ("patterns", "before", "after"),
+    [
+        ({"include": ["*.bin", "*.json"]}, "m.bin", "m.safetensors"),
+        ({"include": ["*.bin", "*.json"]}, "m.bin args.bin", "m.safetensors args.bin"),
+        ({"exclude": ["*.safetensors"]}, "m.bin m.safetensors", "m.safetensors"),
+        ({"exclude": ["new/*"]}, "m.safetensors", "new/m.safetensors"),
+        ({"include": ["unet/*", "*.bin"]}, "unet/m.bin vae/m.bin", "unet/m.safetensors vae/m.safetensors"),
+        ({"include": ["data/*", "*.json"]}, "data/train.parquet", "v2/train.parquet"),
+    ],
+)
+async def test_update_that_would_leave_a_model_without_weights_is_refused(
+    home: Home, patterns: dict[str, list[str]], before: str, after: str
+) -> None:
+    home.serve_model("first", "config.json", *before.split())
+    await home.add("hf://o/d", hub=HUB, replace=True, **patterns)
+    await home.download()
+    files = await home.files()
+    home.serve_model("second", "config.json", *after.split())
+    with pytest.raises(InvalidInput) as refusal:
+        await home.node.groups.sync("d", SyncRequest(replace=True))
+    assert refusal.value.message.startswith("group.weights_gone")
+    await home.wait(DAY)
+    assert "`--include` for the new weights" in home.shown.problem
+    assert await home.files() == files
+
+
+@pytest.mark.parametrize("wants_new", [False, True])
+async def test_advice_for_renamed_weights_updates_the_model(home: Home, wants_new: bool) -> None:
+    home.serve_model("first", "config.json", "m.bin")
+    await home.add("hf://o/d", hub=HUB, include=["*.bin", "*.json"])
+    await home.download()
+    home.serve_model("second", "config.json", "m.safetensors")
+    if wants_new:
+        await home.add("hf://o/d", hub=HUB, replace=True, include=["*.safetensors"])
+    else:
+        await home.node.groups.sync("d", SyncRequest(replace=True, exclude=["m.bin"]))
+    assert await home.files() == ({"config.json", "m.safetensors"} if wants_new else {"config.json"})

@@ -6,8 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.member import MachineKind
-from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
+from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState, name_of
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.messages import message
 from ariacluster_node.standalone.hand_over import hand_over_commands
 from ariacluster_node.standalone.local_changes import LocalChange, LocalTable
 from ariacluster_node.standalone.ownership import Reach
@@ -329,12 +330,27 @@ def test_tidied_list_ends_no_update_that_runs_at_home(is_updating: bool) -> None
     assert ("t" in cluster.state.tasks) == is_updating
 
 
-@pytest.mark.parametrize("is_shared", [False, True])
-def test_synced_group_stays_in_the_list_until_its_other_keepers_know_of_the_sync(is_shared: bool) -> None:
-    alone = Alone(kept_by_a_and_b() if is_shared else settled())
-    alone.apply(sync(alone.task))
+def test_files_of_a_group_with_other_keepers_change_only_in_the_cluster() -> None:
+    alone = Alone(cluster := kept_by_a_and_b())
+    refusal = c.Refusal("no_quorum", message("standalone.shared_folder", name=name_of(alone.task), nodes=["b"]))
+    alone.apply(sync(alone.task), refusal)
+    assert (alone.task, alone.changes) == (cluster.task, [])
+
+
+def test_keeper_fetches_the_listed_files_of_a_shared_group_alone() -> None:
+    alone = Alone(kept_by_a_and_b())
+    alone.apply(c.Sync.of_kind(c.SyncKind.REQUESTED, alone.task, alone.task.spec))
     alone.download()
-    alone.apply(c.Remove("t"), NEEDS_CLUSTER if is_shared else None)
+    assert alone.task.result
+
+
+def test_group_that_was_added_alone_for_another_node_can_be_synced() -> None:
+    spec = kept_by_a_and_b().task.spec
+    (cluster := settled()).apply(c.Remove("t"))
+    alone = Alone(cluster)
+    alone.lose()
+    alone.apply(c.Submit("u", replace(spec, deliver_to="b")))
+    alone.apply(c.Sync.of_kind(c.SyncKind.REQUESTED, alone.state.tasks["u"], replace(spec, group=listed(2))))
 
 
 @pytest.mark.parametrize("outcome", ["failed", "b sleeps", "only a sleeps"])

@@ -120,7 +120,7 @@ def test_stranger_does_not_move_a_finished_file() -> None:
 @pytest.mark.parametrize("is_downloaded", [False, True])
 def test_sync_of_a_stranger_arrives_paused_and_keeps_the_keepers(is_downloaded: bool) -> None:
     laptop = Laptop(cluster := settled(deliver_to="all"))
-    group = replace(listed(2), listing=replace(listed(2).listing, replace_asked_at=2))
+    group = replace(listed(1), listing=replace(listed(1).listing, listed_at=2, replace_asked_at=2))
     laptop.apply(replace(sync(laptop.task), spec=replace(laptop.task.spec, group=group)), credential=ANONYMOUS)
     if is_downloaded:
         laptop.apply(c.Assign("t", 2, "a", ""))

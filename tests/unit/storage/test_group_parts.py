@@ -30,12 +30,12 @@ SECOND: Files = {1: ("a", b"ONE"), 2: ("sub/b", b"longer")}
 
 
 async def publish(folders: LocalDownloadStorage, files: Files, group: str = A, changed_at: int = 0) -> dict[int, str]:
-    """Publish a part in the folder `set` of a keeper, and return the codes of its errors."""
-    return await publish_as(folders, head_of(group), files, changed_at)
+    """Publish a part in the folder `set` of a keeper, and return the codes of its errors. A user has asked for this version."""
+    return await publish_as(folders, head_of(group, replace_asked_at=changed_at), files, changed_at)
 
 
-def head_of(group: str) -> Manifest:
-    return Manifest(id=group, task=group, naming=Naming(renames=False, group_depth=0))
+def head_of(group: str, **naming: int) -> Manifest:
+    return Manifest(id=group, task=group, naming=Naming(renames=False, group_depth=0, **naming))
 
 
 async def publish_as(

@@ -161,6 +161,8 @@ def _version_of(command: Command) -> int:
     if isinstance(command, SetLock) and (lock := command.lock):
         has_additions = lock.has_unconfirmed_members or any(token.scope == "read" for token in lock.tokens)
         return 4 if has_additions else 1
+    if isinstance(command, Redirect) and command.keeps_tags:
+        return 4
     return COMMAND_SINCE.get(type(command), 1)
 
 

@@ -325,7 +325,7 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     paused: bool = False
     """Whether the group waits until a user resumes it. A group that is already paused stays paused in any case."""
     absorbs: tuple[str, ...] = ()
-    """The ids of other groups with the same source and folder.
+    """The ids of other groups with the same source and folder. Only version 0.1.0 proposes this.
 
     They are removed, and this group gets their keepers and files.
     """

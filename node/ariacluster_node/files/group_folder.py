@@ -1,16 +1,18 @@
-"""Keep the files of other commits out of a model's folder on this node.
+"""Keep other downloads, and the files of a model's other commits, out of a group's folder on this node.
 
 Such files are left by an update, or by a removed download of the same link. A node calls `check_updatable` before it fetches
-any file of a model, and `move_superseded` once it has all of them. Both do nothing for other groups, and raise `Unavailable` if
-the disk or the listing can't be read.
+any file of a group, and `move_superseded` once it has all of them. Both raise `Unavailable` if the disk or the listing can't be
+read.
 """
 
 from math import inf
 
+from msgspec.structs import replace
+
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import Conflict
 from ariacluster.domain.listing import Entry, StoredListing
-from ariacluster.domain.name_conflicts import superseded_folder
+from ariacluster.domain.name_conflicts import naming_of, superseded_folder
 from ariacluster.domain.task import Task
 from ariacluster.host.paths import valid_path
 from ariacluster_node.files.group_transfer import TransferContext, head_of
@@ -22,26 +24,49 @@ from ariacluster_node.system.check_meter import checking
 from ariacluster_node.system.concurrency import in_turns
 
 
+class InTheWay(Conflict):
+    """The error that a model can't pass through this node, because its folder here has another commit."""
+
+
 async def check_updatable(context: TransferContext, group: Task) -> None:
-    """Raise `Conflict` if this keeper has files of another commit that the model may neither replace nor move aside."""
+    """Raise `Conflict` if the folder belongs to another download, or has files of a commit that must stay."""
     head = head_of(group, context.files.folder)
-    if not (group.is_model and head.is_kept):
+    if not head.is_kept:
+        await _check_passable(context, group, head)
         return
-    if other := _other_model_in_folder(context, group):
+    if other := _other_download_in_folder(context, group):
         raise Conflict("group.listed_commit", id=group.id, other=other.id)
+    if not group.is_model:
+        return
     await _recognize_users_files(context, group, head)
-    for owner in await context.files.unchanged_at(head, await _paths_of_other_commits(context, group, head)):
+    versions = await _other_commits(context, group, head)
+    for owner in await context.files.unchanged_at(head, list(versions)):
         if is_used_by_others(head, [owner]):
             raise Conflict("group.listed_commit", id=group.id, other=owner.head.task)
-        if not may_supersede(head, owner):
-            code = "group.users_commit" if owner.file.is_borrowed else "group.earlier_commit"
+        if not (may_supersede(head, owner) and owner.gives_way_to(head, versions[owner.file.path])):
+            is_users = owner.file.is_borrowed and not head.naming.may_move_users_files
+            code = "group.users_commit" if is_users else "group.earlier_commit"
             raise Conflict(code, id=group.id, folder=superseded_folder(group.spec.path))
 
 
+async def _check_passable(context: TransferContext, group: Task, head: Manifest) -> None:
+    """Raise `InTheWay` if a temporary copy of a model would lie among another download's files of another commit.
+
+    Such a copy replaces none of them, and yet it counts as the model if the keepers leave the cluster.
+    """
+    if not group.is_model:
+        return
+    as_keeper = replace(head, naming=naming_of(group, is_destination=True))
+    owners = await context.files.unchanged_at(as_keeper, list(await _other_commits(context, group, as_keeper)))
+    if _other_download_in_folder(context, group) or not all(owner.belongs_to(head) for owner in owners):
+        node = context.replica.state.name_of(context.replica.node_id)
+        raise InTheWay("group.passing_commit", id=group.id, node=node)
+
+
 async def move_superseded(context: TransferContext, group: Task) -> None:
-    """Move the unchanged files of other commits to the model's `superseded_folder`."""
+    """Move the unchanged files of a model's other commits to its `superseded_folder`."""
     head = head_of(group, context.files.folder)
-    await context.files.move_aside(head, await _paths_of_other_commits(context, group, head))
+    await context.files.move_aside(head, list(await _other_commits(context, group, head)))
 
 
 async def _recognize_users_files(context: TransferContext, group: Task, head: Manifest) -> None:
@@ -58,46 +83,53 @@ async def _recognize_users_files(context: TransferContext, group: Task, head: Ma
                     await context.files.borrow(head, number, row)
 
 
-def _other_model_in_folder(context: TransferContext, group: Task) -> Task | None:
-    """Return the download that was first in the model's folder on this node, if it is at another commit."""
+def _other_download_in_folder(context: TransferContext, group: Task) -> Task | None:
+    """Return the download that was first to keep the group's folder on this node, unless both are the same model.
+
+    Requests for a second one are refused, but a node without a leader or another cluster can't know of the first.
+    """
     state = context.replica.state
-    models, arrived_at = [], {}
-    for model in (state.tasks[task_id] for task_id in state.groups):
-        copy = model.copy_in(context.files.folder)
-        if model.is_model and model.spec.path == group.spec.path and copy and copy.is_keeper:
-            models.append(model)
-            arrived_at[model.id] = copy.arrived_at or inf
-    first = min(models, key=lambda model: (arrived_at[model.id], model.seq), default=group)
+    rivals, arrived_at = [], {}
+    for rival in (state.tasks[task_id] for task_id in state.groups):
+        copy = rival.copy_in(context.files.folder)
+        if rival.spec.path == group.spec.path and copy and copy.is_keeper:
+            rivals.append(rival)
+            arrived_at[rival.id] = copy.arrived_at or inf
+    first = min(rivals, key=lambda rival: (arrived_at[rival.id], rival.seq), default=group)
     assert first.spec.group is not None
     assert group.spec.group is not None
-    return first if first.id != group.id and first.spec.group.revision != group.spec.group.revision else None
+    is_same_commit = group.is_model and first.spec.group.revision == group.spec.group.revision
+    return None if first.id == group.id or is_same_commit else first
 
 
-async def _paths_of_other_commits(context: TransferContext, group: Task, head: Manifest) -> list[str]:
-    """Return the paths at which the manifests have recorded a file that the model's commit lacks, or has with other content."""
+async def _other_commits(context: TransferContext, group: Task, head: Manifest) -> dict[str, int]:
+    """Return the paths at which the manifests have recorded a file that the model's commit lacks, or has with other content.
+
+    Each path has the `changed_at` of its entry, or 0 if the model doesn't list it.
+    """
     spec = group.spec.group
     if spec is None or not group.is_model:
-        return []
+        return {}
     manifest_ids = await context.files.predecessors(head)
     if spec.listing.replaced_at:
         manifest_ids.append(group.id)
     rows = await _rows_in_folder(context, group, manifest_ids)
     if not rows:
-        return []
-    paths = []
+        return {}
+    versions = {}
     for index in range(len(spec.listing.pages)):
         async for entry in in_turns((await context.read_page(spec.listing, index)).values()):
             if (row := rows.pop(entry.path, None)) and _is_of_other_commit(row, entry):
-                paths.append(row.path)
+                versions[row.path] = entry.changed_at
     if rows and spec.tree:
         tree = await context.read_page(StoredListing(pages=(spec.tree,)), 0)
         files = {entry.path: entry for entry in tree.values()}
-        return paths + [
-            row.path for path, row in rows.items() if path not in files or _is_of_other_commit(row, files[path])
-        ]
+        return versions | {
+            row.path: 0 for path, row in rows.items() if path not in files or _is_of_other_commit(row, files[path])
+        }
     # The listing has every selected file of the commit, so the commit lacks a selected file that has no entry.
     is_selected = path_patterns.group_selector(spec)
-    return paths + [row.path async for path, row in in_turns(rows.items()) if is_selected(path)]
+    return versions | {row.path: 0 async for path, row in in_turns(rows.items()) if is_selected(path)}
 
 
 async def _rows_in_folder(context: TransferContext, group: Task, manifest_ids: list[str]) -> dict[str, ManifestFile]:
