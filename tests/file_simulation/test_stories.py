@@ -443,6 +443,29 @@ def test_repaired_file_does_not_return_if_it_is_deleted_before_its_arrival_is_re
     RepairedAndDeletedAtOnce(is_being_read=is_being_read).play()
 
 
+class RetriedAfterWithdrawnDelivery(Story):
+    """The user names another target, and ends that delivery before the files have arrived."""
+
+    def __init__(self, kind: str, ending: str) -> None:
+        super().__init__(kind)
+        self._ending = ending
+
+    async def _tell(self, a: Folder, b: Folder) -> None:
+        await self._do(f"add --deliver-to a; stall c; edit --deliver-to c; {self._ending}; release c")
+        await self._expect("completed on a", quiet_s=1)
+        assert self._task.spec.deliver_to is None
+        await self._do("delete a; retry")
+        await self._expect("completed on a", quiet_s=1)
+        await self._do("edit --deliver-to c")
+        await self._expect("completed on a c", quiet_s=1)
+        assert self._task.spec.deliver_to == "c"
+
+
+@pytest.mark.parametrize("ending", ["cancel", "rm --from c"])
+def test_download_does_not_name_a_target_whose_delivery_was_ended(ending: str) -> None:
+    RetriedAfterWithdrawnDelivery(FILE, ending).play()
+
+
 class WantedAgainAfterUnreportedDeletion(Story):
     async def _tell(self, a: Folder, b: Folder) -> None:
         await self._do("add --deliver-to a")

@@ -60,6 +60,13 @@ def plan(
     return [FinishDelivery(task.id)] if task.state is TaskState.DELIVERING and is_delivered(task, folders) else []
 
 
+def is_target_withdrawn(task: Task, folders: Folders) -> bool:
+    """Return whether `deliver_to` names folders, but none of them is to keep the files any more."""
+    targets = set(target_folders(task, folders))
+    keepers = {copy.folder for copy in task.copies if copy.is_keeper}
+    return bool(targets and task.copies) and not task.delivery_due and targets.isdisjoint(keepers)
+
+
 def may_fetch(task: Task) -> bool:
     """Return whether the task's keepers can fetch files from other nodes now.
 

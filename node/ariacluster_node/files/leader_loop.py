@@ -4,9 +4,11 @@ import asyncio
 from collections.abc import Iterable
 
 import structlog
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Task, name_of
+from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
@@ -14,7 +16,7 @@ from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.delivery_paths import DeliveryPaths
 from ariacluster_node.scheduler.placement import Candidate
-from ariacluster_node.state.commands import Command, Dismiss, Move, WantCopy
+from ariacluster_node.state.commands import Command, Dismiss, Edit, Move, WantCopy
 from ariacluster_node.state.file_locations import better_seeder, folders_of, folders_with_files, has_duties, size_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -77,6 +79,11 @@ class CopyLeaderLoop:
         """The ids of the tasks to check in the next pass."""
         self._lacking: dict[str, bool] = {}
         """The tasks that have too few copies, by id. The value says whether any copy is left."""
+        self._withdrawn: set[str] = set()
+        """The ids of the tasks whose delivery a user has ended before any target had the files.
+
+        They lose their `deliver_to`, which would name a node that gets no files, not even from a retry.
+        """
         self._available: set[str] | None = None
         """The folders that accepted tasks at the last full check. None if this node was not the leader then."""
         self._missing_paths = node_status.missing_paths
@@ -114,9 +121,18 @@ class CopyLeaderLoop:
             return
         for before, after in applied.changes:
             task = after or before
+            if before and after and before.delivery_due and not after.delivery_due and self._is_withdrawn(after):
+                self._withdrawn.add(after.id)
+                self._due.add(after.id)
+                self._wake()
+            elif task and task.id in self._withdrawn and not (after and self._is_withdrawn(after)):
+                self._withdrawn.remove(task.id)
             if task and (task.hidden or task.id in self._replica.state.watched or task.id in self._lacking):
                 self._due.add(task.id)
                 self._wake()
+
+    def _is_withdrawn(self, task: Task) -> bool:
+        return copy_placement.is_target_withdrawn(task, folders_of(self._replica.state.members))
 
     async def _check_due_tasks(self) -> None:
         due, self._due = self._due, set()
@@ -131,6 +147,8 @@ class CopyLeaderLoop:
             self._next_full_check, self._available = now + FULL_CHECK_S, available
             due.update(self._lacking)
             due.update(state.hidden)
+            self._withdrawn = {task_id for task_id in self._withdrawn if task_id in state.tasks}
+            due.update(self._withdrawn)
         task_ids = list(due)
         for start in range(0, len(task_ids), TASKS_PER_STEP):
             if commands := self._decide(task_ids[start : start + TASKS_PER_STEP], free, leads):
@@ -154,6 +172,8 @@ class CopyLeaderLoop:
                     free.subtract(task, {command.folder for command in planned if isinstance(command, WantCopy)})
                     if seeder := better_seeder(task, folders, state.settings):
                         commands.append(Move(task.id, task.attempt, seeder, ""))
+                    if task_id in self._withdrawn and copy_placement.is_target_withdrawn(task, folders):
+                        commands.append(Edit(task.id, replace(task.spec, deliver_to=None), spec_hash(task.spec)))
                     if task.hidden and not has_duties(task, self._clock.now()):
                         commands.append(Dismiss(task.id))
                 elif leads and task:
