@@ -213,7 +213,7 @@ class Node(Wiring):
         for service in services:
             self.process.spawn(keep_running(service.run))
         try:
-            await keep_running(self.local_node.register)
+            await keep_running(lambda: self.local_node.register(self.folder_reconciler.mount.folder_to_register))
         except* StartFailed:
             if not self.process.error_rate:
                 raise

@@ -104,9 +104,9 @@ MUTATIONS = {
         seed=3,
     ),
     "marker": Mutation(
-        Marker.problem,
-        "_has_marker(self._root, self.id)",
-        "True",
+        Marker._read,
+        "return False",
+        "return True",
         "to the mount point|overwritten",
         "add rest unmount add copy rest",
     ),

@@ -5,6 +5,7 @@ import contextlib
 import os
 import stat
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -21,7 +22,7 @@ from ariacluster_node.aria2.binary import locate
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
 from ariacluster_node.peers.node_info import Membership
-from ariacluster_node.storage.download_folder import SAVED_FILE, Marker
+from ariacluster_node.storage.download_folder import SAVED_FILE, TASK_ID, Marker
 from ariacluster_node.system import listening_sockets
 from ariacluster_node.system.disk_space import disk_space
 
@@ -162,6 +163,12 @@ class DownloadFolder(msgspec.Struct, frozen=True, kw_only=True):
     """A message that says what to do if the folder was replaced on purpose."""
     abandoned: tuple[str, ...] = ()
     """The ids of the nodes whose partial downloads have not changed for `ABANDONED_DAYS`."""
+    is_copy: bool = False
+    """Whether the folder has got its own id, because it was a copy of another node's."""
+    used_by: frozenset[str] = frozenset()
+    """The ids of the nodes that have a staging folder in it. A copy has those of the original, too."""
+    shared_with: frozenset[str] = frozenset()
+    """The ids of the nodes that have been seen to share it."""
 
 
 async def inspect_data(path: Path) -> DataFolderInfo:
@@ -266,6 +273,7 @@ def evaluate_downloads(downloads: DownloadFolder, own_id: str) -> list[Finding]:
         finding = ok(DOWNLOADS, f"{space}.")
     return [
         finding,
+        *_evaluate_sharing(downloads, own_id),
         *(
             warning(
                 DOWNLOADS,
@@ -276,6 +284,20 @@ def evaluate_downloads(downloads: DownloadFolder, own_id: str) -> list[Finding]:
             if node_id != own_id
         ),
     ]
+
+
+def _evaluate_sharing(downloads: DownloadFolder, own_id: str) -> Iterator[Finding]:
+    """Yield what is known about the other nodes that have used the download folder."""
+    if downloads.is_copy:
+        yield ok(DOWNLOADS, "It was copied from another node's download folder, and now counts as a folder of its own.")
+    if downloads.shared_with:
+        yield ok(DOWNLOADS, f"These nodes have been seen to share it: {', '.join(sorted(downloads.shared_with))}.")
+    elif not downloads.is_copy and downloads.used_by - {own_id}:
+        yield ok(
+            DOWNLOADS,
+            "Another node has used this folder, or the one from which it was copied. "
+            "The two have not been seen to share it; they test that when both run this version.",
+        )
 
 
 async def inspect_hf_cache(path: Path | None) -> Folder | None:
@@ -333,17 +355,27 @@ def _inspect_downloads(path: Path, data: Path) -> DownloadFolder:
     folder = _inspect_folder(path)
     same_disk = True
     abandoned: tuple[str, ...] = ()
+    used_by = shared_with = frozenset[str]()
     if folder.exists and not folder.error:
         with contextlib.suppress(OSError):  # There may be no staging folder yet.
             staging = (path / STAGING).lstat()
             same_disk = stat.S_ISDIR(staging.st_mode) and staging.st_dev == path.stat().st_dev
             abandoned = tuple(sorted(node.name for node in (path / STAGING).iterdir() if _is_abandoned(node)))
+            used_by = frozenset(filter(TASK_ID.fullmatch, os.listdir(path / STAGING)))  # Node ids have the same form.
     marker = Marker(path.absolute(), data / SAVED_FILE)
     replaced = ""
     with contextlib.suppress(OSError):  # If this user can't read the folder, `folder.error` has the reason.
         replaced = marker.problem()
+        shared_with = marker.shared_with()
     return DownloadFolder(
-        folder=folder, same_disk=same_disk, replaced=replaced, replaced_advice=marker.advice, abandoned=abandoned
+        folder=folder,
+        same_disk=same_disk,
+        replaced=replaced,
+        replaced_advice=marker.advice,
+        abandoned=abandoned,
+        is_copy=marker.is_copy,
+        used_by=used_by,
+        shared_with=shared_with,
     )
 
 

@@ -28,7 +28,7 @@ from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.files.folder_plan import FETCHING, UNCHECKABLE, Lane, Step, plan, plan_review
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport
-from ariacluster_node.files.mount_watch import MountWatch
+from ariacluster_node.files.mount_watch import FolderSharing, MountWatch
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
 from ariacluster_node.files.proven_deletion import ARRIVAL_S
 from ariacluster_node.files.removals import Removals
@@ -135,9 +135,10 @@ class FolderReconciler:
         self._wake = WakeEvent()
         self._arrivals = self.fetcher.deletion.arrivals
         self._delays = RetryDelays(self.enqueue)
-        self._mount = MountWatch(replica, files, node_timeout, self._on_folder_back)
+        sharing = FolderSharing(replica, files, peers, self.enqueue)
+        self.mount = MountWatch(replica, files, sharing, schedule, node_timeout, self._on_folder_back)
         self._hasher = BackgroundHasher(replica, files, bandwidth)
-        self.removals = Removals(replica, files, self.fetcher, self._mount, self._delays, self.enqueue)
+        self.removals = Removals(replica, files, self.fetcher, self.mount, self._delays, self.enqueue)
         replica.watch(self._on_applied)
         # The storage is opened before the replica exists, so it can't get this function in its constructor.
         files.look_up_tasks_with(self.removals.fate_of)
@@ -149,6 +150,7 @@ class FolderReconciler:
             async with asyncio.TaskGroup() as group:
                 for loop in (
                     self._watch_folder,
+                    self.mount.watch_members,
                     self._audit,
                     self.removals.run,
                     self.removals.run_slow,
@@ -157,7 +159,7 @@ class FolderReconciler:
                     group.create_task(loop())
                 while True:
                     await self._wake.wait(until_next(INTERVAL_S))
-                    if self._mount.may_work:
+                    if self.mount.may_work:
                         await self._sort_into_lanes()
                         self._start_work(group)
         finally:
@@ -320,6 +322,9 @@ class FolderReconciler:
             self._refusals.pop(after.id, None)
         if (has_new_files and (after.attempt > 1 or is_new)) or self._has_work(before) or self._has_work(after):
             self.enqueue([after.id])
+        # A folder that has never had the files counts as damaged only until another one reports them.
+        if new and new.state is CopyState.DAMAGED and self.mount.sharing.has_relative_among(after.copies):
+            self.enqueue([after.id])
         if new is not None:
             # Old log entries prove nothing, so an arrival counts only if it is recent and this service was running.
             since = max(self._started_at or 0, self._clock.now() - 1000 * ARRIVAL_S)
@@ -333,7 +338,7 @@ class FolderReconciler:
     async def _watch_folder(self) -> None:
         searched_at = self.schedule.now()
         while True:
-            await self._mount.check()
+            await self.mount.check()
             if self.schedule.is_due(searched_at, LEFTOVERS_INTERVAL_S):
                 searched_at = self.schedule.now()
                 self._hasher.wake()

@@ -464,6 +464,8 @@ class TaskFiles:
 
         A node that follows the running group also gets the progress of the large files that aria2 is downloading.
         """
+        if request.trace:
+            return Rows({}, has_trace=await self.reconciler.mount.sharing.has_trace(request.trace))
         rows = await self.stored_files.rows(request)
         if any(row.fault for row in rows.rows.values()):
             # The asker will turn to another node, so the routine checks must follow up.

@@ -82,6 +82,11 @@ class CheckedFiles:
             return True
         return False
 
+    @property
+    def download_folder(self) -> DownloadFolder:
+        """The folder that has the files. Its methods block."""
+        return self._folder
+
     def look_up_tasks_with(self, fate_of: Callable[[str], Fate]) -> None:
         """Set the function that tells the manifests whether a task is still in the list (`Manifests.fate_of`)."""
         self._manifests.fate_of = fate_of

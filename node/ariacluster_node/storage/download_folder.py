@@ -4,6 +4,9 @@ The mount point of an unmounted disk is an ordinary folder, where downloads woul
 has a marker, `.ariacluster/folder/ID`, and each node that uses it stores this id in its data folder. A further disk below it
 gets a marker as soon as it has one of the folder's files, and the folder records that in `.ariacluster/disks`.
 
+A copy of the folder has the same marker. Once a node knows that its folder is one (`files/mount_watch.py`), it writes
+`.ariacluster/successor-ID`, which has the folder's new id. Nodes that share the copy find that file, and follow.
+
 A download runs on the disk that gets its files. Its staging folder on the download folder's own disk then only names that disk,
 so that the download is still known while the disk is not mounted.
 """
@@ -24,11 +27,11 @@ import structlog
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import FOLDER_MARKER, STAGING
-from ariacluster.host.files import is_in_use, is_read_only, replace, sync_path
+from ariacluster.host.files import is_in_use, is_read_only, lstat, replace, sync_path
 from ariacluster.host.paths import stored_path, valid_path
 from ariacluster.messages import message
-from ariacluster_node.storage.interface import ManifestFile
-from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, write_durably
+from ariacluster_node.storage.interface import ManifestFile, Trace
+from ariacluster_node.storage.safe_paths import DATA, fingerprint_of, real_folder, remove, write_durably
 from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.system.disk_reserve import is_disk_full
 from ariacluster_node.system.disk_space import disk_space
@@ -70,6 +73,12 @@ They show that the missing files were on that disk, so a new disk at the same pl
 _DISK_NOTE = "disk"
 """The file in a task's staging folder with the path of the further disk on which the task is downloaded."""
 
+_SUCCESSOR = f"{STAGING}/successor-"
+"""The start of the path of the file that gives a copied folder a new id. The rest is the id that it replaces."""
+
+_FAMILY_CHARS = 8
+"""The id of a copied folder begins with this many characters of the original's."""
+
 _ID = re.compile(r"[0-9a-f]{16}")
 _TEXT = b"Aria Cluster recognizes its download folder by the name of this file. Leave it here.\n"
 
@@ -80,6 +89,10 @@ class _SavedMarkers(msgspec.Struct, frozen=True, kw_only=True):
     v: int = 1
     markers: dict[str, str]
     """The id of the marker for each path that has been this node's download folder. A node may go back to an earlier one."""
+    shared_marker: str = ""
+    """The fingerprint of the marker file for which `shared_with` holds. In a copy of the folder, that file has another."""
+    shared_with: frozenset[str] = frozenset()
+    """The ids of the nodes that have been seen to share the download folder."""
 
 
 class Marker:
@@ -88,20 +101,65 @@ class Marker:
     def __init__(self, root: Path, saved_file: Path) -> None:
         self.id = ""
         """The id of the download folder. Empty until the marker has been read or created."""
+        self.fingerprint = ""
+        """The fingerprint of the marker file, when it was last read."""
         self._root = root
         self._saved_file = saved_file
+        self._name = ""
+        """The name of the marker file. It is the folder's id, unless the folder is a copy."""
 
     def problem(self) -> str:
         """Return an error message if this is not the remembered folder, else an empty string.
 
         Raises `OSError` if it can't be checked, and `Unavailable` if the saved markers are damaged.
         """
-        if self.id and _has_marker(self._root, self.id):
+        if self._name and self._read():
             return ""
-        self.id = self._load().get(str(self._root), "")
-        if not self.id or _has_marker(self._root, self.id):
+        if (name := self._load().markers.get(str(self._root), "")) != self._name:
+            self._name = self.id = name
+        if not name or self._read():
             return ""
         return message("storage.folder_replaced", folder=self._root)
+
+    def _read(self) -> bool:
+        """Update `id` and `fingerprint` from the folder. Return False if the marker file is missing."""
+        try:
+            self.fingerprint = fingerprint_of(lstat(f"{self._root}/{FOLDER_MARKER}/{self._name}"))
+        except FileNotFoundError, NotADirectoryError:
+            return False
+        ids = [self._name]
+        while (successor := self._successor_of(ids[-1])) and successor not in ids:
+            ids.append(successor)
+        self.id = ids[-1]
+        return True
+
+    def _successor_of(self, folder_id: str) -> str:
+        path = f"{self._root}/{_SUCCESSOR}{folder_id}"
+        if not os.path.lexists(path):
+            return ""
+        found = Path(path).read_text(encoding="ascii", errors="replace")
+        return found if _ID.fullmatch(found) else ""
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether the folder has got a new id, because it was a copy of another node's."""
+        return self.id != self._name
+
+    def renew(self) -> None:
+        """Give the folder a new id, because another folder has the same. Raises `OSError`."""
+        successor = self.id[:_FAMILY_CHARS] + secrets.token_hex(8)[_FAMILY_CHARS:]
+        write_durably(self._root / f"{_SUCCESSOR}{self.id}", successor.encode())
+        self._read()
+
+    def shared_with(self) -> frozenset[str]:
+        """Return the ids of the nodes that have been seen to share this very folder. Raises like `problem`."""
+        saved = self._load()
+        return saved.shared_with if saved.shared_marker == self.fingerprint else frozenset()
+
+    def set_shared_with(self, nodes: frozenset[str]) -> None:
+        """Remember the nodes that share this folder. Raises like `problem`."""
+        if nodes != self.shared_with():
+            self._save(msgspec.structs.replace(self._load(), shared_marker=self.fingerprint, shared_with=nodes))
 
     @property
     def advice(self) -> str:
@@ -111,24 +169,31 @@ class Marker:
     def remember(self) -> None:
         """Remember the current folder, and create its marker if needed. Raises `OSError`."""
         marker = _make_marker(self._root)
-        markers = self._load() | {str(self._root): marker}
-        write_durably(
-            self._saved_file, msgspec.json.format(msgspec.json.encode(_SavedMarkers(markers=markers))), mode=0o600
-        )
-        self.id = marker
+        self._save(_SavedMarkers(markers=self._load().markers | {str(self._root): marker}))
+        self._name = marker
+        self._read()
 
     def earlier_folders(self) -> list[Path]:
         """Return the download folders that this node has used before. Raises like `problem`."""
-        return [Path(path) for path in self._load() if Path(path).resolve() != self._root.resolve()]
+        return [Path(path) for path in self._load().markers if Path(path).resolve() != self._root.resolve()]
 
-    def _load(self) -> dict[str, str]:
+    def _save(self, saved: _SavedMarkers) -> None:
+        write_durably(
+            self._saved_file, msgspec.json.format(msgspec.json.encode(saved, order="deterministic")), mode=0o600
+        )
+
+    def _load(self) -> _SavedMarkers:
         try:
-            found = msgspec.json.decode(self._saved_file.read_bytes(), type=_SavedMarkers)
+            return msgspec.json.decode(self._saved_file.read_bytes(), type=_SavedMarkers)
         except FileNotFoundError:
-            return {}
+            return _SavedMarkers(markers={})
         except ValueError as error:
             raise Unavailable("storage.marker_damaged", path=self._saved_file, folder=self._root) from error
-        return found.markers
+
+
+def are_related(folder_id: str, other_id: str) -> bool:
+    """Return whether two different download folders have once had the same id, because one is a copy."""
+    return folder_id != other_id and folder_id[:_FAMILY_CHARS] == other_id[:_FAMILY_CHARS]
 
 
 class DownloadFolder:
@@ -141,6 +206,8 @@ class DownloadFolder:
         self.root = root
         self.staging = root / STAGING / node_id
         self.marker = Marker(root, saved_file)
+        self.doubt = ""
+        """A message that says why it is unknown whether the folder is another node's or a copy of it; usually empty."""
 
     def of_task(self, task_id: str) -> Path:
         """Return the path of a task's staging folder. Raises `Unavailable` if the id is malformed."""
@@ -199,6 +266,36 @@ class DownloadFolder:
         """Return whether another node has used the folder. Each one creates its staging folder first."""
         known = {self.staging.name, "folder", "disks", "mount-points", "manifests"}
         return bool(set(os.listdir(self.staging.parent)) - known)
+
+    def leave_trace(self) -> Trace:
+        """Write something new into the folder, which only nodes that share it can see. Raises `OSError` and `Unavailable`."""
+        self.remove_traces()
+        trace = Trace(node=self.staging.name, token=secrets.token_hex(8), folder=self.require_marker())
+        self._path_of(trace).mkdir()
+        return trace
+
+    def remove_traces(self) -> None:
+        """Remove what `leave_trace` has written, also before a crash."""
+        for path in self.staging.parent.glob(f"trace-{self.staging.name}-*"):
+            remove(path)
+
+    def has_trace(self, trace: Trace) -> bool:
+        """Return whether another node has left this trace here. Raises `Unavailable` if the folder is not mounted."""
+        self.require_marker()
+        path = self._path_of(trace)
+        # A network share may answer a lookup from its cache, but only its server can create a folder.
+        try:
+            path.mkdir()
+        except FileExistsError:
+            return True
+        except OSError:
+            self.require_marker()
+            return os.path.lexists(path)
+        path.rmdir()
+        return False
+
+    def _path_of(self, trace: Trace) -> Path:
+        return self.staging.with_name(f"trace-{trace.node}-{trace.token}")
 
     def make_staging(self) -> None:
         """Create this node's staging folder, and the marker of a new download folder."""
@@ -371,7 +468,7 @@ class DownloadFolder:
             if is_disk_full(error):
                 return message("health.folder_full", folder=str(self.root))
             return message("health.folder_unusable", folder=str(self.root), error=error.strerror or str(error))
-        return ""
+        return self.doubt
 
     def _try_writing(self) -> None:
         """Raise `OSError` if a few new files don't fit. The free space shows neither a quota nor a lack of inodes."""

@@ -272,6 +272,16 @@ class FileRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Why the file is not intact; empty if it is."""
 
 
+class Trace(msgspec.Struct, frozen=True, kw_only=True):
+    """Something that a node has just written into its download folder. Another node that sees it shares that folder."""
+
+    node: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-z]{1,64}\Z")]
+    token: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{16}\Z")]
+    """A random value, so that no earlier copy of the folder has the trace."""
+    folder: str
+    """The id of the download folder."""
+
+
 class RowsRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A request for `Rows` of the manifest of the group `task`. By default, it asks for `count` rows from number `first` on."""
 
@@ -289,6 +299,8 @@ class RowsRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """
     size_of: str = ""
     """If set, ask for no rows, but for the size of the file at this path (`Rows.measured_bytes`)."""
+    trace: Trace | None = None
+    """If set, ask for no rows, but whether the node sees this trace (`Rows.has_trace`)."""
 
 
 class Rows(msgspec.Struct, frozen=True):
@@ -303,6 +315,8 @@ class Rows(msgspec.Struct, frozen=True):
     """For a request with a cursor: the files that aria2 is downloading, with their paths in the staging folder."""
     measured_bytes: int = 0
     """For a request with `measure`: the disk space that the files below that path take. With `size_of`: the size."""
+    has_trace: bool | None = None
+    """For a request with `trace`: whether the node sees it. Version 0.1.0 doesn't look, and leaves this out."""
 
 
 class BatchRequest(msgspec.Struct, frozen=True):
