@@ -33,7 +33,7 @@ def with_nas() -> CopyCluster:
 def redirect(cluster: CopyCluster) -> None:
     """Do what the leader does, and check that once is enough."""
     state = cluster.state
-    assert not any(cluster.apply(*map(c.Redirect, state.tasks)))
+    assert not any(cluster.apply(*(c.Redirect(task, keeps_tags=True) for task in state.tasks)))
     redirection = Redirection(state.members.values(), state.removed_members.values())
     assert not any(map(redirection.changes, state.tasks.values()))
 
@@ -97,17 +97,48 @@ def test_lost_file_is_downloaded_again_only_by_a_retry_and_for_the_new_target() 
         ({"node": "box"}, STAY, {}),
         ({"node": "nas"}, "vpn=yes", {}),
         ({"node": "n"}, "nas", {"node": "nas"}),
-        ({"tags": {"disk": "big", "vpn": "yes"}}, "a", {"tags": {"vpn": "yes"}, "prefer_tags": {"disk": "big"}}),
-        ({"node": "nas", "tags": {"vpn": "yes"}}, "a", {"node": "a", "prefer_tags": {"vpn": "yes"}}),
+        ({"tags": {"disk": "big", "vpn": "yes"}}, "a", {"tags": {"disk": "big", "vpn": "yes"}}),
+        ({"tags": {"disk": "big"}}, STAY, {"tags": {"disk": "big"}}),
+        ({"node": "nas", "tags": {"vpn": "yes"}}, "a", {"node": "a", "tags": {"vpn": "yes"}}),
         ({"tags": {"disk": "big"}}, "nas", {"tags": {"disk": "big"}}),
         ({"tags": {"gpu": "yes"}}, "a", {"tags": {"gpu": "yes"}}),
     ],
 )
-def test_pin_and_tags_follow_the_answer(before: dict[str, Any], answer: str, after: dict[str, Any]) -> None:
+def test_pin_follows_the_answer_and_required_tags_stay(
+    before: dict[str, Any], answer: str, after: dict[str, Any]
+) -> None:
     cluster = with_nas()
     cluster.apply(c.Submit("t", TaskSpec(urls=LINK, **before), paused=True))
     remove(cluster, "n", answer)
     assert (cluster.task.spec, cluster.task.state) == (TaskSpec(urls=LINK, **after), TaskState.PAUSED)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ({"tags": {"disk": "big", "vpn": "yes"}}, {"tags": {"vpn": "yes"}, "prefer_tags": {"disk": "big"}}),
+        ({"node": "nas", "tags": {"vpn": "yes"}}, {"node": "a", "prefer_tags": {"vpn": "yes"}}),
+    ],
+)
+def test_redirect_of_the_first_release_applies_as_it_did(before: dict[str, Any], after: dict[str, Any]) -> None:
+    cluster = with_nas()
+    cluster.apply(c.Submit("t", TaskSpec(urls=LINK, **before), paused=True), c.Unregister("n", "a"), c.Redirect("t"))
+    assert cluster.task.spec == TaskSpec(urls=LINK, **after)
+
+
+@pytest.mark.parametrize(
+    ("version", "tags", "expected"),
+    [
+        (4, {"disk": "big"}, c.Redirect("t", keeps_tags=True)),
+        (3, {"disk": "big"}, None),
+        (3, {"vpn": "yes"}, c.Redirect("t")),
+    ],
+)
+def test_old_members_get_no_redirect_that_drops_a_tag(version: int, tags: dict[str, str], expected: Any) -> None:
+    cluster = with_nas()
+    cluster.apply(c.Submit("t", TaskSpec(urls=LINK, deliver_to="nas", tags=tags)), c.Unregister("n", "a"))
+    members = [replace(known, command_version=version) for known in cluster.state.members.values()]
+    assert Redirection(members, cluster.state.removed_members.values()).command(cluster.task) == expected
 
 
 def test_later_task_may_require_the_tag_of_a_removed_node() -> None:
