@@ -13,6 +13,7 @@ import msgspec
 from ariacluster.domain.aria2_options import keeping_page
 from ariacluster.domain.errors import (
     Conflict,
+    Duplicate,
     InvalidTransition,
     NoQuorum,
     NotFound,
@@ -55,6 +56,7 @@ from ariacluster_node.state.file_locations import (
     size_of,
     target_folders,
 )
+from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.queue import urgent_position
 from ariacluster_node.state.replica import Replica
@@ -120,7 +122,7 @@ class TaskActions:
                 raise Conflict("refused.not_first", name=name_of(task))
             patch = msgspec.structs.replace(patch, priority="urgent")
         if patch.deliver_to and patch.deliver_to != task.spec.deliver_to:
-            await self.drop_moved_files(task)
+            await self._prepare_for_keepers(task, patch.deliver_to)
         await self.submissions.edit(task.id, patch, login=login)
         edited = self.find(task.id)
         if patch.first and edited.state in (TaskState.PENDING, TaskState.QUEUED):
@@ -194,9 +196,16 @@ class TaskActions:
         folders = folders_of(self.replica.state.members)
         if task.result and not any(copy.folder in folders for copy in task.copies):
             raise Conflict(holder_gone(self.replica.state, task))
-        await self.drop_moved_files(task)
+        await self._prepare_for_keepers(task, target.id)
         await self.replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
         return self.show(task.id)
+
+    async def _prepare_for_keepers(self, task: Task, deliver_to: str) -> None:
+        """Get the task ready for these nodes. Raises `Duplicate` if another group has its folder on one of them."""
+        placed = msgspec.structs.replace(task.spec, deliver_to=deliver_to)
+        if task.is_group and (refusal := refuse_taken_folder(self.replica.state, placed, [task.id])):
+            raise Duplicate(refusal.detail, task=refusal.task)
+        await self.drop_moved_files(task)
 
     async def remove_copy(self, task_id: str, node: Member) -> TaskResource:
         """Have `node` delete its copy of a task's files once another copy is proved. Raises `Conflict` for the last copy."""
