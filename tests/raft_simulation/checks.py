@@ -77,6 +77,8 @@ class Checks:
         """If set, faults spare the leader and its quorum, so the leader must not change."""
         self._seen: dict[str, _Seen] = {}
         self._promised: dict[str, _Promised] = {}
+        self._forgotten: dict[str, int] = {}
+        """The highest index that was on each node's disk before a rollback."""
 
     def broken(self, what: str) -> None:
         self._world.note("VIOLATION", what)
@@ -102,6 +104,11 @@ class Checks:
     def ended(self, process: Process) -> None:
         """Drop the lease of a stopped node."""
         self._leases.pop(process.machine.name, None)
+
+    def rolled_back(self, machine: Machine) -> None:
+        """Release a node from its promises. The leader may still count what it had acknowledged."""
+        synced = self._promised.pop(machine.name).synced
+        self._forgotten[machine.name] = max(synced, self._forgotten.get(machine.name, 0))
 
     def after(self, process: Process) -> None:
         """Check a node after it has handled an input."""
@@ -146,6 +153,8 @@ class Checks:
                 continue
             self._matches[process.machine.name, node.id] = (term, match)
             follower = self._world.machines[node.id].process
+            if match <= self._forgotten.get(node.id, 0):
+                continue  # The acknowledgment may be from before a rollback.
             if follower is None or not follower.is_open or follower.core._SyncObj__raftCurrentTerm != term:
                 continue
             if not self._holds(follower, match, self._term_of(process, match)) and match > self._first_index(process):
@@ -210,6 +219,8 @@ class Checks:
             )
 
     def _is_on_disk(self, name: str, index: int, term: int) -> bool:
+        if index <= self._forgotten.get(name, 0):
+            return True
         process = self._world.machines[name].process
         if process is None or not process.is_open:
             return name in self._promised and self._promised[name].synced >= index

@@ -28,6 +28,8 @@ class Faults:
         self._phase = 0
         self._victim: Machine | None = None
         """If set, faults hit only this machine."""
+        self._old_files: dict[str, bytes] | None = None
+        """An earlier content of the victim's disk."""
 
     def choose_victim(self) -> None:
         """Restrict faults to one follower, sparing the leader and its quorum."""
@@ -149,6 +151,20 @@ class Faults:
             self._world.replace(machine)
 
     # Disks.
+
+    def _roll_back(self) -> None:
+        """Copy the victim's disk, or kill it and restore that copy. Raft survives this only if no election follows soon."""
+        machine = self._machine()
+        if machine is None or machine.process is None or not machine.process.is_open:
+            return
+        if self._old_files is None or self._world.rng.random() < 0.3:
+            self._old_files = machine.disk.copy_files()
+            return
+        self._world.count("rollbacks")
+        machine.kill_now()
+        machine.disk.roll_back(self._old_files)
+        self._world.checks.rolled_back(machine)
+        self._world.restart_later(machine)
 
     def _slow_disk(self) -> None:
         if machine := self._machine():

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ariacluster_node.raft import core, voter_configuration
+from ariacluster_node.raft.progress import Progress
 from ariacluster_node.raft.pysyncobj_patch import now
 from ariacluster_node.raft.store import wal, wal_format
 from ariacluster_node.raft.store.wal_format import State
@@ -335,6 +336,19 @@ def voters_count_when_committed() -> None:
 
     noted, applied = Core._note_configuration, Core._SyncObj__applyLogEntries
     Core._note_configuration, Core._SyncObj__applyLogEntries = note, apply
+
+
+@mutation("rollback")
+def match_never_decreases() -> None:
+    """The leader ignores that a follower rejects entries which it has confirmed before."""
+
+    def rejected(self: Any, match_hint: int, sent: float) -> None:
+        if match_hint >= self.match:
+            recorded(self, match_hint, sent)
+
+    progress: Any = Progress
+    recorded = progress.rejected
+    progress.rejected = rejected
 
 
 # Requests.

@@ -204,6 +204,7 @@ class Process:
             on_connected=lambda peer: self._on_connected(peer),
             on_disconnected=lambda peer: self._on_disconnected(peer),
             on_messages=self._on_messages,
+            summarize_log=lambda: self.core.summarize_log(),
         )
         for node, address in machine.known.items():
             self.links.set_address(node, address)
@@ -239,7 +240,9 @@ class Process:
 
     def _on_connected(self, peer: str) -> None:
         self.world.note("linked", self.machine.name, peer)
-        self.core.connected(peer)
+        self.core.connected(peer, self.links.log_of(peer))
+        if self.core._diverged:
+            self.world.checks.broken(f"{self.machine.name} believes that {peer} has committed other entries")
         self._arm()
 
     def _on_disconnected(self, peer: str) -> None:

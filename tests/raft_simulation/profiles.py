@@ -70,6 +70,7 @@ PROFILES: dict[str, Profile] = {
         large=0.5,
     ),
     "steady": Profile(learners=1, steady=True),
+    "rollback": Profile(steady=True, always=("roll_back", "roll_back")),
     "one": Profile(voters=1, learners=1),
 }
 """`scripts/sim raft` goes through them in turn."""

@@ -21,7 +21,7 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_a_few_schedules_are_not_violated() -> None:
-    ran = simulate("9", "--jobs", "1")  # one of each profile
+    ran = simulate("10", "--jobs", "1")  # one of each profile
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 

@@ -15,6 +15,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Task, TaskState
+from ariacluster.messages import to_text
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.peer_messages import Gap, Overview
@@ -24,6 +25,7 @@ from ariacluster_node.peers.status_report import MIN_GAP_S, OFFLINE_AFTER_S, Nod
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Command, MarkLost, RecordLeader, Unregister
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.system import lifecycle
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
 
@@ -40,6 +42,14 @@ FROZEN_AFTER_S = 2.5
 
 GAP_MEMORY_MS = 10 * 60_000
 """For how long a gap counts as recent. Until then, the node keeps its tasks in further gaps, such as those of bad Wi-Fi."""
+
+BEHIND_AFTER_S = 10.0
+"""Seconds for which a running node may lack a committed entry before that is a problem. A busy disk takes less."""
+
+OUT_OF_FILES_S = 10.0
+"""Seconds for which a node still counts as out of files after it last was. At the limit, single files are free now and then."""
+
+OUT_OF_FILES = "health.out_of_files"
 
 MAX_ELECTION_S = 60.0
 """If a cluster had no leader for longer than this, it has lacked a majority, so the time says nothing about the election."""
@@ -89,6 +99,9 @@ class NodeStatuses:
         """When this node first saw each member in the state (monotonic seconds)."""
         self._unlinked_since: dict[str, float] = {}
         """Since when this node has had no link to each member that it doesn't reach (monotonic seconds)."""
+        self._awaited: dict[str, tuple[int, float]] = {}
+        """On the leader: the index of an entry that each online follower has to confirm, and since when (monotonic seconds)."""
+        self._out_of_files_at = -math.inf
         self._watched_at = self._running_at = float("-inf")
 
     @property
@@ -136,6 +149,48 @@ class NodeStatuses:
 
     def _is_recent(self, gap: Gap) -> bool:
         return abs(self._clock.now() - gap.ended_at) < GAP_MEMORY_MS
+
+    def check_followers(self) -> dict[str, str]:
+        """Return the value for `StatusReport.follower_problems`. Call this about once a second."""
+        now, applied = self._clock.monotonic(), self._replica.consensus.status().applied
+        problems, awaited = {}, {}
+        for follower in self._replica.consensus.followers():
+            node = follower.node
+            if follower.connected and follower.is_out_of_files:
+                problems[node] = OUT_OF_FILES
+            elif self.is_online(node):
+                index, since = self._awaited.get(node, (0, now))
+                awaited[node] = (applied, now) if follower.confirmed >= index else (index, since)
+                if follower.confirmed < index and now - since >= BEHIND_AFTER_S:
+                    problems[node] = "health.behind"
+        self._awaited = awaited
+        return problems
+
+    @property
+    def is_out_of_files(self) -> bool:
+        """Whether this node has too many open files. Other nodes then can't connect to it, and may seem offline."""
+        return self._clock.monotonic() - self._out_of_files_at < OUT_OF_FILES_S
+
+    @property
+    def files_problem(self) -> str:
+        """The message for `is_out_of_files`; empty while that is false."""
+        return OUT_OF_FILES if self.is_out_of_files else ""
+
+    def check_open_files(self) -> None:
+        """Update `is_out_of_files`, and tell the leader. Call this about once a second."""
+        if lifecycle.is_out_of_files():
+            if not self.is_out_of_files:
+                log.error("node is out of files", reason=to_text(OUT_OF_FILES))
+            self._out_of_files_at = self._clock.monotonic()
+        self._replica.consensus.set_out_of_files(self.is_out_of_files)
+
+    def _unreported_problem(self, node: str) -> str:
+        """Return the problem of a node that its own reports don't show; empty if there is none."""
+        if node == self._replica.node_id and self.files_problem:
+            return self.files_problem
+        status = self._replica.status
+        latest = self._reports.get(status.leader) if status and status.leader else None
+        return latest.report.follower_problems.get(node, "") if latest else ""
 
     def unlinked_for(self, node: str) -> float | None:
         """Return the seconds for which this node has had no link to a member; None if it has one."""
@@ -298,6 +353,13 @@ class NodeStatuses:
             online, silent = False, now - self._dropped_at[node]
         is_unreachable = not online and any(node in path.nodes for path in self.missing_paths)
         gap = self._gaps.get(node)
+        problem = self._unreported_problem(node)
+        if problem == OUT_OF_FILES:
+            # The node runs, but may be unable to report. Its other problems probably follow from this one.
+            report = msgspec.structs.replace(report or StatusReport(node=node), problem=problem)
+            is_unreachable = not online
+        elif problem and report is not None and not report.problem:
+            report = msgspec.structs.replace(report, problem=problem)
         return NodeView(
             member=member,
             report=report,
@@ -365,6 +427,8 @@ class LostNodeMonitor:
         # A missing path is known only while a third node is awake, so the time until a removal counts from then.
         now = self.clock.monotonic()
         self._cut_off_at |= dict.fromkeys(self.node_status.lacking_paths, now)
+        # A node with another log may have downloads that this one lacks, and would lose them with its removal.
+        self._cut_off_at |= dict.fromkeys(status.diverged, now)
         commands = find_lost_members(
             self.node_status.views(),
             self.clock.now(),

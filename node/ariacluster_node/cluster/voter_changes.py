@@ -65,6 +65,7 @@ class VoterChanges:
         """Check the voters regularly and after each change of the members, until cancelled."""
         self._replica.consensus.on_change(self._wake)
         while True:
+            self._node_status.check_open_files()
             is_busy = await self._check()
             await self._wake.wait(BUSY_INTERVAL_S if is_busy else until_next(VOTER_INTERVAL_S))
 
@@ -128,7 +129,9 @@ class VoterChanges:
             node for node, follower in followers.items() if follower.connected and follower.lag <= MAX_LAG_ENTRIES
         }
         self._steady_since = {node: self._steady_since.get(node, now) for node in sorted(steady)}
-        followers[status.me] = Follower(node=status.me, lag=0, silent_for=0.0, connected=True)
+        followers[status.me] = Follower(
+            node=status.me, lag=0, silent_for=0.0, connected=True, is_out_of_files=self._node_status.is_out_of_files
+        )
         peers = []
         for node in sorted({*status.voters, *members, *followers}):
             follower, member = followers.get(node), members.get(node)
@@ -144,6 +147,7 @@ class VoterChanges:
                     machine=member.machine if member else "server",
                     booted_at=member.booted_at if member else 0,
                     away=member is not None and member.away,
+                    is_out_of_files=follower is not None and follower.is_out_of_files,
                 )
             )
         return voter_selection.with_paths(peers, self._node_status.missing_paths)

@@ -56,6 +56,8 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     booted_at: int = 0
     away: bool = False
     """Whether the node is a laptop away from home, whose tunnel is too unreliable for a voter."""
+    is_out_of_files: bool = False
+    """Whether the node has too many open files. It can still vote, but as the leader it would not hear of nodes that return."""
     no_path_at_home: frozenset[str] = frozenset()
     """The members at home to which the node has no path."""
     lasting_no_path_to: frozenset[str] = frozenset()
@@ -151,7 +153,7 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
         (peer for peer in voters if peer not in chosen), key=lambda peer: (peer.connected, -peer.silent_for)
     )
     successors = (peer for peer in chosen if _could_lead(peer, voters, leader))
-    successor = min(successors, key=lambda peer: len(peer.no_path_at_home), default=None)
+    successor = min(successors, key=lambda peer: (peer.is_out_of_files, len(peer.no_path_at_home)), default=None)
     for voter in surplus:
         if voter.node == leader and successor is not None:
             return TransferLeadership(successor.node, _removal_reason(voter, wanted))
@@ -162,7 +164,10 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
     if learner := next((peer for peer in chosen if not peer.voter), None):
         why = f"it replaces {surplus[0].node}" if surplus else f"only {len(voters)} of {wanted} voters are set"
         return PromoteVoter(learner.node, why)
-    if better := _better_leader(chosen, leader):
+    is_leader_stuck = any(peer.node == leader and peer.is_out_of_files for peer in voters)
+    if is_leader_stuck and successor is not None and not successor.is_out_of_files:
+        return TransferLeadership(successor.node, "the leader has too many open files")
+    if better := _better_leader([peer for peer in chosen if not peer.is_out_of_files], leader):
         return TransferLeadership(better.node, "more members have a path to it")
     return None
 
@@ -231,7 +236,8 @@ def _single_voter(nodes: Collection[PeerStatus], leader: str) -> PeerStatus:
     current = next(peer for peer in nodes if peer.node == leader)
 
     def rank(peer: PeerStatus) -> tuple[int, ...]:
-        obstacles = (not peer.member, not peer.is_eligible, len(peer.no_path_at_home - current.no_path_at_home))
+        cut_off = peer.no_path_at_home - current.no_path_at_home
+        obstacles = (not peer.member, not peer.is_eligible, peer.is_out_of_files, len(cut_off))
         # A learner gains nothing by reaching more away laptops, or the vote would move whenever one of them wakes up.
         laptops_cut_off = peer.no_path_to_away if peer.voter else peer.no_path_to_away | current.no_path_to_away
         drawbacks = (_ABSENCE[peer.machine], len(peer.lasting_no_path_to), len(laptops_cut_off), peer.booted_at)
@@ -284,6 +290,8 @@ def _removal_reason(voter: PeerStatus, wanted: int) -> str:
         return "it has given up its vote"
     if voter.away:
         return "it is away from home"
+    if voter.is_out_of_files:
+        return "it has too many open files"
     if voter.is_barred:
         return "it has no path to another voter"
     if voter.silent_for >= UNRESPONSIVE_S:

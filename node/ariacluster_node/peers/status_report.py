@@ -169,6 +169,8 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True, o
     """
     waiting: tuple[WaitingClient, ...] = ()
     """The clients that have recently asked this node whether their code is allowed."""
+    follower_problems: dict[str, str] = {}
+    """From the leader: the problems that it sees in Raft and that other nodes can't report themselves, by their ids."""
 
     @property
     def lan_speed(self) -> int:

@@ -54,6 +54,7 @@ class _SyncObj(FollowerRole):
             term=self.__raftLog[index - self.__raftLog[0][1]][2],
             voters=configuration.voters,
             config_index=configuration.since,
+            first_commands=self._committed_log(index).first_commands(),
         )
         self._host.freeze(self._freezing)
 

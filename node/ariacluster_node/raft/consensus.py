@@ -32,6 +32,9 @@ POLL_INTERVAL_S = 0.05
 TRANSFER_TIMEOUT_S = 2.0
 """Seconds for which a stopping leader tries to transfer its leadership."""
 
+SECOND_DISK_TIMEOUT_S = 1.0
+"""Seconds for which a change that a single voter has committed waits for a second disk."""
+
 Answer = tuple[Outcome, AriaClusterError | None]
 
 
@@ -57,6 +60,8 @@ class PySyncObjConsensus(Consensus, Listener):
         self._moved = asyncio.Event()
         """Set whenever the Raft thread reports a new status."""
         self._changing = False
+        self._overdue: asyncio.Future[Answer] | None = None
+        """The last wait for a second disk that has timed out. It is done once that disk has caught up."""
         self._status = ConsensusStatus(
             me=config.me, leader=None, term=0, voters=(), applied=0, has_quorum=False, ready=False, replayed=False
         )
@@ -106,6 +111,19 @@ class PySyncObjConsensus(Consensus, Listener):
                 raise UnknownOutcome("raft.leader_changed")
             await self._pause(deadline, "cluster.no_leader")
 
+    async def wait_for_second_disk(self) -> None:
+        thread, status = self._thread, self._status
+        if thread is None or len(status.voters) > 1:
+            return
+        is_alone = status.is_leader and not thread.core.followers
+        if is_alone or (self._overdue is not None and not self._overdue.done()):
+            return
+        stored: asyncio.Future[Answer] = self._loop.create_future()
+        thread.await_second_disk(status.applied, stored)
+        await asyncio.wait({stored}, timeout=SECOND_DISK_TIMEOUT_S)
+        if not stored.done():
+            self._overdue = stored
+
     async def barrier(self, *, timeout: float) -> None:
         if self._thread is not None and self._thread.core.may_read_at(self._status.applied):
             return  # The lease shows that the state is current. Waking the Raft thread would cost more than most reads.
@@ -142,6 +160,10 @@ class PySyncObjConsensus(Consensus, Listener):
         if self._thread is not None:
             self._thread.expedite(nodes)
 
+    def set_out_of_files(self, is_out_of_files: bool) -> None:
+        if self._thread is not None:
+            self._thread.core.is_out_of_files = is_out_of_files
+
     def followers(self) -> list[Follower]:
         if self._thread is None:
             return []
@@ -152,6 +174,8 @@ class PySyncObjConsensus(Consensus, Listener):
                 lag=follower.lag,
                 silent_for=max(current_time - follower.responded, 0.0),
                 connected=follower.connected,
+                confirmed=follower.confirmed,
+                is_out_of_files=follower.is_out_of_files,
             )
             for follower in sorted(self._thread.core.followers, key=lambda follower: follower.node)
         ]
@@ -221,7 +245,10 @@ class PySyncObjConsensus(Consensus, Listener):
             missing=status.missing,
             replayed=status.replayed,
             succession=status.succession,
+            diverged=status.diverged,
         )
+        for node in set(status.diverged) - set(before.diverged):
+            log.error("node has another log than this one", node=node, hint="run `ariacluster status`")
         self._notify_if_changed(before)
 
     def on_failure(self, error: BaseException) -> None:

@@ -13,6 +13,7 @@ from ariacluster.domain.errors import StartFailed
 from ariacluster_node.raft import voter_configuration as configurations
 from ariacluster_node.raft.compaction import COMPACT_ENTRIES
 from ariacluster_node.raft.core_interfaces import CoreContext, Host, Inconsistent, Links, Status
+from ariacluster_node.raft.log_comparison import LogSummary
 from ariacluster_node.raft.node_base import MEMBERSHIP, REGULAR, peer_of
 from ariacluster_node.raft.pysyncobj_patch import now
 from ariacluster_node.raft.requests import Requests
@@ -22,10 +23,12 @@ from ariacluster_node.raft.timing import Timing
 from ariacluster_node.raft.transport.messages import (
     AppendEntries,
     AppendEntriesReply,
+    Diverged,
     ForwardProposal,
     ForwardProposalReply,
     InstallSnapshot,
     InstallSnapshotReply,
+    LogsDiffer,
     Message,
     ReadIndexReply,
     ReadIndexRequest,
@@ -68,6 +71,11 @@ class _SyncObj(Requests):
             keep_entries: The number of entries that stay in the log after a snapshot, for followers that lag.
         """
         self._ready = False
+        self._diverged: set[str] = set()
+        """The nodes that have committed other entries than this one.
+
+        They count as disconnected, so that neither log replaces the other before a recovery has united the states.
+        """
         self._seen: tuple[Any, ...] = ()
         """The values of the status that was last reported to the host."""
         super().__init__(
@@ -86,13 +94,36 @@ class _SyncObj(Requests):
         self._reopen(bootstrap)
         self._committed_at_start = self.__raftCommitIndex
 
-    def connected(self, peer: str) -> None:
-        """Record that a connection to `peer` was established."""
+    def summarize_log(self) -> LogSummary:
+        """Return the summary of the committed log, for a hello."""
+        return self._committed_log(self.__raftCommitIndex).summary()
+
+    def connected(self, peer: str, summary: LogSummary | None = None) -> None:
+        """Record that a connection to `peer` was established. `summary` is from its hello."""
+        if summary is not None:
+            if self._contradicts(summary):
+                self._links.send(peer, LogsDiffer())
+                self._diverged.add(peer)
+            else:
+                self._diverged.discard(peer)
+        if peer in self._diverged:
+            return
         node = peer_of(peer)
         self.__connectedNodes.add(node)
         if self._isLeader() and node in self._progress:
             self._progress[node].lost()
         self._update_peers()
+
+    def _contradicts(self, summary: LogSummary) -> bool:
+        if not self._votes_alone():
+            return self._committed_log(self.__raftCommitIndex).contradicts(summary)
+        # The only voter has every entry that was ever committed, and is going to commit all that it has.
+        last = self.__raftLog[-1][1]
+        return summary.last_entry.position > last or self._committed_log(last).contradicts(summary)
+
+    def _on_logs_differ(self, node: Node, _: LogsDiffer) -> None:
+        self._diverged.add(node.id)
+        self.disconnected(node.id)
 
     def disconnected(self, peer: str) -> None:
         """Record that the connection to `peer` has ended. If `peer` was the leader, prepare an election."""
@@ -113,7 +144,13 @@ class _SyncObj(Requests):
         node = peer_of(peer)
         only_renews_lease = bool(messages) and all(self._is_heartbeat_reply(node, message) for message in messages)
         for message in messages:
-            self._receivers[type(message)](self, node, message)
+            if peer in self._diverged:
+                return True
+            try:
+                self._receivers[type(message)](self, node, message)
+            except Diverged:
+                self._diverged.add(peer)
+                raise
         if only_renews_lease and self.lease_until < self._progress[node].acknowledged + self._timing.lease_s:
             self.lease_until = self._lease()
         return not only_renews_lease
@@ -139,6 +176,7 @@ class _SyncObj(Requests):
         self._write()
         self._send_held_replies()
         self._answer_reads()
+        self._answer_disk_waits()
         self._report_status()
         return bool(self.__raftCommitIndex > self.__raftLastApplied)
 
@@ -243,8 +281,9 @@ class _SyncObj(Requests):
         has_quorum = bool(voters) and (leader is not None or len(voters) - len(missing) >= majority(voters))
         replayed = self.__raftLastApplied >= self._committed_at_start
         seen = (leader, leads, self.__raftCurrentTerm, voters, changing, has_quorum, self._ready, missing, replayed)
-        if seen != self._seen:
-            self._seen = seen
+        diverged = tuple(sorted(self._diverged))
+        if (seen, diverged) != self._seen:
+            self._seen = (seen, diverged)
             self._host.changed(
                 Status(
                     leader=leader.id if leader is not None else None,
@@ -256,6 +295,7 @@ class _SyncObj(Requests):
                     ready=self._ready,
                     missing=missing,
                     replayed=replayed,
+                    diverged=diverged,
                     succession=self._succession if leads else None,
                 )
             )
@@ -272,6 +312,7 @@ class _SyncObj(Requests):
         ForwardProposalReply: Requests._on_forward_proposal_reply,
         ReadIndexRequest: Requests._on_read_index_request,
         ReadIndexReply: Requests._on_read_index_reply,
+        LogsDiffer: _on_logs_differ,
     }
 
 

@@ -58,6 +58,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     replayed: bool = False
     """Whether this node has applied all entries that it knew to be committed when it started."""
     succession: Succession | None = None
+    diverged: tuple[str, ...] = ()
 
 
 class FollowerStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +70,8 @@ class FollowerStatus(msgspec.Struct, frozen=True, kw_only=True):
     responded: float
     """The time of the follower's last reply, in seconds on the core's clock."""
     connected: bool
+    confirmed: int
+    is_out_of_files: bool
 
 
 class Links(Protocol):

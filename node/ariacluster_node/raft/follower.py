@@ -20,6 +20,7 @@ from ariacluster_node.raft.store.snapshots import NewerFormat, SnapshotMeta
 from ariacluster_node.raft.transport.messages import (
     AppendEntries,
     AppendEntriesReply,
+    Diverged,
     InstallSnapshot,
     InstallSnapshotReply,
 )
@@ -111,11 +112,11 @@ class _SyncObj(LeaderRole):
         wal = self.__raftLog
         first, last, changed = wal[0][1], wal[-1][1], False
         for command, index, term in entries:
+            if first < index <= self.__raftCommitIndex and wal[index - first] != (command, index, term):
+                raise Diverged(f"a leader would replace entry {index}, which is committed here")
             if index <= first or (index <= last and wal[index - first][2] == term):
                 continue
             if index <= last:
-                if index <= self.__raftCommitIndex:
-                    raise Inconsistent(f"a leader would replace entry {index}, which is committed here")
                 wal.deleteEntriesFrom(index - first)
                 # The proposals at `index` and later have just lost their log entries.
                 self._discard_entries(partial(le, index))

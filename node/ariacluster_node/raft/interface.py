@@ -73,6 +73,8 @@ class ConsensusStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this node has applied the committed entries that it found on its disk at the start. That needs no leader."""
     succession: Succession | None = None
     """On the leader: how it was elected. None elsewhere, after a hand-over, and if it has followed no leader before."""
+    diverged: tuple[str, ...] = ()
+    """The nodes that have committed other entries than this one, because a disk was rolled back. Raft ignores them."""
 
     @property
     def is_leader(self) -> bool:
@@ -89,6 +91,10 @@ class Follower(msgspec.Struct, frozen=True, kw_only=True):
     silent_for: float
     """Seconds since the node's last message, or since this leader was elected."""
     connected: bool
+    confirmed: int = 0
+    """The index of the last entry that the node has confirmed."""
+    is_out_of_files: bool = False
+    """Whether the node has called `set_out_of_files`."""
 
 
 class Consensus(Protocol):
@@ -112,6 +118,13 @@ class Consensus(Protocol):
 
         Raises `NoLeader` or `Overloaded` if the entry was certainly not appended, `UnknownOutcome` if that is unknown (the
         caller may propose the same bytes again only if that is harmless), `InvalidInput` above `MAX_PROPOSAL_BYTES`.
+        """
+
+    async def wait_for_second_disk(self) -> None:
+        """With a single voter: wait until another node also has on its disk what this node has applied. Never raises.
+
+        This takes a second at most, and no time if there is no connected node, or if that has yet to store what an earlier call
+        has waited for in vain. With several voters, a commit needs two disks anyway.
         """
 
     async def barrier(self, *, timeout: float) -> None:
@@ -147,6 +160,9 @@ class Consensus(Protocol):
 
         Other learners get entries in batches, about a quarter of a second later, unless they propose or read.
         """
+
+    def set_out_of_files(self, is_out_of_files: bool) -> None:
+        """Tell the leader whether this node has too many open files. Raft's connections outlast that; see `followers`."""
 
     def followers(self) -> list[Follower]:
         """On the leader: return all other voters, and all learners that have ever connected, by id. Empty elsewhere."""

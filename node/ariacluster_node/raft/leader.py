@@ -102,13 +102,21 @@ class _SyncObj(Elections):
             progress.probed, progress.answered = now(), False
             self._append(node, progress, self._batch(progress.next))
             return
-        while progress.next <= self.__raftLog[-1][1] and not self._links.congested(node.id):
+        while progress.next <= self._last_to_send() and not self._links.congested(node.id):
             entries = self._batch(progress.next)
             self._append(node, progress, entries)
             progress.next += len(entries)
             heartbeat = False
         if heartbeat or progress.sent_commit < min(self.__raftCommitIndex, progress.match):
             self._append(node, progress, [])
+
+    def _last_to_send(self) -> int:
+        """Return the index of the last entry that the followers may get.
+
+        A single voter sends only committed entries. A learner then stores each entry together with its commit, so whatever it
+        has acknowledged is in its state, also after a restart without the voter.
+        """
+        return int(self.__raftCommitIndex if self._votes_alone() else self.__raftLog[-1][1])
 
     def _append(self, node: Node, progress: Progress, entries: list[tuple[bytes, int, int]]) -> None:
         """Send one `AppendEntries` with these entries, which follow `progress.next - 1`. Without entries, it is a heartbeat."""
@@ -122,7 +130,8 @@ class _SyncObj(Elections):
 
     def _batch(self, first: int) -> list[tuple[bytes, int, int]]:
         """Return as many entries from index `first` on as fit into one message, and at least one if there is any."""
-        entries: list[tuple[bytes, int, int]] = self.__getEntries(first, MAX_BATCH)
+        count = max(0, min(MAX_BATCH, self._last_to_send() + 1 - first))
+        entries: list[tuple[bytes, int, int]] = self.__getEntries(first, count)
         size = 0
         for number, entry in enumerate(entries):
             size += len(entry[0])
@@ -169,15 +178,16 @@ class _SyncObj(Elections):
         progress = self._answered(node, answer.term, answer.sent)
         if progress is None:
             return
+        progress.is_out_of_files = answer.is_out_of_files
         if answer.ok:
             if answer.index > self.__raftLog[-1][1]:
                 raise Inconsistent(f"{node.id} acknowledged entry {answer.index}, which this leader does not have")
             if progress.probing:
                 self.expedite([node.id])  # A node that has just started is not ready until it has the latest commit.
             progress.accepted(answer.index)
-            self.__raftMatchIndex[node] = progress.match
         else:
             progress.rejected(answer.index, answer.sent)
+        self.__raftMatchIndex[node] = progress.match
 
     def _on_install_snapshot_reply(self, node: Node, answer: InstallSnapshotReply) -> None:
         progress = self._answered(node, answer.term, answer.sent)

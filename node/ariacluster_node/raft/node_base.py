@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
+import msgspec
 from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.syncobj import _COMMAND_TYPE
@@ -17,11 +18,12 @@ from pysyncobj.syncobj import _COMMAND_TYPE
 from ariacluster.domain.errors import AriaClusterError, Conflict
 from ariacluster_node.raft import voter_configuration
 from ariacluster_node.raft.core_interfaces import CoreContext, FollowerStatus, Outcome
+from ariacluster_node.raft.log_comparison import CommittedLog
 from ariacluster_node.raft.progress import Progress
 from ariacluster_node.raft.pysyncobj_patch import now
 from ariacluster_node.raft.store.wal import Wal
 from ariacluster_node.raft.timing import TimeoutStretch, Timing
-from ariacluster_node.raft.transport.messages import Message
+from ariacluster_node.raft.transport.messages import AppendEntriesReply, Message
 from ariacluster_node.raft.voter_configuration import Configurations, Voters
 
 MAX_QUEUED = 10_000
@@ -116,6 +118,8 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         """Progress of each follower, while this node is the leader."""
         self.followers: tuple[FollowerStatus, ...] = ()
         """The state of each follower while this node leads. It is an immutable copy, so any thread may read it."""
+        self.is_out_of_files = False
+        """Whether this node can't open any more files, which it tells the leader. Any thread may set it."""
         self._pending_requests: dict[int, Any] = {}
         """The callers' tokens for the reads that were sent to the leader and await its reply, by request number."""
         self._refusal: AriaClusterError | None = None
@@ -134,6 +138,16 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         if voters is not None:
             self._configurations.add(index, voters)
         return voters is not None
+
+    def _votes_alone(self) -> bool:
+        """Return whether this node is the only voter."""
+        return self._configurations.latest.voters == (self._me,)
+
+    def _committed_log(self, last: int) -> CommittedLog:
+        """Return the log up to the index `last`, which must be committed or certain to be."""
+        snapshot = self._snapshots.latest
+        entries = self.__raftLog[: last + 1 - self.__raftLog[0][1]]
+        return CommittedLog(entries, snapshot.first_commands if snapshot else ())
 
     def _update_peers(self) -> None:
         """Update the library's sets of nodes after voters or connections have changed."""
@@ -178,6 +192,8 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
                 lag=last - progress.match,
                 responded=progress.responded,
                 connected=node in self.__connectedNodes,
+                confirmed=progress.match,
+                is_out_of_files=progress.is_out_of_files,
             )
             for node, progress in self._progress.items()
         )
@@ -231,6 +247,8 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
 
     def _reply(self, peer: str, reply: Message) -> None:
         """Send a reply to `peer`, unless a full disk has kept the current term and vote from being stored (§5.2)."""
+        if self.is_out_of_files and isinstance(reply, AppendEntriesReply):
+            reply = msgspec.structs.replace(reply, is_out_of_files=True)
         if self.__raftLog.is_vote_saved:
             self._links.send(peer, reply)
 

@@ -15,7 +15,9 @@ class Progress:
     def __init__(self, following: int, now: float) -> None:
         """Start by probing at the index `following`, which is that of the first entry to send."""
         self.match = 0
-        """The highest index up to which the follower's disk matches the leader's log. It never decreases during a leadership.
+        """The highest index up to which the follower's disk matches the leader's log.
+
+        It decreases only if the follower rejects a probe before that index, because its disk was rolled back.
         """
         self.next = following
         """The index of the next entry to send."""
@@ -33,6 +35,8 @@ class Progress:
         """Time at which the latest acknowledged message was *sent*."""
         self.expedited_until = 0.0
         """Until this time, the follower gets each new entry at once, even if it is a learner."""
+        self.is_out_of_files = False
+        """Whether the follower has said in its last reply that it can't open any more files."""
         self.outgoing: Outgoing | None = None
         """The snapshot that is being sent to the follower, if any."""
         self.offset = 0
@@ -48,6 +52,9 @@ class Progress:
 
     def rejected(self, match_hint: int, sent: float) -> None:
         """Record that a message sent at `sent` was rejected. The log matches at most up to `match_hint`."""
+        answers_probe = self.probing and 0 < self.probed <= sent
+        if answers_probe and match_hint < self.match:
+            self.match = 0  # The follower has lost entries that it had confirmed, so nothing is known about its log.
         if match_hint < self.match or (self.probing and sent < self.probed):
             return  # The rejection is outdated: the follower has confirmed more since, or a newer probe was sent.
         self.next = max(self.match + 1, min(self.next, match_hint + 1))

@@ -45,6 +45,8 @@ class _SyncObj(Compaction):
     def __init__(self, given: CoreContext) -> None:
         self._reads: list[tuple[int, Any]] = []
         """The reads that wait for an entry to be applied: its index, and the caller's token."""
+        self._disk_waits: list[tuple[int, Any]] = []
+        """The callers that wait for an entry to reach a second disk: its index, and the caller's token."""
         super().__init__(given)
         # Start the request numbers at random. The library starts at 0, so after a restart, a late reply to a request of the
         # previous process would be taken for the reply to a new one.
@@ -93,6 +95,24 @@ class _SyncObj(Compaction):
             self._pending_requests[request] = token
         else:
             self._host.settle(token, Outcome.NOT_TAKEN, None)
+
+    def await_second_disk(self, index: int, token: Any) -> None:
+        """Have `Host.settle` get `token` once the committed entry at `index` is on two disks, or no other node can store it."""
+        self._disk_waits.append((index, token))
+
+    def _answer_disk_waits(self) -> None:
+        waits, self._disk_waits = self._disk_waits, []
+        for index, token in waits:
+            if self._lacks_second_disk(index):
+                self._disk_waits.append((index, token))
+            else:
+                self._host.settle(token, Outcome.DONE, None)
+
+    def _lacks_second_disk(self, index: int) -> bool:
+        if not self._isLeader():
+            return self.__raftLog.synced < index
+        matches = [progress.match for node, progress in self._progress.items() if node in self.__connectedNodes]
+        return max(matches, default=index) < index
 
     def may_read_at(self, applied: int) -> bool:
         """Return whether a state with the entries up to `applied` is current, so that `read` is not needed.

@@ -220,6 +220,10 @@ class RaftThread:
         """Ask for a linearizable read. `Listener.on_settled` gets `token` once the state is current, or if that fails."""
         self.do(lambda: self.core.read(token))
 
+    def await_second_disk(self, index: int, token: Any) -> None:
+        """Have `Listener.on_settled` get `token` once the entry at `index` is on two disks, or no other node can store it."""
+        self.do(lambda: self.core.await_second_disk(index, token))
+
     def transfer(self, to: str | None = None) -> None:
         """On the leader: try once to hand the leadership to the voter `to`, or to the most up-to-date voter."""
         self.do(lambda: self.core.transfer(to))
@@ -291,10 +295,11 @@ class RaftThread:
             wire=sockets,
             clock=now,
             entropy=os.urandom,
-            on_connected=lambda peer: self.core.connected(peer),
+            on_connected=lambda peer: self.core.connected(peer, self.links.log_of(peer)),
             on_disconnected=lambda peer: self.core.disconnected(peer),
             on_messages=self._receive,
             is_member=config.tls.is_member,
+            summarize_log=lambda: self.core.summarize_log(),
         )
         sockets.attach(self.links)
         for node, address in config.addresses.items():

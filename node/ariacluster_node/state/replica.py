@@ -28,6 +28,7 @@ from ariacluster_node.state.commands import (
     Command,
     CopyCommand,
     Dismiss,
+    ImportTask,
     Outcome,
     Proposal,
     RecordUsage,
@@ -326,7 +327,7 @@ class Replica:
 
     def needs_cluster(self) -> str:
         """Return the message for a change that is refused because there is no leader."""
-        lost = self.exclusion or self.cut_off_reason() or self.quorum_lost()
+        lost = self.exclusion or self.divergence() or self.cut_off_reason() or self.quorum_lost()
         return message("cluster.nothing_changed", reason=lost) if lost else "cluster.no_leader"
 
     def _time_left(self, deadline: float, fall_back: bool) -> float:
@@ -399,6 +400,12 @@ class Replica:
         """Return whether this attempt of the task is still assigned to this node."""
         current = self.state.tasks.get(task.id)
         return current is not None and current.attempt == task.attempt and current.assigned_to == self.node_id
+
+    def divergence(self) -> str:
+        """Return a message with advice if a member has committed other changes than this node, else an empty string."""
+        members, diverged = self.committed.members, self.status.diverged if self.status else ()
+        names = sorted(members[node].name for node in diverged if node in members)
+        return message("cluster.diverged", node=self.state.name_of(self.node_id), nodes=names) if names else ""
 
     def quorum_lost(self) -> str:
         """Return a message about the unreachable voters if the cluster has no majority, else an empty string."""
@@ -667,6 +674,8 @@ class Replica:
                 if waiter.done():
                     for watcher in self._commit_watchers:
                         watcher(self._clock.monotonic() + timeout - deadline)
+                    if _is_irreplaceable(proposal) and self._consensus is not None:
+                        await self._consensus.wait_for_second_disk()
                     return waiter.result()
                 await asyncio.sleep(delay)
                 delay = RETRY_DELAY_S
@@ -725,6 +734,11 @@ def _involved_in(tasks: Sequence[Task], members: list[Member]) -> list[Member]:
     nodes = {node for task in tasks for node in (task.node, task.data_node, *task.spare_nodes)}
     folders = {copy.folder for task in tasks for copy in task.copies}
     return [member for member in members if member.id in nodes or member.folder in folders]
+
+
+def _is_irreplaceable(proposal: Proposal) -> bool:
+    """Return whether the proposal has a user's change. The cluster's own work can be repeated if a disk is lost."""
+    return bool(proposal.requested_by) or any(isinstance(command, Submit | ImportTask) for command in proposal.commands)
 
 
 def _unconfirmed() -> UnknownOutcome:

@@ -2,9 +2,11 @@
 
 import asyncio
 import contextlib
+import errno
 import faulthandler
 import gc
 import os
+import socket
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any
@@ -17,6 +19,9 @@ from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.system.concurrency import cancel_and_wait
 
 log = structlog.get_logger()
+
+SPARE_FILES = 4
+"""The number of files that a working node can still open. Another node needs that many connections to it."""
 
 OPEN_FILES = 16_384
 """Open files and sockets that a node may need for connections, downloads and the Raft log."""
@@ -37,6 +42,17 @@ TRIM_INTERVAL_S = 15.0
 def raise_file_limit() -> None:
     """Raise the limit of open files to `OPEN_FILES` if the system allows it. The default is often 1,024."""
     processes.raise_file_limit(OPEN_FILES)
+
+
+def is_out_of_files() -> bool:
+    """Return whether the limit of open files leaves this process fewer than `SPARE_FILES`."""
+    try:
+        with contextlib.ExitStack() as opened:
+            for _ in range(SPARE_FILES):
+                opened.enter_context(socket.socket())
+    except OSError as error:
+        return error.errno in (errno.EMFILE, errno.ENFILE)
+    return False
 
 
 def release_startup_memory() -> None:

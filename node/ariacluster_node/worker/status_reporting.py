@@ -189,7 +189,7 @@ class OwnReport:
             memory=stats.memory,
             uptime=now - self._started_at,
             aria2_version=self.speeds.downloader.version,
-            problem=self.reserve.problem or self.worker.problem,
+            problem=self.node_status.files_problem or self.reserve.problem or self.worker.problem,
             evacuate=self.worker.evacuate,
             completion_rate=self.worker.completion_rate,
             tasks=self.worker.progress(),
@@ -200,6 +200,7 @@ class OwnReport:
             cache_problem=self.cache_problem(),
             routes=self.member_links.routes(),
             waiting=self.waiting_clients(),
+            follower_problems=self.node_status.check_followers(),
         )
         return self.speeds.add_to(report, now)
 
@@ -213,7 +214,12 @@ class OwnReport:
         self._stats_index = index
         self._idle_reports = 0 if is_busy or self.node_status.is_watched else self._idle_reports + 1
         if self._stats is None or self._idle_reports % IDLE_STATS_REPORTS == 0:
-            self._stats = await self.machine.stats()
+            try:
+                self._stats = await self.machine.stats()
+            except OSError:
+                # A node that is out of files must go on reporting, and as the leader receiving reports, to name its fault.
+                if self._stats is None:
+                    raise
         return self._stats
 
 

@@ -212,6 +212,14 @@ class FakeConsensus:
     def expedite(self, nodes: Collection[str]) -> None:
         self.expedited.update(nodes)
 
+    async def wait_for_second_disk(self) -> None:
+        """Return at once, because the fake has no disks."""
+
+    def set_out_of_files(self, is_out_of_files: bool) -> None:
+        self._is_out_of_files = is_out_of_files
+
+    _is_out_of_files = False
+
     def followers(self) -> list[Follower]:
         cluster = self._cluster
         if not self.status().is_leader:
@@ -223,6 +231,8 @@ class FakeConsensus:
                 lag=cluster.last - (cluster._nodes[node]._applied if node in cluster._nodes else 0),
                 silent_for=cluster._silence_of(node),
                 connected=cluster._linked(self._me, node),
+                confirmed=cluster._nodes[node]._applied if node in cluster._nodes else 0,
+                is_out_of_files=node in cluster._nodes and cluster._nodes[node]._is_out_of_files,
             )
             for node in sorted(others)
             if node in cluster.voters or node in cluster._last_contact

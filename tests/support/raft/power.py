@@ -127,6 +127,16 @@ class PowerDisk(Disk):
         inode.sync()
         self._names[name] = self._durable[name] = inode
 
+    def copy_files(self) -> dict[str, bytes]:
+        """Return the content of all files, as the snapshot of a virtual machine has it."""
+        return {name: bytes(inode.data) for name, inode in self._names.items()}
+
+    def roll_back(self, files: dict[str, bytes]) -> None:
+        """Replace all files with the result of `copy_files`."""
+        self._names, self._durable, self._unsynced = {}, {}, []
+        for name, data in files.items():
+            self.put(name, data)
+
     # The `Disk` interface.
 
     def names(self) -> list[str]:

@@ -57,6 +57,16 @@ LEADER_GONE = node("l", "voter gone")
 LEADER_RESIGNED = node("l", "voter resigned")
 
 
+def test_leader_that_is_out_of_files_hands_over_and_does_not_get_the_lead_back() -> None:
+    stuck_leader, stuck_voter = (replace(peer, is_out_of_files=True) for peer in (L, A))
+    assert step(stuck_leader, stuck_voter, B) == "hand over to b"
+    assert step(stuck_leader, stuck_voter, node("b", "voter absent")) == "nothing"
+    assert step(L, stuck_voter, B) == "nothing"
+    assert step(stuck_leader, node("x", "laptop")) == "promote x"
+    assert step(stuck_leader, node("x", "voter laptop")) == "hand over to x"
+    assert step(node("l", "voter laptop"), replace(node("x"), is_out_of_files=True)) == "nothing"
+
+
 def test_voter_count() -> None:
     assert [voter_count(members) for members in range(11)] == [1, 1, 1, 3, 3, 5, 5, 5, 5, 5, 5]
 

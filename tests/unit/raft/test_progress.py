@@ -47,6 +47,17 @@ def test_entries_in_flight_are_resent_after_a_disconnect() -> None:
     assert progress.next == 10 and progress.probing and progress.answered
 
 
+def test_rejected_probe_on_a_new_connection_takes_confirmed_entries_back() -> None:
+    progress = Progress(10, 0.0)
+    progress.accepted(9)
+    progress.lost()
+    progress.probed, progress.answered = 2.0, False
+    progress.rejected(4, 1.0)
+    assert progress.match == 9
+    progress.rejected(4, 2.0)
+    assert (progress.match, progress.next, progress.answered) == (0, 5, True)
+
+
 def test_snapshot_stays_open_until_it_arrives() -> None:
     closed: list[int] = []
     progress = Progress(10, 0.0)

@@ -24,7 +24,7 @@ from ariacluster_node.cluster.cluster_choice import best_informed, join_advice, 
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.node_liveness import OUT_OF_FILES, NodeStatuses
 from ariacluster_node.cluster.status.reachability import Reachability
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, RECONNECT_S, NodeView
@@ -86,11 +86,14 @@ class ClusterProblems:
         """Return the problems with membership: this node is cut off, members are missing, or a second cluster exists."""
         if self.home_networks.private:  # A laptop away from home expects no other members, so none counts as missing.
             problems = [message("cluster.private" if self.home_networks.has_network else "cluster.no_network")]
-        elif waiting := self.bootstrap.waiting_for or self.replica.exclusion:
+        elif waiting := self.bootstrap.waiting_for or self.replica.exclusion or self.replica.divergence():
             problems = [waiting]
+        elif self.node_status.is_out_of_files:  # Then this node can't tell whether the others run.
+            problems = []
         else:
             problems = self._standalone_problems(cluster, other_clusters) or self._offline_problems(cluster)
-        problems += self.reachability.problems()
+        if not self.node_status.is_out_of_files:
+            problems += self.reachability.problems()
         if self.discovered.duplicate_ids:
             problems.append(message("cluster.duplicate_id", addresses=list(self.discovered.duplicate_ids)))
         if self.local_node.membership is None:
@@ -202,6 +205,12 @@ class ClusterProblems:
             )
             for node in online
             if node.problem
+        ]
+        online_ids = {node.id for node in online}
+        problems += [
+            message("cluster.node_problem", node=view.member.name, problem=OUT_OF_FILES)
+            for view in self.node_status.views()
+            if view.member.id not in online_ids and view.report and view.report.problem == OUT_OF_FILES
         ]
         for node in online:
             report = self.node_status.view(node.id).report

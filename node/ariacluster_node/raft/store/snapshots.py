@@ -20,6 +20,7 @@ import structlog
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster.host.files import is_in_use
+from ariacluster_node.raft.log_comparison import Mark
 from ariacluster_node.raft.store.disk import Disk, DiskFailed, DiskFull, File, Reader
 from ariacluster_node.raft.store.wal_format import WHAT_TO_DO
 from ariacluster_node.system.disk_reserve import is_disk_full
@@ -57,7 +58,7 @@ _LEFTOVER: Final = re.compile(r"snapshot.*\.(tmp|part)")
 _PART: Final = "snapshot.part"
 
 
-class SnapshotMeta(msgspec.Struct, frozen=True, kw_only=True):
+class SnapshotMeta(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Says where in the log a snapshot was taken: the index and term of its last entry, and the voters at that point."""
 
     index: int
@@ -65,6 +66,8 @@ class SnapshotMeta(msgspec.Struct, frozen=True, kw_only=True):
     voters: tuple[str, ...]
     config_index: int
     """The index of the log entry that has set these voters."""
+    first_commands: tuple[Mark, ...] = ()
+    """The first command of each of the latest terms, for `log_comparison`. Version 0.1.0 has not stored them."""
 
 
 class Snapshots:

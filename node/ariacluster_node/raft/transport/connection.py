@@ -11,6 +11,7 @@ from typing import Protocol
 
 import msgspec
 
+from ariacluster_node.raft.log_comparison import LogSummary
 from ariacluster_node.raft.transport.messages import MAX_FRAME_BYTES, Inconsistent, Message, decode
 
 VERSION = 1
@@ -96,7 +97,7 @@ class Wire(Protocol):
         """Start connecting to `host:port` or `[IPv6]:port`. Never raises: `handler` later gets `opened` or `failed`."""
 
 
-class Hello(msgspec.Struct, frozen=True):
+class Hello(msgspec.Struct, frozen=True, omit_defaults=True):
     """The first message that each side of a connection sends.
 
     It names the cluster, because a node keeps its certificate when it moves to another cluster.
@@ -106,6 +107,8 @@ class Hello(msgspec.Struct, frozen=True):
     cluster_id: str
     port: int
     """The port on which the sender accepts Raft connections; 0 if there is none."""
+    log: LogSummary | None = None
+    """The end of the sender's committed log. Version 0.1.0 neither sends nor reads it."""
 
 
 class _Version(msgspec.Struct, frozen=True):
@@ -150,7 +153,7 @@ class PeerConnection(StreamHandler):
     def __init__(
         self,
         owner: Owner,
-        hello: Hello,
+        hello: Callable[[], Hello],
         clock: Callable[[], float],
         *,
         where: str,
@@ -162,6 +165,8 @@ class PeerConnection(StreamHandler):
         self.peer = peer
         """The id of the node at the other end. For an incoming connection, None until its hello is accepted."""
         self.port = 0
+        self.log: LogSummary | None = None
+        """The summary in the peer's hello."""
         self.dialed = stream is None
         self.state = State.DIALING if stream is None else State.HANDSHAKING
         self.established_at = 0.0
@@ -197,7 +202,7 @@ class PeerConnection(StreamHandler):
         self._stream = stream
         self.state = State.HANDSHAKING
         self._since = self._clock()
-        stream.write(_framed(_encode(self._hello)))
+        stream.write(_framed(_encode(self._hello())))
 
     def failed(self) -> None:
         self._end(UNREACHABLE)
@@ -317,7 +322,7 @@ class PeerConnection(StreamHandler):
             self._write(b"")
             self._establish()
         else:
-            self._write(_encode(self._hello))
+            self._write(_encode(self._hello()))
 
     def _read_hello(self, payload: bytes) -> str | None:
         """Check the peer's hello, and record its id and port. Return the reason to reject the peer, or None."""
@@ -330,13 +335,13 @@ class PeerConnection(StreamHandler):
             return "its hello is invalid"
         if not 0 <= hello.port <= 0xFFFF:
             return "its hello is invalid"
-        if hello.cluster_id != self._hello.cluster_id:
+        if hello.cluster_id != self._hello().cluster_id:
             return "it belongs to another cluster"
         assert self._stream is not None
         assert self._stream.peer is not None
         reason = self._owner.refuses(self, self._stream.peer)
         if reason is None:
-            self.peer, self.port = self._stream.peer, hello.port
+            self.peer, self.port, self.log = self._stream.peer, hello.port, hello.log
         return reason
 
     def _read_frame(self, frame: bytes) -> None:

@@ -23,6 +23,7 @@ import structlog
 from ariacluster.protocol.address_quotas import oldest_of_greediest
 from ariacluster.timing import Backoff
 from ariacluster_node.peers.pacing import turn_length
+from ariacluster_node.raft.log_comparison import LogSummary
 from ariacluster_node.raft.transport.connection import (
     TRANSIENT_REFUSALS,
     UNREACHABLE,
@@ -138,6 +139,7 @@ class PeerConnections(Owner):
         on_disconnected: Callable[[str], None],
         on_messages: Callable[[str, list[Message]], None],
         is_member: Callable[[str], bool] = lambda node: True,
+        summarize_log: Callable[[], LogSummary | None] = lambda: None,
     ) -> None:
         """Start without connections.
 
@@ -146,10 +148,11 @@ class PeerConnections(Owner):
             clock: Returns monotonic seconds.
             entropy: Returns that many random bytes, for the jitter of retries.
             is_member: Returns whether a node may be dialed. Addresses may also be known for removed members and strangers.
+            summarize_log: Returns the summary for this node's hello.
         """
         self.me = me
         self.addresses: dict[str, str] = {}
-        self._hello = Hello(VERSION, cluster_id, port)
+        self._hello = lambda: Hello(VERSION, cluster_id, port, summarize_log())
         self._wire = wire
         self._clock = clock
         self._entropy = entropy
@@ -180,6 +183,10 @@ class PeerConnections(Owner):
     def connected(self) -> frozenset[str]:
         """The ids of the nodes that this node has an established connection to. Any thread may read this."""
         return self._connected
+
+    def log_of(self, node: str) -> LogSummary | None:
+        """Return the summary in the hello of a connected node."""
+        return self._established[node].log
 
     def fails_to_connect(self, node: str) -> bool:
         """Return whether this node wants a connection to `node`, and tries in vain. Any thread may call this."""

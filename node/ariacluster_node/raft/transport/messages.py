@@ -42,6 +42,10 @@ class Inconsistent(Exception):
     """An invariant of Raft is violated. If a peer's message caused it, the peer is disconnected; otherwise the node stops."""
 
 
+class Diverged(Inconsistent):
+    """The leader has sent another entry for an index that is committed here."""
+
+
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The leader's request to append entries after the entry with index `prev`. Without entries, it is a heartbeat."""
 
@@ -54,7 +58,7 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The entries, each as command, index and term."""
 
 
-class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag=2):
     """A follower's answer to `AppendEntries`, or to the last piece of a snapshot."""
 
     term: Term
@@ -65,6 +69,8 @@ class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
     A rejection with index 0 only means that the request's term is outdated.
     """
     sent: Seconds
+    is_out_of_files: bool = False
+    """Whether the follower can't open any more files. It may have no other way to say so. Version 0.1.0 ignores this."""
 
 
 class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -146,6 +152,10 @@ class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, tag=11):
     index: Index = 0
 
 
+class LogsDiffer(msgspec.Struct, frozen=True, array_like=True, tag=12):
+    """The answer to a hello whose summary contradicts the sender's log. Version 0.1.0 sends no summary."""
+
+
 Message = (
     AppendEntries
     | AppendEntriesReply
@@ -158,6 +168,7 @@ Message = (
     | ForwardProposalReply
     | ReadIndexRequest
     | ReadIndexReply
+    | LogsDiffer
 )
 
 _encoder = msgspec.msgpack.Encoder()
