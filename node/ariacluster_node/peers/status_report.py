@@ -171,6 +171,10 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True, o
     """The clients that have recently asked this node whether their code is allowed."""
     follower_problems: dict[str, str] = {}
     """From the leader: the problems that it sees in Raft and that other nodes can't report themselves, by their ids."""
+    is_private: bool = False
+    """Whether the node is a laptop away from home. Unlike `Member.away`, this is also true without a tunnel to its cluster."""
+    has_dht: bool = True
+    """Whether the node's torrents use the DHT."""
 
     @property
     def lan_speed(self) -> int:

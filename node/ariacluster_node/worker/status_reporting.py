@@ -164,6 +164,7 @@ class OwnReport:
     member_links: MemberLinks
     cache_problem: Callable[[], str]
     waiting_clients: Callable[[], tuple[WaitingClient, ...]]
+    has_dht: bool = True
 
     def __post_init__(self) -> None:
         self._replica = self.speeds.replica
@@ -201,6 +202,8 @@ class OwnReport:
             routes=self.member_links.routes(),
             waiting=self.waiting_clients(),
             follower_problems=self.node_status.check_followers(),
+            is_private=self.member_links.is_private(),
+            has_dht=self.has_dht,
         )
         return self.speeds.add_to(report, now)
 
