@@ -88,6 +88,8 @@ class Cause(Enum):
     """Other downloads have all slots or connections, so the place in the queue decides when this one starts."""
     NODE_CHOSEN = auto()
     """Nothing is wrong: the message only says why the task has its node."""
+    LINKS_LEFT_OUT = auto()
+    """A completed torrent lacks its symbolic links."""
     TAKEN_FROM_HOME = auto()
     """Files at home have stood in for links, because they have the checksums that the user has given."""
     SERVER_UNREACHABLE = auto()
@@ -215,6 +217,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     ),
     Cause.SERVER_UNREACHABLE: ("waiting.unknown_host", "waiting.no_connection", _SUSPECT_WAIT),
     Cause.TAKEN_FROM_HOME: ("home.taken",),
+    Cause.LINKS_LEFT_OUT: ("torrent.links_left_out",),
     Cause.AWAITS_TURN: ("waiting.busy", "waiting.slot", "waiting.max_downloads", "waiting.limit"),
     Cause.AWAITS_NODE: (
         "waiting.data",
