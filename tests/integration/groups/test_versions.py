@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 
-from tests.integration.files.steps import ask, guest, stopped, task_when
+from tests.integration.files.steps import ask, guest, stopped, stored_on, task_when
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.servers.hub import Hub
 
 from .test_delivery import Source, source
 from .test_keepers import MODEL, add, cluster, completed, model, request_for, stored
-from .test_ownership import SHARDED
+from .test_ownership import SHARDED, delete_everywhere
 
 __all__ = ["cluster", "model", "source"]
 
@@ -100,3 +100,33 @@ async def test_second_download_that_reaches_a_folder_leaves_it_alone(cluster: Cl
     await ask(nas, "DELETE", f"/tasks/{first['task']['id']}")
     await completed(nas, f"/groups/{second['id']}/sync", {"replace": True})
     assert files_in(nas.downloads / source.name) == source.files
+
+
+async def test_copy_move_and_new_target_into_the_folder_of_another_download_are_refused(
+    cluster: Cluster, model: Hub
+) -> None:
+    nas, laptop = cluster.nodes
+    first = (await add(nas, model))["task"]["id"]
+    second = (await add(laptop, model, exclude=["*.md"]))["task"]["id"]
+    requests = [
+        ("POST", f"/tasks/{second}/copy", {"node": nas.name}),
+        ("POST", f"/tasks/{second}/move", {"node": nas.name}),
+        ("PATCH", f"/tasks/{second}", {"deliver_to": "all"}),
+    ]
+    for request in requests:
+        status, refusal = await nas.call(*request)
+        assert (status, first in refusal["detail"]) == (409, True), request
+
+
+async def test_two_downloads_of_one_commit_share_a_folder_until_both_are_deleted(cluster: Cluster, model: Hub) -> None:
+    """Version 0.1.0 has let users bring them together with a copy."""
+    nas, laptop = cluster.nodes
+    first = (await add(nas, model))["task"]
+    second = (await add(laptop, model, exclude=["*.md"]))["task"]
+    await ask(nas, "PATCH", f"/tasks/{second['id']}", {"copies": "all"})
+    await stored_on(second, nas, laptop)
+    await ask(nas, "DELETE", f"/tasks/{first['id']}?data=true")
+    model.commit(SHARDED)
+    await completed(nas, f"/groups/{second['id']}/sync", {"replace": True})
+    assert [stored(nas, model), stored(laptop, model)] == [SHARDED, SHARDED]
+    await delete_everywhere(cluster, model, second["id"])

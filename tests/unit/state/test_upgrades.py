@@ -1,12 +1,14 @@
 """Nodes of different releases reach the same state."""
 
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings, settings_hash
 from ariacluster.domain.task import FailureKind
 from ariacluster_node.state.commands import Assign, Command, Fail, Release, Start, Submit
 from ariacluster_node.state.handlers import failure_handlers
 from tests.support.fakes.site import SPEC, FakeSite
+from tests.support.models.group_cluster import GROUP, settled, sync
 
 TASK = "1" * 16
 
@@ -33,3 +35,10 @@ def test_new_setting_keeps_the_hashes_in_the_log_valid() -> None:
 
     assert settings_hash(NextSettings(slots=2)) == settings_hash(ClusterSettings(slots=2))
     assert settings_hash(NextSettings(slots=2, added=2)) != settings_hash(ClusterSettings(slots=2))
+
+
+def test_sync_of_the_first_release_still_absorbs_a_second_download_of_its_folder() -> None:
+    cluster = settled()
+    assert cluster.apply(Submit("u", replace(GROUP, deliver_to="b"))) == [None]
+    assert cluster.apply(replace(sync(cluster.task), absorbs=("u",))) == [None]
+    assert (list(cluster.state.tasks), cluster.keepers()) == (["t"], "ab")

@@ -325,3 +325,18 @@ async def test_small_download_takes_its_space_only_once(folders: LocalDownloadSt
     file = await folders.files.staged_file(head_of(A), ManifestFile(name="set/a", size=0, modified=0), staged)
     assert await folders.files.publish_part(head_of(A), {1: file}) == {}
     assert (folders.root / "set/a").read_bytes() == b"one" and not staged.exists()
+
+
+@pytest.mark.parametrize(
+    ("changed_at", "asked_at", "is_replaced"),
+    [(6, 6, True), (6, 7, True), (6, 0, False), (7, 6, False), (4, 7, False)],
+    ids=["asked", "asked later", "never asked", "asked for an earlier version", "older"],
+)
+async def test_file_is_replaced_only_by_a_newer_version_and_only_on_request(
+    folders: LocalDownloadStorage, changed_at: int, asked_at: int, is_replaced: bool
+) -> None:
+    await publish(folders, FIRST, changed_at=5)
+    assert await publish_as(folders, head_of(A, replace_asked_at=asked_at), SECOND, changed_at) == {}
+    visible = {path: data for path, data in below(folders.root).items() if ORIGINALS not in path}
+    assert visible == on_disk(SECOND if is_replaced else FIRST)
+    assert (await folders.files.check(A)).kept == ([] if is_replaced else [1, 2])
