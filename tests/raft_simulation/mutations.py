@@ -338,7 +338,7 @@ def voters_count_when_committed() -> None:
     Core._note_configuration, Core._SyncObj__applyLogEntries = note, apply
 
 
-@mutation("rollback")
+@mutation("rollback", first=4)
 def match_never_decreases() -> None:
     """The leader ignores that a follower rejects entries which it has confirmed before."""
 

@@ -19,7 +19,14 @@ from ariacluster.domain.errors import (
     UnsupportedCommand,
 )
 from ariacluster_node.raft.core_interfaces import Outcome, Status
-from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus, ConsensusStatus, Follower, StateMachine
+from ariacluster_node.raft.interface import (
+    MAX_PROPOSAL_BYTES,
+    SECOND_DISK_TIMEOUT_S,
+    Consensus,
+    ConsensusStatus,
+    Follower,
+    StateMachine,
+)
 from ariacluster_node.raft.pysyncobj_patch import check_version, now
 from ariacluster_node.raft.store.snapshots import SnapshotMeta
 from ariacluster_node.raft.thread import Listener, LoopBridge, RaftConfig, RaftThread
@@ -31,9 +38,6 @@ POLL_INTERVAL_S = 0.05
 
 TRANSFER_TIMEOUT_S = 2.0
 """Seconds for which a stopping leader tries to transfer its leadership."""
-
-SECOND_DISK_TIMEOUT_S = 1.0
-"""Seconds for which a change that a single voter has committed waits for a second disk."""
 
 Answer = tuple[Outcome, AriaClusterError | None]
 

@@ -8,6 +8,9 @@ import msgspec
 MAX_PROPOSAL_BYTES = 32 * 1024
 """Largest size of an encoded proposal. PySyncObj would split a larger log entry, which it does not do safely."""
 
+SECOND_DISK_TIMEOUT_S = 1.0
+"""Seconds for which a change that a single voter has committed waits for a second disk."""
+
 
 class StateMachine(Protocol):
     """The replicated state that the consensus drives. Every node gets the same calls in the same order."""

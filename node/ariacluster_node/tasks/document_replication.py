@@ -19,6 +19,7 @@ from ariacluster.messages import message
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.raft.interface import SECOND_DISK_TIMEOUT_S
 from ariacluster_node.state.replica import QUORUM_TIMEOUT, Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
@@ -61,6 +62,7 @@ class Documents:
         self._local: set[str] | None = None
         """The digests of the documents on this node's disk; None until the folder has been read."""
         self._unneeded_since: dict[str, float] = {}
+        self._skips_second_disk_until = float("-inf")
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
 
@@ -159,6 +161,22 @@ class Documents:
             await self._replica.sync_for_write(fall_back=True)
             if not self._replica.standalone and loop_time() >= deadline:
                 raise NoQuorum(problem)
+        await self._send_to_second_disk(digest, data)
+
+    async def _send_to_second_disk(self, digest: str, data: bytes) -> None:
+        """On the only voter: try briefly to store the document on a connected node, as the log does with its task."""
+        consensus, members = self._replica.consensus, self._replica.state.members
+        if len(consensus.status().voters) > 1 or loop_time() < self._skips_second_disk_until:
+            return
+        connected = [follower.node for follower in consensus.followers() if follower.connected]
+        try:
+            async with asyncio.timeout(SECOND_DISK_TIMEOUT_S):
+                for member in filter(None, map(members.get, connected)):
+                    if not await self._send_to(member, digest, data):
+                        return
+        except TimeoutError:
+            # A listing has many pages, and each of them would wait again.
+            self._skips_second_disk_until = loop_time() + REPLICATION_TIMEOUT_S
 
     async def _send_to_majority(self, digest: str, data: bytes) -> str:
         """Send a document to the other voters. Return a message that says why no majority has it, or an empty string.

@@ -2,10 +2,12 @@
 
 import asyncio
 import shutil
+from base64 import b64encode
 from pathlib import Path
 
 import pytest
 
+from ariacluster.domain.task_spec import digest_of
 from tests.integration.files.steps import add, ask
 from tests.support import nodes
 from tests.support.cli import ariacluster
@@ -21,7 +23,7 @@ async def add_paused(node: Node, name: str) -> None:
 
 async def wait_for_list(node: Node, *names: str) -> None:
     async def has_them() -> bool:
-        status, tasks = await node.get("/tasks")
+        status, tasks = await node.get("/tasks?limit=1000")
         return status == 200 and {task["name"] for task in tasks} == set(names)
 
     await until(has_them, f"{node.name} lists {names}")
@@ -130,6 +132,22 @@ async def test_confirmed_link_survives_the_disk_of_the_only_voter(tmp_path: Path
         await wait_for_list(other, "link")
 
 
+FETCHES_NO_DOCUMENTS = """
+from ariacluster_node.tasks.document_replication import Documents
+Documents._is_missing = lambda self, task: False
+"""
+
+
+async def test_uploaded_document_is_on_both_disks_once_it_is_confirmed(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 2, programs=[None, nodes.patched(FETCHES_NO_DOCUMENTS)]) as cluster:
+        leader, other = cluster.nodes
+        assert await cluster.leader() is leader
+        file = '<file name="a"><url>http://127.0.0.1:9/a</url></file>'
+        document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{file}</metalink>'.encode()
+        await ask(leader, "POST", "/tasks", {"metalink": b64encode(document).decode(), "paused": True})
+        assert list(other.data.rglob(f"{digest_of(document)}*"))
+
+
 async def test_rolled_back_node_without_the_vote_catches_up(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 2) as cluster:
         leader, other = await roles(cluster)
@@ -140,11 +158,17 @@ async def test_rolled_back_node_without_the_vote_catches_up(tmp_path: Path) -> N
         assert not (await ask(other, "GET", "/status"))["problems"]
 
 
-@pytest.mark.parametrize("recovers", ["rolled back", "other"])
-@pytest.mark.parametrize("meanwhile", [0, 12])
+COMPACTS_EARLY = """
+import functools
+from ariacluster_node import node
+node.RaftConfig = functools.partial(node.RaftConfig, compact_entries=20)
+"""
+
+
+@pytest.mark.parametrize(("recovers", "meanwhile"), [("rolled back", 0), ("other", 5), ("rolled back", 50)])
 async def test_two_lists_are_noticed_and_a_recovery_unites_them(tmp_path: Path, recovers: str, meanwhile: int) -> None:
-    """The voter has the same term twice. With enough new links, its log is also as long as it was."""
-    async with nodes.cluster(tmp_path, 2) as cluster:
+    """The voter has the same term twice. With new links its log is as long as it was, and with many it is compacted."""
+    async with nodes.cluster(tmp_path, 2, programs=2 * [nodes.patched(COMPACTS_EARLY)]) as cluster:
         leader, other = await roles(cluster)
         await take_snapshot(leader)
         await add_paused(leader, "forgotten")

@@ -351,7 +351,9 @@ class ClusterStatus:
         membership = self.local_node.membership
         if membership is None:
             raise NotReady("cluster.not_joined")
-        missing, me = self._missing(), self.local_node.member.name
+        status, me = self.replica.status, self.local_node.member.name
+        diverged = status.diverged if status else ()  # These nodes run, and will add their changes.
+        missing = [node for node in self._missing() if node.id not in diverged]
         consequences = ["home.no_recovery_needed"] if self.home_networks.private else []
         if self.reachability.cut_off_reason() and not self.home_networks.private:
             consequences.append(message("recover.only_cut_off", node=me))
