@@ -44,9 +44,8 @@ class Bench(NamedTuple):
 
     async def hashed(self, length: int) -> None:
         """Wait until the node has hashed so many bytes."""
-        checksum = self.downloader._running[A].checksum
-        assert checksum is not None
-        await seen(self.downloader, A, lambda _: checksum.checked >= length, "hashed so far")
+        checksums = self.downloader._running[A].checksums
+        await seen(self.downloader, A, lambda _: checksums.checked >= length, "hashed so far")
 
     async def assert_judges(self, content: bytes) -> None:
         """Assert that the download ends with this content, and passes only if that is the right one."""

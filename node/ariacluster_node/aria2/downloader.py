@@ -37,7 +37,7 @@ from ariacluster_node.aria2.interface import (
 from ariacluster_node.aria2.linked_documents import Ended, Fault, Verdict, check_completed, fault_of_empty
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import DOWN, Call, Refused, Rpc
-from ariacluster_node.aria2.running_checksum import RunningChecksum
+from ariacluster_node.aria2.running_checksum import JobChecksums
 from ariacluster_node.aria2.seeding_layout import lay_out
 from ariacluster_node.aria2.status import (
     Entry,
@@ -52,11 +52,10 @@ from ariacluster_node.aria2.tracker_answers import TrackerAnswers
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
 from ariacluster_node.gateway.connections import OriginNetwork
-from ariacluster_node.gateway.error_pages import Obstacle, find_obstacle
+from ariacluster_node.gateway.content.page_check import PageCheck
 from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.ftp_tunnel import explain_refused_login
 from ariacluster_node.gateway.origin_session import OriginSession
-from ariacluster_node.gateway.remote_file import RemoteFile
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.uplinks import DownloadUplinks, UplinkBalancer
 from ariacluster_node.state.retry import (
@@ -99,24 +98,19 @@ class _Running:
     gateway: GatewayDownload
     speed_limit: int
     """The job's own limit in bytes per second; 0 for none."""
-    checksum: RunningChecksum | None
+    checksums: JobChecksums
     job_content_id: str
     trackers: TrackerAnswers
     split: frozenset[str] = frozenset()
     """The gateway addresses for which aria2 has been given further connections."""
     files: tuple[StagedFile, ...] = ()
-    """The job's files, once a check has shown that aria2 really has completed them. `checksum` may still be at work."""
+    """The job's files, once a check has shown that aria2 really has completed them. `checksums` may still be at work."""
     fetched: FetchedDocument | None = None
     is_dry: bool = False
     """Whether the job is complete without any file, as in a dry run."""
     last_detail: Detail | None = None
     login_check: asyncio.Task[str] | None = None
     """The question why an SFTP server has refused the login; see `explain_refused_login`."""
-
-    @property
-    def is_checking(self) -> bool:
-        """Whether the job has a checksum that its file has yet to pass."""
-        return self.checksum is not None and not self.checksum.has_passed
 
     @property
     def content_id(self) -> str:
@@ -292,9 +286,9 @@ class Aria2Downloader(Downloader):
             options_for=partial(gateway_jobs.order_options, job),
             on_announce=trackers.record,
         )
-        checksum = RunningChecksum(job.checksum, self._hashing_turn, self._notify) if job.checksum else None
+        checksums = JobChecksums(job.folder, job.checksum, self._hashing_turn, self._notify)
         running: _Running = _Running(
-            job, gateway, speed_option(job, "max-download-limit"), checksum, content_id_for(job), trackers
+            job, gateway, speed_option(job, "max-download-limit"), checksums, content_id_for(job), trackers
         )
         self._running[job.gid] = running
         return running
@@ -369,8 +363,7 @@ class Aria2Downloader(Downloader):
             self._gateway.close(running.gateway)
             if running.login_check:
                 running.login_check.cancel()
-            if running.checksum:
-                running.checksum.close()
+            running.checksums.close()
 
     async def change_options(self, gid: str, options: Mapping[str, str]) -> None:
         if (running := self._running.get(gid)) is None:
@@ -485,12 +478,15 @@ class Aria2Downloader(Downloader):
                 return replace(failed, error_code=SSH_REFUSED, error_message=reason)
         job = running.job
         mirrors = (mirror for file in running.gateway.files for mirror in file.mirrors)
-        redirects = {mirror.link: mirror.error.url for mirror in mirrors if isinstance(mirror.error, Redirected)}
+        errors = {mirror.link: mirror.error for mirror in mirrors if isinstance(mirror.error, Redirected)}
+        redirects = {link: error.url for link, error in errors.items()}
         if redirects and not (job.listed and any(url.startswith("magnet:") for url in redirects.values())):
             # Wait until the Metalink's other files have ended, so that the job needs to be restarted only once.
             if any(entry.status not in _ENDED for entry in family):
                 return replace(failed, status="active", error_code=0, error_kind=None, error_message="")
             urls = () if job.document else tuple(redirects.values())[:1]
+            if urls and not (job.checksum or urls[0].startswith("magnet:")):
+                job = replace(job, checksum=next(iter(errors.values())).checksum or None)
             job = replace(job, urls=urls, redirects={**job.redirects, **redirects}, depth=job.depth + 1)
             return await self._continue_as(job, failed)
         # The link to a torrent or Metalink may have worked only once, so fall back on the stored copy. But if the link leads to
@@ -526,7 +522,9 @@ class Aria2Downloader(Downloader):
             family = (await self._families()).get(gid, [])
             members = await member_files(self._supervisor.rpc, family, job)
             gid = next((entry.gid for entry in family if entry.status == "active"), gid)
-        if (detail := await detail_of(self._supervisor.rpc, gid, job, is_checking=running.is_checking)) is None:
+        if (
+            detail := await detail_of(self._supervisor.rpc, gid, job, is_checking=running.checksums.is_checking)
+        ) is None:
             return None
         detail = replace(detail, files=running_files(running.job, detail.files, members, running.plain_file))
         servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
@@ -596,9 +594,9 @@ class Aria2Downloader(Downloader):
                 download,
                 total=total,
                 validator=file.validator,
-                page=file.page,
-                is_index=file.is_index,
-                obstacle=file.obstacle,
+                page=file.page_check.title,
+                is_index=file.page_check.is_index,
+                obstacle=file.page_check.obstacle,
             )
         has_no_answer = download.status == "error" and download.error_code in _NO_ANSWER
         if not running.files and (error := gateway.change or (gateway.error if has_no_answer else None)):
@@ -665,9 +663,8 @@ class Aria2Downloader(Downloader):
             running.fetched = verdict
         else:
             files = verdict
-            if files and running.plain_file and (file := running.gateway.files[0]).html_link:
-                path = running.job.folder / files[0].path
-                file.obstacle, file.page = await asyncio.to_thread(_inspect_page, file, path)
+            if files and running.plain_file and (check := running.gateway.files[0].page_check).needs_whole_page:
+                await asyncio.to_thread(_inspect_page, check, running.job.folder / files[0].path)
             running.files = tuple(file._replace(content_id=running.content_id) for file in files)
             running.is_dry = not files
         return self._folded(running.job.gid, family)
@@ -719,21 +716,15 @@ class Aria2Downloader(Downloader):
 
 def _with_checksum(running: _Running, download: Download, entry: Entry) -> Download:
     """Hash what aria2 has written of a job's file, and report the job as complete only once its checksum has passed."""
-    checksum, folder = running.checksum, running.job.folder
-    if checksum is None:
-        return download
-    if not running.files:
-        # aria2 chooses the name of a file from SFTP, which is therefore hashed only at its end.
-        if download.status == "active" and (file := running.plain_file) and file.path:
-            checksum.follow(folder / file.path, download.total, entry.length_without_gap)
-        return download
-    checksum.follow(folder / running.files[0].path, download.total, download.total, is_complete=True)
-    if checksum.has_passed:
-        return download
-    unfinished = replace(download, speed=0, files=())
-    if fault := checksum.fault:
-        return replace(unfinished, status="error", error_code=fault.code, error_message=fault.reason)
-    return replace(unfinished, status="active", checked=checksum.checked)
+    # A page in place of the file is reported as that page, and not as a damaged file.
+    files = (file for file in running.gateway.files if file.announced_checksum and not file.page_check.title)
+    announced = {file.name: file.announced_checksum for file in files}
+    if running.files:
+        return running.checksums.judge(download, [file.path for file in running.files], announced)
+    # aria2 chooses the name of a file from SFTP, which is therefore hashed only at its end.
+    if download.status == "active" and (file := running.plain_file) and file.path:
+        running.checksums.follow(file.path, announced, download.total, entry.length_without_gap)
+    return download
 
 
 def _batches_of(startable: Sequence[_Running]) -> list[list[_Running]]:
@@ -743,14 +734,11 @@ def _batches_of(startable: Sequence[_Running]) -> list[list[_Running]]:
     return batches + [[running] for running in startable if running.job.document]
 
 
-def _inspect_page(file: RemoteFile, path: Path) -> tuple[Obstacle | None, str]:
-    """Return the new `obstacle` and `page` of a file whose whole page may ask for a login or a confirmation. Blocking."""
+def _inspect_page(check: PageCheck, path: Path) -> None:
+    """Judge a complete file that is HTML. Blocking."""
     # A read error is ignored here, because it is reported when the file is published.
     with suppress(OSError), path.open("rb") as opened:
-        data = opened.read(error_pages.PAGE_BYTES)
-        if (page := error_pages.decode_page(data)) and (obstacle := find_obstacle(file.html_link, file.address, page)):
-            return obstacle, error_pages.summary_of(data, "text/html")
-    return file.obstacle, file.page
+        check.check_whole_page(opened.read(error_pages.PAGE_BYTES))
 
 
 async def _apply_limits(rpc: Rpc, limits: Aria2Limits) -> None:

@@ -7,12 +7,16 @@ that happens during a pause, a restart or a hand-off can go unnoticed.
 
 import asyncio
 import os
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from ariacluster.domain.checksums import start_hash
 from ariacluster.messages import message
+from ariacluster_node.aria2.interface import Download
 from ariacluster_node.aria2.linked_documents import Fault
 from ariacluster_node.state.retry import IO_ERROR, WRONG_CHECKSUM
 from ariacluster_node.storage.partial_downloads import SUFFIX
@@ -53,9 +57,13 @@ class RunningChecksum:
         checksum: The expected checksum, as `TYPE=DIGEST`.
         turn: The lock that all downloads share, so that hashing never takes more than one thread.
         on_verdict: Is called when the complete file has passed or failed.
+        mismatch: The message for a file that has another checksum.
     """
 
-    def __init__(self, checksum: str, turn: asyncio.Lock, on_verdict: Callable[[], None]) -> None:
+    def __init__(
+        self, checksum: str, turn: asyncio.Lock, on_verdict: Callable[[], None], mismatch: str = "failure.checksum"
+    ) -> None:
+        self._mismatch = mismatch
         self.has_passed = False
         self.fault: Fault | None = None
         """The reason why the complete file has not passed: it has another checksum, or can't be read."""
@@ -100,7 +108,7 @@ class RunningChecksum:
             if not self.has_passed:
                 # Without its control file, no later attempt resumes the wrong file.
                 await asyncio.to_thread(Path(f"{self._hash.path}{SUFFIX}").unlink, missing_ok=True)
-                self.fault = Fault(WRONG_CHECKSUM, "failure.checksum")
+                self.fault = Fault(WRONG_CHECKSUM, self._mismatch)
         except OSError as error:
             self.fault = Fault(IO_ERROR, message("failure.unreadable", error=error.strerror))
         self._on_verdict()
@@ -115,3 +123,59 @@ class RunningChecksum:
                     return
                 if not await asyncio.to_thread(file_hash.extend, stop):
                     return
+
+
+class JobChecksums:
+    """Verifies the files in a job's `folder`: with the job's `own` checksum, or else with those that their servers announce.
+
+    The methods get the `announced` checksums by path. `turn` and `on_verdict` are as in `RunningChecksum`.
+    """
+
+    def __init__(self, folder: Path, own: str | None, turn: asyncio.Lock, on_verdict: Callable[[], None]) -> None:
+        self._folder, self._own, self._turn, self._on_verdict = folder, own, turn, on_verdict
+        self._checks: dict[str, RunningChecksum] = {}
+
+    @property
+    def is_checking(self) -> bool:
+        """Whether a file has yet to pass its checksum."""
+        return any(not check.has_passed for check in self._checks.values()) if self._checks else bool(self._own)
+
+    @property
+    def checked(self) -> int:
+        """The bytes that have been hashed."""
+        return sum(check.checked for check in self._checks.values())
+
+    def follow(self, path: str, announced: Mapping[str, str], size: int, written: int) -> None:
+        """Hash the new bytes of a running file, as in `RunningChecksum.follow`."""
+        if check := self._check_of(path, announced):
+            check.follow(self._folder / path, size, written)
+
+    def judge(self, download: Download, paths: Sequence[str], announced: Mapping[str, str]) -> Download:
+        """Return the state of a download whose files aria2 has completed. It is complete only once they all have passed."""
+        checks = []
+        for path in paths[:1] if self._own else paths:
+            if check := self._check_of(path, announced):
+                # The size of one among several files is unknown, so it is hashed until it ends.
+                size = download.total if self._own or len(paths) == 1 else sys.maxsize
+                check.follow(self._folder / path, size, size, is_complete=True)
+                checks.append(check)
+        if all(check.has_passed for check in checks):
+            return download
+        unfinished = replace(download, speed=0, files=())
+        if fault := next((check.fault for check in checks if check.fault), None):
+            return replace(unfinished, status="error", error_code=fault.code, error_message=fault.reason)
+        return replace(unfinished, status="active", checked=self.checked)
+
+    def close(self) -> None:
+        """Stop hashing."""
+        for check in self._checks.values():
+            check.close()
+
+    def _check_of(self, path: str, announced: Mapping[str, str]) -> RunningChecksum | None:
+        checksum = self._own or announced.get(path)
+        if not checksum:
+            return None
+        if path not in self._checks:
+            mismatch = "failure.checksum" if self._own else "failure.announced_checksum"
+            self._checks[path] = RunningChecksum(checksum, self._turn, self._on_verdict, mismatch)
+        return self._checks[path]

@@ -17,10 +17,12 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.connections import Route
+from ariacluster_node.gateway.content.file_spec import FileSpec
+from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
-from ariacluster_node.gateway.origin_session import OriginSession, Response, is_announce, name_of_server
+from ariacluster_node.gateway.origin_session import OriginSession, is_announce, name_of_server
 from ariacluster_node.gateway.reader_priority import STALL_S, STEP_BYTES, ReaderPriority
-from ariacluster_node.gateway.remote_file import ByteRange, FetchVersion, FileSpec, Mirror, RemoteFile
+from ariacluster_node.gateway.remote_file import ByteRange, FetchVersion, Mirror, RemoteFile
 from ariacluster_node.gateway.response_headers import Extent
 from ariacluster_node.gateway.uplinks import PIECE_BYTES, Body, DownloadUplinks, Part, UplinkBalancer
 from ariacluster_node.gateway.version_record import VersionRecord
@@ -39,9 +41,6 @@ PATH = re.compile(r"/([0-9a-f]{32})/([0-9]{1,9})([/?]\S*)?")
 """The path of a gateway address: the download's token, the number of the link, and anything that aria2 has appended."""
 
 _ADDRESS = re.compile(rf"http://\w+{re.escape(DOMAIN)}{PATH.pattern}")
-
-_PASSED_HEADERS = ("Last-Modified", "Digest")
-"""The headers of a server that aria2 gets. It needs them for the option `remote-time`, and to verify the file."""
 
 MIN_RESERVED_STEP, MAX_RESERVED_STEP = 256 << 10, 16 << 20
 """The bounds for the bytes of disk space that are reserved at a time for a file of unknown size. They grow with the file."""
@@ -326,11 +325,7 @@ class GatewayDownload:
         start, length, whole = response.extent
         if length and (whole or 0) > PIECE_BYTES:
             body = Part(self.uplinks, file, mirror, start, start + length, response)
-        headers = _passed_headers(response)
-        if file.is_verified_by_node:
-            # With this header, aria2 would read the whole file again after its last byte.
-            headers.pop("Digest", None)
-        return body, response.extent, headers
+        return body, response.extent, _passed_headers(response)
 
     async def _open_directly(self, file: RemoteFile, mirror: Mirror, wanted: ByteRange) -> Response:
         """Return the server's response to this node. Raises `GatewayError`.
@@ -473,9 +468,9 @@ def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:
 
 
 def _passed_headers(response: Response) -> dict[str, str]:
-    # The Digest header of an encoded response describes the encoded bytes, so aria2 must not verify the file with it.
-    passed = _PASSED_HEADERS[:1] if "Content-Encoding" in response.headers else _PASSED_HEADERS
-    return {name: value for name in passed if (value := response.headers.get(name, "")).isascii() and value}
+    """Return the headers of a server that aria2 gets: only the date, for the option `remote-time`."""
+    date = response.headers.get("Last-Modified", "")
+    return {"Last-Modified": date} if date and date.isascii() else {}
 
 
 def _reply(extent: Extent, headers: dict[str, str], blocks: AsyncIterator[bytes], close: Callable[[], None]) -> Reply:

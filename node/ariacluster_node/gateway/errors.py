@@ -103,6 +103,8 @@ class Redirected(GatewayError):
     def __init__(self, url: str) -> None:
         super().__init__(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=url.partition(":")[0]))
         self.url = url
+        self.checksum = ""
+        """The checksum that the redirects have announced for the file, if any."""
 
 
 class SuspectPage(GatewayError):

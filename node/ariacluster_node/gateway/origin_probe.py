@@ -1,23 +1,22 @@
 """Ask origin servers about a task without downloading it."""
 
 import asyncio
-import base64
-import re
-from collections.abc import Mapping
 from typing import Protocol
 from weakref import WeakValueDictionary
 
 import msgspec
 import structlog
 
-from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect, name_from_header
+from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.connections import OriginNetwork
+from ariacluster_node.gateway.content.announcements import name_in
+from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import OriginSession, Response, name_of_server
+from ariacluster_node.gateway.origin_session import OriginSession, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.system.clock import Clock
@@ -34,9 +33,6 @@ DOCUMENT_TYPES = ("application/x-bittorrent", "application/metalink4+xml", "appl
 
 TRY_GET = frozenset({400, 403, 404, 405, 501})
 """Statuses that some servers return for HEAD although GET would work."""
-
-_SHA_256 = re.compile(r"\bsha-256=:?([a-z0-9+/]{43}=)", re.I)
-"""Matches a digest in the header `Repr-Digest` (RFC 9530) or `Digest` (RFC 3230)."""
 
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True):
@@ -103,7 +99,7 @@ class HttpOriginProbe(OriginProbe):
             is_missing = isinstance(error, GatewayError) and error.status in (404, 410)
             return Probe(is_missing=True) if is_missing else None
         version = version_of(response.headers, response.extent.size, "", self._clock.now())
-        name = name_from_header(response.headers.get("Content-Disposition", "").encode(errors="surrogateescape"))
+        name = name_in(response.headers)
         if _is_document(spec, name or split(response.url).path, version.media_type):
             return None  # A torrent's or Metalink's size and version are not those of the files that it lists.
         expects_page = bool(name) or error_pages.names_page(name_after_redirect(link, link) or "")
@@ -111,8 +107,8 @@ class HttpOriginProbe(OriginProbe):
         return Probe(
             size=0 if version.encoding else version.size,
             validator=version.validator,
-            name=name or name_after_redirect(link, response.url) or DEFAULT_NAME,
-            checksum="" if version.encoding else _checksum_in(response.headers),
+            name=response.name_for(link),
+            checksum="" if version.encoding else _sha_256_of(response),
             is_page=looks_like_page and not expects_page,
         )
 
@@ -138,9 +134,8 @@ def probed_link(spec: TaskSpec) -> str:
     return next((url for url in spec.urls if split(url).scheme in ("http", "https")), "")
 
 
-def _checksum_in(headers: Mapping[str, str]) -> str:
-    found = _SHA_256.search(headers.get("Repr-Digest", "")) or _SHA_256.search(headers.get("Digest", ""))
-    return f"sha-256={base64.b64decode(found[1]).hex()}" if found else ""
+def _sha_256_of(response: Response) -> str:
+    return next((checksum for checksum in response.announced.checksums if checksum.startswith("sha-256=")), "")
 
 
 def _is_document(spec: TaskSpec, name: str, media_type: str = "") -> bool:

@@ -2,9 +2,7 @@
 
 import asyncio
 import base64
-import hashlib
-import zlib
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, aclosing, closing, suppress
 from typing import NamedTuple, Self
 from urllib.parse import unquote_to_bytes
@@ -26,11 +24,12 @@ from ariacluster.messages import message
 from ariacluster.protocol.host_check import LOCALHOST_NAMES
 from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
-from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES, Egress, OriginNetwork
+from ariacluster_node.gateway.connections import Egress, OriginNetwork
+from ariacluster_node.gateway.content.announcements import Announced, announced_by_redirect
+from ariacluster_node.gateway.content.response import HEAD_TIMEOUT_S, Response
 from ariacluster_node.gateway.cookies import Cookies
 from ariacluster_node.gateway.error_pages import (
     HTML,
-    INDEX_BYTES,
     PAGE_BYTES,
     Obstacle,
     decode_page,
@@ -47,9 +46,8 @@ from ariacluster_node.gateway.errors import (
     status_error,
     translate,
 )
-from ariacluster_node.gateway.lenient_http import LenientResponse
 from ariacluster_node.gateway.proxy_handshakes import login_headers
-from ariacluster_node.gateway.response_headers import Extent, extent_of, media_type_of, retry_after_of
+from ariacluster_node.gateway.response_headers import media_type_of, retry_after_of
 from ariacluster_node.logins.remembered import TRIAL_VALID_S, Login, has_cookie
 from ariacluster_node.state import retry
 from ariacluster_node.system import exact_urls
@@ -66,22 +64,14 @@ SUCCESSES = frozenset({200, 203, 206})
 
 REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
 
+MAX_REDIRECT_BYTES = 16 * 1024
+"""The most bytes that are read of a redirect's own body, which is a sentence or two."""
+
 MAX_ADDRESS_CHARS = 16_384
 """The longest target of a redirect, as in CDNs. A signature can make it longer than a task's link may be."""
 
 TIMEOUT_S, CONNECT_TIMEOUT_S = 60, 8
 """Defaults of the options `timeout` and `connect-timeout`. The latter is for TCP only, not for TLS or a proxy's answer."""
-
-HEAD_BYTES = 1024
-"""The number of a file's first bytes that are inspected. They show whether it is an error page, and tell most versions
-apart."""
-
-HEAD_TIMEOUT_S = 2.0
-"""The longest wait for a file's first `HEAD_BYTES`, from its first byte on. A slower response is judged by what has arrived."""
-
-READ_AHEAD_S = 0.5
-"""The longest wait for all of a small file to arrive before aria2 gets any of it. A new connection needs four more round trips
-for 256 KiB (RFC 6928)."""
 
 TRANSFER_HEADERS = frozenset(
     {
@@ -97,187 +87,6 @@ MAX_NAMED_SERVERS = 5
 
 MAX_PREPARED = 16
 """The most servers whose prepared headers a session caches. One Metalink can name thousands of servers."""
-
-_COMPRESSED = (b"\x1f\x8b", b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda")
-"""The first bytes of gzip (RFC 1952) and zlib (RFC 1950)."""
-
-Reopen = Callable[[int, int | None], Awaitable["Response"]]
-"""Requests another range of the same version of a file. It gets the start, and the stop or None. Raises `GatewayError`."""
-
-
-class Response:
-    """A successful response from a server, with a body that is read in blocks. The caller must close it."""
-
-    def __init__(self, raw: aiohttp.ClientResponse, url: str, targets: Sequence[str]) -> None:
-        assert isinstance(raw, LenientResponse)
-        self.url = url
-        """The URL that has answered, after all redirects."""
-        self.targets = targets
-        """The target of each redirect on the way to `url`."""
-        self.redirects = len(targets)
-        self.status, self.headers = raw.status, raw.headers
-        self.head = b""
-        """The first bytes of the file, once `read_head` has been called."""
-        self._raw = raw
-        if (extent := extent_of(raw.status, raw.headers)) is None:
-            if "Range" in raw.request_info.headers:
-                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
-            raise translate(ValueError(), name_of_server(url))
-        self.extent = self._part = extent
-        # `_part`, `_position` and `_stop` count bytes as the server sends them. `_part` is the extent of `_raw`.
-        self._position, self._stop = extent.start, None if extent.length is None else extent.start + extent.length
-        self._reopen: Reopen | None = None
-        self._inflater: zlib._Decompress | None = None
-        self._first = self._compressed = b""
-        self._is_size_assumed = self.is_closed = False
-
-    @property
-    def head_hash(self) -> str:
-        """A hash of the file's first bytes; empty if they were not read."""
-        is_whole = len(self._first) >= HEAD_BYTES or len(self._first) == self.extent.size
-        return hashlib.blake2b(self._first[:HEAD_BYTES], digest_size=8).hexdigest() if is_whole else ""
-
-    async def decompress(self) -> None:
-        """Decode the body if it really is gzip or zlib. Call this before reading. Raises `GatewayError`."""
-        while len(self._first) < len(_COMPRESSED[0]) and (block := await self._read()):
-            self._first += block
-        if self._first.startswith(_COMPRESSED):
-            self._inflater, self._compressed, self._first = zlib.decompressobj(wbits=47), self._first, b""
-            self.extent = self.extent._replace(length=None, size=None)
-
-    async def read_head(self, *, decoded: bool = False) -> None:
-        """Read the file's first bytes into `head`. If they are the whole file, its size is known afterwards.
-
-        With `decoded`, `head` is decompressed, although the body stays as it was sent. Raises `GatewayError`.
-        """
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None) as timeout:
-                while len(self._first) < HEAD_BYTES:
-                    if self._first and timeout.when() is None:
-                        timeout.reschedule(loop_time() + HEAD_TIMEOUT_S)
-                    if not (block := await self._read()):
-                        if self.extent.length is None:
-                            self.extent = self.extent._replace(length=len(self._first), size=len(self._first))
-                        break
-                    self._first += block
-        self.head = self._first
-        if decoded:
-            with suppress(zlib.error):
-                self.head = zlib.decompressobj(wbits=47).decompress(self._first, MAX_BLOCK_BYTES)
-
-    async def read_ahead(self, length: int) -> bool:
-        """Buffer the first `length` bytes of the body, and return whether they have arrived within `READ_AHEAD_S`.
-
-        Call this before `extend`. Cancellation closes the response.
-        """
-        try:
-            # A read error is ignored here, because `blocks` raises it again after it has yielded the good bytes.
-            with suppress(TimeoutError, GatewayError):
-                async with asyncio.timeout(READ_AHEAD_S):
-                    while len(self._first) < length and (block := await self._read()):
-                        self._first += block
-        except BaseException:
-            self.close()
-            raise
-        return len(self._first) >= length
-
-    async def read_page(self) -> bytes:
-        """Return the start of a web page, which stays a part of the body. Raises `GatewayError`."""
-        await self.read_head()
-        await self.read_ahead(INDEX_BYTES)
-        return self._first[:INDEX_BYTES]
-
-    def extend(self, reopen: Reopen, stop: int | None, known_size: int) -> None:
-        """Let the body continue up to `stop`, or to the end of the file, by requesting any missing ranges with `reopen`.
-
-        aria2 can't do that itself if a server shortens ranges or doesn't tell the size, or if the body is decoded. `known_size`
-        is the file's size from other responses or a Metalink; 0 if unknown.
-        """
-        self._reopen, (start, length, size) = reopen, self._part
-        if self._inflater:
-            self._stop = size
-        elif length:
-            size = size or known_size or None
-            self._stop = size and max(start + length, min(stop or size, size))
-            self.extent = Extent(start, self._stop and self._stop - start, size)
-        if self.extent.length is None and known_size > start:
-            # Give a response without a length the file's known size. aria2 would refuse it otherwise, and a broken
-            # connection would look like the end of the file.
-            self.extent, self._is_size_assumed = Extent(start, known_size - start, known_size), True
-
-    async def blocks(self) -> AsyncGenerator[bytes]:
-        """Yield the body, exactly as long as `extent` says. Raises `GatewayError` if it breaks off."""
-        left, block = self.extent.length, self._first
-        while left != 0 and (block := block or await self._read()):
-            # aria2 completes the file with its last byte, so a body without a length must prove first that it ends there.
-            if self._is_size_assumed and left and left <= len(block) and (block[left:] or await self._read()):
-                raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self.extent.size))
-            yield block[:left]
-            if left is not None:
-                left = max(0, left - len(block))
-            block = b""
-        if left:
-            raise translate(EOFError(), name_of_server(self.url))
-
-    def close(self) -> None:
-        """Return the connection to its pool, or close it if the body was not read to its end."""
-        self._raw.release()
-        self.is_closed = True
-
-    async def _read(self) -> bytes:
-        try:
-            return await (self._inflate() if self._inflater else self._receive())
-        except (*LIBRARY_ERRORS, zlib.error) as error:
-            raise translate(error, name_of_server(self.url)) from None
-
-    async def _receive(self) -> bytes:
-        """Return the next bytes as the server has sent them, from a further request if necessary; empty at the end."""
-        while self._stop is None or self._position < self._stop:
-            start, length, _ = self._part
-            try:
-                block = await self._raw.read_block()
-            except LIBRARY_ERRORS:
-                if not (self._inflater and self._reopen and self._position > start):
-                    raise
-            else:
-                block = block if length is None else block[: start + length - self._position]
-                self._position += len(block)
-                if block or length is None or self._reopen is None:
-                    return block
-                if self._position == start:
-                    raise EOFError
-            self._raw.release()
-            try:
-                rest = await self._reopen(self._position, self._stop)
-            except GatewayError as error:
-                if error.status != 416 or self._stop:
-                    raise
-                self._stop = self._position  # Status 416 is the only sign that a file of unknown size has ended.
-            else:
-                self._raw, self._part, self._stop = rest._raw, rest._part, self._stop or rest._part.size
-        return b""
-
-    async def _inflate(self) -> bytes:
-        """Return the next decompressed bytes; empty at the end."""
-        assert self._inflater is not None
-        while True:
-            await asyncio.sleep(0)  # A few bytes may expand to gigabytes, so let other work run in between.
-            # gzip may have several members. Browsers ignore anything else that a script prints after it.
-            if self._inflater.eof and self._compressed.startswith(b"\x1f"):
-                self._inflater = zlib.decompressobj(wbits=47)
-            if self._inflater.eof:
-                block = self._compressed = b""
-            else:
-                block = self._inflater.decompress(self._compressed, MAX_BLOCK_BYTES)
-                self._compressed = self._inflater.unused_data or self._inflater.unconsumed_tail
-            if block:
-                return block
-            if not self._compressed:
-                self._compressed = await self._receive()
-                if not self._compressed:
-                    if self._inflater.eof:
-                        return b""
-                    raise EOFError
 
 
 class _Server(NamedTuple):
@@ -363,6 +172,11 @@ class OriginSession:
     def has_entered_cookies(self) -> bool:
         """Whether the user has given the task or its remembered login a `Cookie` header."""
         return has_cookie(self._lines) or (self.sent_login is not None and has_cookie(self.sent_login.headers))
+
+    @property
+    def wants_checksums(self) -> bool:
+        """Whether servers are asked for the checksum of a file, and the one that they announce is verified."""
+        return self.options.get("no-want-digest-header") != "true"
 
     def login_for(self, link: str) -> Login | None:
         """Return the remembered login that a request for this link gets, if any.
@@ -483,6 +297,7 @@ class OriginSession:
         *, checks_portal: bool,
     ) -> Response:  # fmt: skip
         targets: list[str] = []
+        announced = Announced()
         login_server = login and login.server
         exposed = ""  # The first address that the network could have answered in place of its server.
         try:
@@ -496,16 +311,19 @@ class OriginSession:
                     exposed = url
                 try:
                     if raw.status in SUCCESSES or (method, raw.status) == ("PROPFIND", 207):
-                        response = Response(raw, url, targets)
+                        response = Response(raw, url, name_of_server(url), targets, announced)
                         await self._check_portal(method, exposed, response)
                         return response
                     if raw.status == 403:
-                        await self._check_portal(method, exposed, Response(raw, url, targets))
+                        await self._check_portal(
+                            method, exposed, Response(raw, url, name_of_server(url), targets, announced)
+                        )
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
                         refusal = self._refusal(link, url, raw, is_logged_in=login is not None)
                         with suppress(*LIBRARY_ERRORS):
                             refusal.body = await raw.content.read(PAGE_BYTES) if is_announce(link) else b""
                         raise refusal
+                    announced = announced.then(await _announced_by(raw))
                 except BaseException:
                     raw.release()
                     raise
@@ -516,6 +334,8 @@ class OriginSession:
             raise GatewayError(retry.REDIRECT_LOOP, "failure.redirects")
         except GatewayError as error:
             error.is_redirected, error.is_logged_in = url != link, login is not None
+            if isinstance(error, Redirected) and self.wants_checksums:
+                error.checksum = announced.checksum
             if name_of_server(url) != name_of_server(link):
                 error.message = message("failure.redirected", error=error.message, host=name_of_server(link))
             raise
@@ -746,13 +566,25 @@ class OriginSession:
         yield "User-Agent", self.options.get("user-agent", USER_AGENT)
         yield "Referer", referer.strip()
         yield "Accept-Encoding", "identity"
-        if self.options.get("no-want-digest-header") != "true":
-            # This asks the server for a checksum, with which aria2 verifies the file (RFC 3230).
+        if self.wants_checksums:
+            # This asks the server for a checksum (RFC 3230).
             yield "Want-Digest", "SHA-512;q=1, SHA-256;q=1, SHA;q=0.1"
         if self.options.get("http-no-cache") == "true":
             yield from (("Cache-Control", "no-cache"), ("Pragma", "no-cache"))
         if is_marked:
             yield OUTGOING, "1"
+
+
+async def _announced_by(redirect: aiohttp.ClientResponse) -> Announced:
+    """Return what a redirect says about the file."""
+    announced, body = announced_by_redirect(redirect.headers), b""
+    if not announced.checksums:
+        return announced
+    with suppress(*LIBRARY_ERRORS):
+        async with asyncio.timeout(HEAD_TIMEOUT_S):
+            while block := await redirect.content.read(MAX_REDIRECT_BYTES - len(body)):
+                body += block
+    return announced.without_checksums_of(body)
 
 
 def _may_ask_for(login: Login, error: GatewayError) -> bool:

@@ -8,8 +8,9 @@ from typing import Annotated
 
 import msgspec
 
+from ariacluster_node.gateway.content.response import HEAD_BYTES, Response
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import HEAD_BYTES, OriginSession, Response
+from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.remote_file import ByteRange
 from ariacluster_node.gateway.versions import Verdict, Version, compare, match, version_of
 from ariacluster_node.state import retry

@@ -5,31 +5,30 @@ import re
 import secrets
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.file_names import (
-    DEFAULT_NAME,
-    name_after_redirect,
-    name_from_header,
     staging_name,
     to_file_name,
 )
-from ariacluster.domain.file_types import is_binary, is_compressed
 from ariacluster.domain.task import FailureKind, name_of_url
-from ariacluster.domain.task_spec import Listed
 from ariacluster.domain.task_validation import METALINKS
 from ariacluster.domain.url_parser import has_token, split
 from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.gateway import error_pages
-from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, UnconfirmedMirror, page_reason
-from ariacluster_node.gateway.origin_session import HEAD_BYTES, OriginSession, Response, name_of_server
-from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
+from ariacluster_node.gateway.content.announcements import Announced, name_in
+from ariacluster_node.gateway.content.codings import names_coding
+from ariacluster_node.gateway.content.file_spec import FileSpec
+from ariacluster_node.gateway.content.page_check import PageCheck
+from ariacluster_node.gateway.content.response import HEAD_BYTES, Response
+from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, UnconfirmedMirror
+from ariacluster_node.gateway.origin_session import OriginSession, name_of_server
+from ariacluster_node.gateway.response_headers import codings_of, media_type_of
 from ariacluster_node.gateway.version_record import VersionRecord, key_of, line_of
 from ariacluster_node.gateway.versions import (
     Case,
@@ -102,36 +101,6 @@ class ByteRange(NamedTuple):
         return {"Range": f"bytes={self.start}-{last}"}
 
 
-class FileSpec(NamedTuple):
-    """The facts that are known about a file before its server has responded."""
-
-    name: str = ""
-    """The file's name in the download's folder; empty lets the server choose."""
-    size: int = 0
-    """The expected size in bytes; 0 if unknown."""
-    has_checksum: bool = False
-    """Whether the finished file will be verified with a checksum."""
-    in_metalink: bool = False
-    follows_metalink: bool = False
-    """Whether the files that a Metalink lists are to be downloaded, if this file turns out to be a Metalink."""
-    listed: Listed | None = None
-    """The facts from the listing of a folder or model, if the file comes from one."""
-
-    @property
-    def metalink_size(self) -> int:
-        """The size that a Metalink gives for the file, which a response must match; else 0."""
-        return self.size if self.in_metalink else 0
-
-    @property
-    def listed_size(self) -> int | None:
-        """The size that the listing of the file's folder gives; None if there is none."""
-        return self.listed.size if self.listed else None
-
-    def can_verify(self, size: int) -> bool:
-        """Return whether a checksum or a known size tells if a response of `size` bytes (0: unknown) is the file."""
-        return self.has_checksum or self.listed_size is not None or 0 < size == self.metalink_size
-
-
 @dataclass
 class Mirror:
     """One link to a file, and what the gateway has learned about its server."""
@@ -143,6 +112,8 @@ class Mirror:
     """The URL to which the link has last redirected; empty if the link itself must be requested."""
     redirects: int = 0
     """The number of redirects that the link had last."""
+    by_redirects: Announced = field(default_factory=Announced)
+    """What those redirects have said about the file."""
     personal_targets: tuple[str, ...] = ()
     """The targets of the link's redirects that have a token or signature, and that a relay therefore must not use."""
     latency_s: float = 0.0
@@ -199,22 +170,17 @@ class RemoteFile:
         """The file's name in the download's folder. If none was given, the first response decides."""
         self.final_name = ""
         """The name for the finished file, if the server has chosen it or it can't be used during the download; else empty."""
-        self.page = ""
-        """The title of the error page that the file seems to be; else empty."""
-        self.obstacle: error_pages.Obstacle | None = None
-        """The kind of that page, if it is known."""
+        self.page_check = PageCheck(spec, session)
+        self.announced_checksum = ""
+        """The checksum that a server has announced, if the finished file must be verified with it; else empty."""
         self.validator = ""
         """The strong ETag and date that the first link has sent, as in `Version.validator`."""
         self.address = ""
         """The address that has answered last, after redirects."""
-        self.html_link = ""
-        """The link that has sent HTML, if any. That may be a login page, but only the completely downloaded page can tell."""
         self.change: GatewayError | None = None
         """The error that is set once a server has replaced the file. After that, the download can only start over."""
         self.is_in_doubt = False
         """Whether the file may have been replaced. The download goes on, because its checksum will tell."""
-        self.is_index = False
-        """Whether the file is a server's generated index of a folder."""
         self.is_chunked = False
         """Whether aria2 has got a response without a length for this file."""
         self.omitted_length = 0
@@ -222,8 +188,6 @@ class RemoteFile:
         self._session = session
         self._record = record
         self._spec = spec
-        self._is_named_as_page = spec.listed is None and error_pages.names_page(spec.name)
-        """Whether the user has chosen a name such as `page.html`, and so wants a page."""
         self._has_several_links = len(links) > 1
         self._on_change = on_change
         self._versions: Versions = {}
@@ -251,11 +215,6 @@ class RemoteFile:
         """Whether a link has answered a further request with a range, and would also do so later, and for another node."""
         proved = (mirror for mirror in self.mirrors if mirror.sends_ranges and mirror.allows_more_requests)
         return any(self.is_public(mirror) and not mirror.error for mirror in proved)
-
-    @property
-    def is_verified_by_node(self) -> bool:
-        """Whether the node verifies the file's checksum. That of a Metalink's file is aria2's job."""
-        return self._spec.has_checksum and not self._spec.in_metalink
 
     @property
     def _wanted_name(self) -> str:
@@ -350,7 +309,8 @@ class RemoteFile:
                 return None
             # The caller has named the file already, so a name is chosen again only if Content-Disposition gives one.
             self._is_named = "Content-Disposition" not in response.headers
-            self.validator = (await self._check_content(mirror, response)).validator
+            seen = await self._check_content(mirror, response)
+            self.validator, self.announced_checksum = seen.validator, seen.checksum
             unless_returned.pop_all()
         return response
 
@@ -360,7 +320,7 @@ class RemoteFile:
         With a length, aria2 prepares to resume: it writes a control file, and all its downloads wait for two fsyncs.
         """
         is_new = not (self._has_sent or self._record.partial_files)
-        is_verified = self._spec.has_checksum or self._spec.in_metalink or "Digest" in response.headers
+        is_verified = self._spec.has_checksum or self._spec.in_metalink or self.announced_checksum
         if not is_new or is_verified or self._has_several_links or self._session.options.get("dry-run") == "true":
             return
         # At most one block is read ahead, because the block size is chosen to bound the memory of all connections together.
@@ -453,6 +413,15 @@ class RemoteFile:
         return await self._open_address(mirror, wanted, response.url, 0)
 
     async def _get(self, mirror: Mirror, headers: dict[str, str], address: str, plain_hops: int = 0) -> Response:
+        """Send a request. A response from an `address` inherits what the redirects to that address have announced."""
+        response = await self._send(mirror, headers, address, plain_hops)
+        if address:
+            response.by_redirects = mirror.by_redirects.then(response.by_redirects)
+        else:
+            mirror.by_redirects = response.by_redirects
+        return response
+
+    async def _send(self, mirror: Mirror, headers: dict[str, str], address: str, plain_hops: int) -> Response:
         """Send a request. After a response that was closed unread, wait first, and repeat the request once if it is throttled.
 
         Failing instead would not help, because the download's next attempt would make the same two requests.
@@ -473,8 +442,7 @@ class RemoteFile:
 
     async def _check_content(self, mirror: Mirror, response: Response) -> Version:
         """Return the version of a response. Raises `GatewayError` if it is an error page, or has a wrong size or encoding."""
-        header = response.headers.get("Content-Disposition", "")
-        disposition = header and name_from_header(header.encode(errors="surrogateescape"))
+        disposition = name_in(response.headers)
         if not self._is_named:
             self._choose_name(mirror, response, disposition)
         seen = await self._read_version(response)
@@ -488,8 +456,22 @@ class RemoteFile:
             if (is_text and seen.media_type != known.media_type) or seen.encoding != known.encoding:
                 raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
         self._check_page(mirror, response, seen, is_named=bool(disposition))
+        if not self.page_check.title:
+            self._check_announced(response, seen)
         self.address = response.url
         return seen
+
+    def _announced(self, response: Response) -> Announced:
+        """Return what the servers say about the file; nothing if it has a checksum of its own."""
+        return response.announced if self._session.wants_checksums and not self._spec.has_checksum else Announced()
+
+    def _check_announced(self, response: Response, seen: Version) -> None:
+        """Raise `GatewayError` if the headers already show that the response has another file than a redirect has announced."""
+        announced = self._announced(response)
+        has_other_size = announced.size and response.extent.size not in (None, announced.size)
+        # The size and the checksums of an encoded body may each describe either of its forms.
+        if (has_other_size or announced.is_contradictory) and not seen.encoding:
+            raise GatewayError(retry.WRONG_CHECKSUM, message("failure.other_file", host=name_of_server(response.url)))
 
     async def _check_response(self, mirror: Mirror, response: Response) -> None:
         """Raise `GatewayError` unless the response has the file, in the version of the bytes that aria2 has."""
@@ -545,6 +527,7 @@ class RemoteFile:
         seen = replace(seen, in_metalink=self._spec.in_metalink, has_checksum=self._spec.has_checksum)
         seen = replace(seen, generation=self._generation_id or secrets.token_hex(8))
         seen = replace(seen, content_id=self.content_id or content_id_of(seen))
+        self.announced_checksum = "" if self._spec.has_checksum else self.announced_checksum or seen.checksum
         if self._versions.get(mirror.key) != seen:
             self._versions[mirror.key] = seen
             if self._spec.in_metalink or seen.size >= MIN_RECORDED_BYTES:
@@ -552,7 +535,7 @@ class RemoteFile:
 
     def _choose_name(self, mirror: Mirror, response: Response, disposition: str) -> None:
         """Name the file as a browser does, and look up the version of its partial data."""
-        name = disposition or name_after_redirect(mirror.link, response.url) or DEFAULT_NAME
+        name = response.name_for(mirror.link)
         if self._spec.follows_metalink and _is_metalink(name, response):
             # A Metalink is saved as `METALINK_NAME`, by which the node recognizes it. A name that the user has chosen
             # is meant for the file that the Metalink lists.
@@ -569,81 +552,39 @@ class RemoteFile:
         self._versions = dict(self._record.versions.get(self.name, {})) if is_resumed else {}
 
     async def _read_version(self, response: Response) -> Version:
+        codings, checksum = codings_of(response.headers), self._announced(response).checksum
         if not response.extent.start:
-            is_encoded = encoding_of(response.headers) in ("gzip", "x-gzip", "deflate")
-            if is_encoded and not self._is_wanted_as_sent(response):
-                await response.decompress()
+            kept = codings[: self._count_kept_codings(response, codings)]
+            await response.decode(codings[len(kept) :], checksum)
             # A file that is saved as sent may still be a compressed error page, so its first bytes are decoded for the check.
             may_be_page = media_type_of(response.headers) in error_pages.HTML and ".htm" not in self.name.lower()
-            await response.read_head(decoded=is_encoded and may_be_page)
-        return version_of(response.headers, response.extent.size, response.head_hash, self._session.clock.now())
+            await response.read_head(coding=kept[-1] if kept and may_be_page else "")
+        # A decoded response verifies itself, and a later range of an encoded body may belong to such a response.
+        if response.is_decoded or (codings and response.extent.start):
+            checksum = ""
+        version = version_of(response.headers, response.extent.size, response.head_hash, self._session.clock.now())
+        return replace(version, checksum=checksum)
 
-    def _is_wanted_as_sent(self, response: Response) -> bool:
-        """Return whether an encoded response is saved without decoding it.
+    def _count_kept_codings(self, response: Response, codings: tuple[str, ...]) -> int:
+        """Return how many of a response's codings, from the innermost on, belong to the file and are not undone.
 
         Servers label a .tar.gz as encoded. Others store files encoded, and give the size and checksum of that form.
         """
-        if self._spec.listed_size is not None and response.extent.size:
-            return response.extent.size == self._spec.listed_size
+        size = response.extent.size
+        if not codings or (size and size in (self._spec.listed_size, self._spec.metalink_size)):
+            return len(codings)
+        has_decoded_size = bool(size) and self._spec.listed_size is not None
         links = [response.url, *(mirror.link for mirror in self.mirrors)]
-        names = [self.name, self.final_name, *map(name_of_url, links)]
-        if any(map(is_compressed, names)) or media_type_of(response.headers).endswith("gzip"):
-            return True
-        if self._spec.metalink_size:
-            return response.extent.size == self._spec.metalink_size
+        names, media_type = [self.name, self.final_name, *map(name_of_url, links)], media_type_of(response.headers)
+        if any(names_coding(name, media_type, codings[0]) for name in names):
+            return 0 if has_decoded_size and len(codings) == 1 else 1
         expects_gzip = self._session.options.get("http-accept-gzip") == "true"
-        return bool(response.extent.size and self._spec.has_checksum and not expects_gzip)
+        is_as_stored = size and self._spec.has_checksum and not (has_decoded_size or self._spec.metalink_size)
+        return len(codings) if is_as_stored and not expects_gzip else 0
 
     def _check_page(self, mirror: Mirror, response: Response, seen: Version, *, is_named: bool) -> None:
-        """Raise `GatewayError` for an error page or placeholder, so that it doesn't count as a new version of the file.
-
-        A new version would discard the partial file. For the first response to a task's own link, only set `page`: that is just
-        a guess, so the download goes on. `is_named` says that the response gives a file name.
-        """
-        if self._session.options.get(KEEP_PAGE) == "true":
-            return
-        self.is_index |= not is_named and error_pages.is_index(seen.media_type, response.head)
-        first = self._versions.get(mirror.key, next(iter(self._versions.values()))) if self._versions else None
-        size = first.size if first else self._spec.size
-        is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(self._wanted_name)
-        is_page = is_blank or error_pages.is_page(
-            self._wanted_name, seen.media_type, seen.size, response.head, expected_size=size, is_named=is_named
-        )
-        begins_as_before = first and seen.head and seen.head == first.head
-        if first and not begins_as_before:
-            is_redirected = response.url != mirror.link
-            is_placeholder = error_pages.is_placeholder(
-                self.name, size, seen.media_type, seen.size, redirected=is_redirected
-            )
-            if is_placeholder or response.extent.size == 0 or (is_page and not 0 < seen.size == size):
-                raise self._page_error(response, seen)
-        elif not self._spec.can_verify(seen.size):
-            self._guess_page(mirror, response, seen, is_page=is_page, is_named=is_named)
-
-    def _guess_page(self, mirror: Mirror, response: Response, seen: Version, *, is_page: bool, is_named: bool) -> None:
-        """Set `obstacle`, `page` and `html_link` for a response that nothing can verify. `is_page` is the guess so far."""
-        is_labeled_html = seen.media_type in error_pages.HTML
-        if self._spec.listed:
-            # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
-            has_html = is_labeled_html and (is_page or error_pages.begins_with_tag(response.head))
-            has_date = bool(seen.last_modified)
-            is_page = has_html and error_pages.replaces_listed(mirror.link, response.url, has_date=has_date)
-        if error_pages.is_playlist(self._wanted_name, response.head):
-            self.obstacle = error_pages.Obstacle.STREAM
-        elif is_labeled_html and not (is_named or self._is_named_as_page):
-            self.obstacle = error_pages.obstacle_of_host(mirror.link, response.url, response.head)
-        if is_page or self.obstacle:
-            if self._spec.in_metalink:
-                # In a Metalink, an error page fails this mirror, because another mirror may have the real file.
-                raise self._page_error(response, seen)
-            self.page = error_pages.summary_of(response.head, seen.media_type)
-        is_known_file = self._versions or is_named or self._spec.listed
-        if not is_known_file and error_pages.is_html(seen.media_type, response.head):
-            self.html_link = mirror.link
-
-    def _page_error(self, response: Response, seen: Version) -> GatewayError:
-        text = error_pages.summary_of(response.head, seen.media_type)
-        return GatewayError(retry.WEB_PAGE, page_reason(self.name, text, self.obstacle))
+        first = self._versions.get(mirror.key) or next(iter(self._versions.values()), None)
+        self.page_check.check_start(mirror.link, self._wanted_name, response, seen, first, is_named=is_named)
 
     # -- one version -------------------------------------------------------------------------------------------------
 

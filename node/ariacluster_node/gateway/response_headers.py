@@ -14,6 +14,13 @@ _NUMBER = re.compile(r"([0-9]{1,18})[0-9]*(?:\.[0-9]*)?")
 _REMAINING = re.compile(r"\b(?:r|remaining)=([0-9]{1,18})")
 _RESET = re.compile(r"\b(?:t|reset)=([0-9]{1,18})")
 
+_NO_CODING = re.compile(
+    r"|identity|none|null|binary|[78]bit|(?:aws-)?chunked|(?:charset=)?(?:utf-?\d+|(?:us-)?ascii|iso-8859-\d+|windows-\d+)"
+    r"|[a-z]+/.+"
+)
+"""Matches values of Content-Encoding that leave a body as it is. Uploaders often put a character set or a media type there,
+and S3 keeps the label of the upload's framing."""
+
 _EPOCH_S = 1_000_000_000
 """The value from which the reset of a rate limit is read as seconds since the epoch, and not as a delay. From a thousand times
 this value, it is read as milliseconds since the epoch."""
@@ -50,9 +57,22 @@ def media_type_of(headers: Mapping[str, str]) -> str:
     return headers.get("Content-Type", "").partition(";")[0].strip().lower()[:100]
 
 
+def field_of(headers: Mapping[str, str], name: str) -> str:
+    """Return the values of all headers with this name in lower case, as one list (section 5.3)."""
+    return ",".join(value for field, value in headers.items() if field.lower() == name)
+
+
+def codings_of(headers: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the codings in Content-Encoding, in lower case and in the order in which they were applied."""
+    if "Content-Encoding" not in headers:
+        return ()
+    names = (name.strip(' \t"').lower() for name in field_of(headers, "content-encoding").split(","))
+    return tuple(name.removeprefix("x-")[:20] for name in names if not _NO_CODING.fullmatch(name))
+
+
 def encoding_of(headers: Mapping[str, str]) -> str:
-    """Return the Content-Encoding in lower case; empty if the body is not encoded."""
-    return headers.get("Content-Encoding", "").strip().lower().removeprefix("identity")[:20]
+    """Return the codings as one short text; empty if the body is not encoded."""
+    return ",".join(codings_of(headers))[:20]
 
 
 def server_time(headers: Mapping[str, str], now: int) -> int:
@@ -77,7 +97,7 @@ def _rate_limit_delay(headers: Mapping[str, str], now: int) -> int:
 
     This reads the forms of draft-ietf-httpapi-ratelimit-headers, and the older `X-RateLimit` headers.
     """
-    field = ",".join(value for name, value in headers.items() if name.lower() == "ratelimit")
+    field = field_of(headers, "ratelimit")
     # In newer drafts, commas separate several limits in the RateLimit header. In older drafts, they separate the
     # parameters of a single limit.
     limits = field.split(",") if ";" in field else [field]

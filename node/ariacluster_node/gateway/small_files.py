@@ -4,14 +4,12 @@ All connections take the next file from one queue, so a faster uplink brings mor
 """
 
 import asyncio
-import base64
 import io
 import math
-import re
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -28,11 +26,13 @@ from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.gateway.connections import OriginNetwork
+from ariacluster_node.gateway.content.file_spec import FileSpec
+from ariacluster_node.gateway.content.page_check import PageCheck
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, page_reason
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.relay import FileRequest
-from ariacluster_node.gateway.remote_file import FileSpec, RemoteFile
+from ariacluster_node.gateway.remote_file import RemoteFile
 from ariacluster_node.gateway.response_headers import parse_date
 from ariacluster_node.gateway.uplinks import (
     BALANCE_INTERVAL_S,
@@ -86,8 +86,6 @@ _BUSY = (429, 503)
 _NO_RECORD = VersionRecord(Path())
 """An empty version record that is never loaded or saved, because a small file has no partial data."""
 
-_DIGEST = re.compile(r"(?i)(?:^|,)\s*(md5|sha(?:-(?:1|224|256|384|512))?)=([A-Za-z0-9+/=]+)")
-
 _decode_answer: Callable[[bytes], SmallFile | None] = msgspec.msgpack.Decoder(SmallFile | None).decode
 
 Admit = Callable[[int], Awaitable[None]]
@@ -112,16 +110,20 @@ async def fetch_file(session: OriginSession, entry: Entry, admit: Admit) -> Smal
     if response is None:
         return None
     with closing(response):
-        if remote.page:
-            raise GatewayError(retry.WHOLE_PAGE, page_reason(name, remote.page, remote.obstacle))
+        _refuse_page(name, remote.page_check)
         data = await _read(response, MAX_SMALL_BYTES, admit)
     if data is None:
         return None
     await _check(data, entry)
-    if checksum := _checksum_in(response.headers):
-        await _check_sum(data, checksum)
+    if remote.announced_checksum:
+        await _check_sum(data, remote.announced_checksum, "failure.announced_checksum")
     keeps_time = session.options.get("remote-time") == "true"
     return SmallFile(data, remote.validator, _modified_in(response.headers) if keeps_time else 0)
+
+
+def _refuse_page(name: str, check: PageCheck) -> None:
+    if check.title:
+        raise GatewayError(retry.WHOLE_PAGE, page_reason(name, check.title, check.obstacle))
 
 
 def _modified_in(headers: Mapping[str, str]) -> int:
@@ -163,7 +165,7 @@ async def _check(data: bytes, entry: Entry) -> None:
         await _check_sum(data, entry.checksum)
 
 
-async def _check_sum(data: bytes, checksum: str) -> None:
+async def _check_sum(data: bytes, checksum: str, reason: str = "failure.checksum") -> None:
     if checksum.partition("=")[0] not in (*DIGESTS, GIT_BLOB):
         raise GatewayError(retry.BAD_OPTION, "failure.checksum")
     hashed, expected = start_hash(checksum, len(data))
@@ -172,21 +174,7 @@ async def _check_sum(data: bytes, checksum: str) -> None:
     else:
         hashed.update(data)
     if hashed.hexdigest() != expected:
-        raise GatewayError(retry.WRONG_CHECKSUM, "failure.checksum")
-
-
-def _checksum_in(headers: Mapping[str, str]) -> str:
-    """Return the strongest checksum in the header `Digest` (RFC 3230), which aria2 verifies, too. Empty if there is none."""
-    # With a Content-Encoding, the Digest header describes the encoded bytes and not the file.
-    if "Digest" not in headers or "Content-Encoding" in headers:
-        return ""
-    checksums = []
-    for name, value in _DIGEST.findall(headers["Digest"]):
-        kind = "sha-1" if name.lower() == "sha" else name.lower()
-        with suppress(ValueError):
-            if len(digest := base64.b64decode(value).hex()) == DIGESTS[kind]:
-                checksums.append(f"{kind}={digest}")
-    return max(checksums, key=len, default="")
+        raise GatewayError(retry.WRONG_CHECKSUM, reason)
 
 
 # -- connections -----------------------------------------------------------------------------------------------------

@@ -40,6 +40,8 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A hash of the file's first bytes."""
     media_type: str = ""
     encoding: str = ""
+    checksum: str = ""
+    """The checksum that a server has announced for the file, as `KIND=DIGEST`."""
     links: str = ""
     """A hash of the links that the task had when this version was recorded."""
     server: str = ""
@@ -169,7 +171,7 @@ def judge(file: FileState, mirror_key: str, server: str, seen: Version) -> Judgm
     first = of_source or min(file.versions.values(), key=lambda version: version.date)
     if file.has_checksum:
         return judge_with_checksum(first, seen)
-    known = Version(size=first.size, head=first.head)
+    known = Version(size=first.size, head=first.head, checksum=first.checksum)
     if all(version.links != file.links for version in file.versions.values()):
         # By changing the links, the user claims that the new ones have the same file. Their date is compared only if
         # they lead to the same server as before.
@@ -208,10 +210,11 @@ def _describes_all_bytes(file: FileState) -> bool:
 def version_to_record(recorded: Version | None, known: Version, seen: Version) -> Version:
     """Return the version to record for a mirror whose response `seen` has been accepted.
 
-    That is the version already `recorded` for the mirror, or else `seen`. `known` fills in a missing size or head.
+    That is the version already `recorded` for the mirror, or else `seen`. `known` fills in what is missing.
     """
     kept = recorded or replace(seen, size=seen.size or known.size)
-    return replace(kept, head=kept.head or seen.head or known.head)
+    head = kept.head or seen.head or known.head
+    return replace(kept, head=head, checksum=known.checksum or kept.checksum or seen.checksum)
 
 
 def content_id_of(first: Version) -> str:
@@ -220,7 +223,7 @@ def content_id_of(first: Version) -> str:
     A download that only starts over, for example on another node, keeps the name if its server shows that the file is the
     same. One with a checksum doesn't, because it also starts over when its bytes were wrong.
     """
-    if first.has_checksum or not (first.validator and first.size):
+    if first.has_checksum or first.checksum or not (first.validator and first.size):
         return first.generation
     return hashlib.blake2b(f"{first.validator} {first.size} {first.head}".encode(), digest_size=8).hexdigest()
 
@@ -262,6 +265,9 @@ def version_of(headers: Mapping[str, str], size: int | None, head: str, now: int
 def compare(known: Version, seen: Version) -> Verdict:
     """Compare a response with the version of the bytes that were downloaded before it."""
     if _differ(known.size, seen.size) or _differ(known.head, seen.head):
+        return Verdict.CHANGED
+    is_same_kind = known.checksum.partition("=")[0] == seen.checksum.partition("=")[0]
+    if is_same_kind and known.checksum != seen.checksum:
         return Verdict.CHANGED
     if _differ(known.opaque_etag, seen.opaque_etag):
         return Verdict.CHECK_HEAD if known.strong_date and known.modified == seen.modified else Verdict.CHANGED

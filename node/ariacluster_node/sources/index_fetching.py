@@ -1,8 +1,8 @@
 """Request the index page of a folder, and tell which kind of page the server has sent."""
 
 from ariacluster_node.gateway import error_pages
+from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.error_pages import find_obstacle
-from ariacluster_node.gateway.origin_session import Response
 from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.sources.index_json import is_empty_list
 from ariacluster_node.sources.page_requests import Page

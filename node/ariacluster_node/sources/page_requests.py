@@ -13,9 +13,11 @@ from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.listing import MAX_ENTRIES
 from ariacluster.domain.task import FailureKind
 from ariacluster.timing import loop_time
+from ariacluster_node.gateway.content.codings import UnknownCoding
+from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError
-from ariacluster_node.gateway.origin_session import OriginSession, Response
-from ariacluster_node.gateway.response_headers import encoding_of
+from ariacluster_node.gateway.origin_session import OriginSession
+from ariacluster_node.gateway.response_headers import codings_of
 from ariacluster_node.sources.page_budget import NoRoom, PageBudget, Share
 from ariacluster_node.state.retry import TIMEOUT
 
@@ -252,7 +254,12 @@ class PageRequests:
 
 
 async def _is_wanted(response: Response, wants: Wants) -> bool:
-    if encoding_of(response.headers):
-        await response.decompress()
+    try:
+        await response.decode(codings_of(response.headers))
+    except UnknownCoding:
+        # The coding of a file doesn't matter, because a listing reads only pages.
+        if wants(response):
+            raise
+        return False
     await response.read_head()
     return wants(response)

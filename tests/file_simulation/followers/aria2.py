@@ -13,9 +13,12 @@ from typing import Any, cast
 from ariacluster.domain.errors import Unavailable
 from ariacluster.host.files import sync_path
 from ariacluster_node.aria2.interface import Detail, DetailFile, Job
+from ariacluster_node.gateway.content.announcements import Announced
+from ariacluster_node.gateway.content.file_spec import FileSpec
+from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import OriginSession, Response
-from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, RemoteFile
+from ariacluster_node.gateway.origin_session import OriginSession
+from ariacluster_node.gateway.remote_file import ByteRange, RemoteFile
 from ariacluster_node.gateway.response_headers import Extent
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state.retry import IO_ERROR
@@ -49,9 +52,10 @@ class _Response(Response):
         self.status, self.headers = 206 if is_partial else 200, cast(Any, {"ETag": etag})
         self.extent = self._part = Extent(start, len(content) - start, len(content))
         self.head = self._first = b""
-        self._inflater, self.is_closed = None, False
+        self.by_redirects = Announced()
+        self.is_decoded = self.is_closed = False
 
-    async def read_head(self, *, decoded: bool = False) -> None:
+    async def read_head(self, *, coding: str = "") -> None:
         self.head = self.content
 
     def close(self) -> None:

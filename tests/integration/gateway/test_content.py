@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from ariacluster_node.gateway.origin_session import HEAD_TIMEOUT_S
+from ariacluster_node.gateway.content.response import HEAD_TIMEOUT_S
 from tests.integration.gateway.downloading import (
     LARGE,
     MARKS,

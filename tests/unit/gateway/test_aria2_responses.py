@@ -9,10 +9,11 @@ import pytest
 
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
 from ariacluster_node.gateway.connections import OriginNetwork
+from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.reader_priority import PRIORITY_S, Stream
-from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
+from ariacluster_node.gateway.remote_file import ByteRange
 from ariacluster_node.system.concurrency import Throttle
 from tests.support.fakes.clock import FakeClock
 from tests.support.servers.scripted import file, listening, scripted
@@ -60,7 +61,7 @@ async def test_small_file_gets_a_length_only_for_a_reason(network: OriginNetwork
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        digest = b"Digest: SHA=x\r\n" if reason == "digest" else b""
+        digest = b"Digest: SHA=%b=\r\n" % (b"A" * 27) if reason == "digest" else b""
         writer.write(b'HTTP/1.1 200 OK\r\nETag: "1"\r\n%bContent-Length: %d\r\n\r\n%b' % (digest, size, bytes(2_000)))
         await until(lambda: download.files[0].validator, "the gateway to check the first bytes")
         writer.write(bytes(2_000))

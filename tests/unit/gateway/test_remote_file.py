@@ -5,8 +5,9 @@ from pathlib import Path
 import pytest
 
 from ariacluster_node.gateway.connections import OriginNetwork
+from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, RemoteFile
+from ariacluster_node.gateway.remote_file import ByteRange, RemoteFile
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state.retry import CANNOT_RESUME, RANGE_MISMATCH
 from tests.support.servers.scripted import file, scripted

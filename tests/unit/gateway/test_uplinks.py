@@ -15,10 +15,11 @@ from ariacluster_node.aria2.gateway_jobs import addresses_to_split
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
 from ariacluster_node.gateway.connections import OriginNetwork
+from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
-from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
+from ariacluster_node.gateway.remote_file import ByteRange
 from ariacluster_node.gateway.uplinks import DIRECT, Body, Part, UplinkShare
 from tests.support.fakes.clock import FakeClock
 from tests.support.servers.scripted import Request, Response, Script, file, redirect, scripted

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.extras.hub_mirror.hub_client import Caller, HubClient
 from ariacluster_node.files.peer_transfers import Bandwidth
+from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import Response
 from ariacluster_node.gateway.remote_file import ByteRange
 from ariacluster_node.state.cluster_state import drop_oldest
 from ariacluster_node.system.speed_meter import SpeedMeter

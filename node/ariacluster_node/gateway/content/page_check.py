@@ -1,0 +1,91 @@
+"""Notice that the responses for a file bring something else, such as a web page, and remember what it is."""
+
+from ariacluster.domain.aria2_options import KEEP_PAGE
+from ariacluster.domain.file_types import is_binary
+from ariacluster_node.gateway import error_pages
+from ariacluster_node.gateway.content.file_spec import FileSpec
+from ariacluster_node.gateway.content.response import Response
+from ariacluster_node.gateway.error_pages import Obstacle
+from ariacluster_node.gateway.errors import GatewayError, page_reason
+from ariacluster_node.gateway.origin_session import OriginSession
+from ariacluster_node.gateway.versions import Version
+from ariacluster_node.state import retry
+
+
+class PageCheck:
+    """Judges the content of one file: by the first bytes of each response, and by the whole page if it is HTML."""
+
+    def __init__(self, spec: FileSpec, session: OriginSession) -> None:
+        self.title = ""
+        """The title of the page that the file seems to be; else empty."""
+        self.obstacle: Obstacle | None = None
+        """The kind of that page, if it is known."""
+        self.is_index = False
+        """Whether the file is a server's generated index of a folder."""
+        self._spec, self._session = spec, session
+        self._is_named_as_page = spec.listed is None and error_pages.names_page(spec.name)
+        """Whether the user has chosen a name such as `page.html`, and so wants a page."""
+        self._html_link = self._html_address = ""
+        """The link that has sent HTML, if any, and the URL to which it has redirected."""
+
+    @property
+    def needs_whole_page(self) -> bool:
+        """Whether the file is HTML that only `check_whole_page` can judge."""
+        return bool(self._html_link)
+
+    def check_start(
+        self, link: str, name: str, response: Response, seen: Version, first: Version | None, *, is_named: bool
+    ) -> None:
+        """Raise `GatewayError` for an error page or placeholder, so that it doesn't count as a new version of the file.
+
+        A new version would discard the partial file, which has the version `first`. For the first response to a task's own
+        link, only set `title`: that is just a guess, so the download goes on. `is_named` says that the response gives a name.
+        """
+        if self._session.options.get(KEEP_PAGE) == "true":
+            return
+        self.is_index |= not is_named and error_pages.is_index(seen.media_type, response.head)
+        size = first.size if first else self._spec.size
+        is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(name)
+        is_page = is_blank or error_pages.is_page(
+            name, seen.media_type, seen.size, response.head, expected_size=size, is_named=is_named
+        )
+        begins_as_before = first and seen.head and seen.head == first.head
+        if first and not begins_as_before:
+            is_redirected = response.url != link
+            is_placeholder = error_pages.is_placeholder(
+                name, size, seen.media_type, seen.size, redirected=is_redirected
+            )
+            if is_placeholder or response.extent.size == 0 or (is_page and not 0 < seen.size == size):
+                raise self._error(name, response, seen)
+        elif not self._spec.can_verify(seen.size):
+            self._guess(link, name, response, seen, is_page=is_page, is_named=is_named)
+            is_known_file = first or is_named or self._spec.listed
+            if not is_known_file and error_pages.is_html(seen.media_type, response.head):
+                self._html_link, self._html_address = link, response.url
+
+    def check_whole_page(self, data: bytes) -> None:
+        """Judge a complete file that `needs_whole_page`, by its first `PAGE_BYTES`. This takes a while, so use a thread."""
+        page = error_pages.decode_page(data)
+        if page and (obstacle := error_pages.find_obstacle(self._html_link, self._html_address, page)):
+            self.obstacle, self.title = obstacle, error_pages.summary_of(data, "text/html")
+
+    def _guess(self, link: str, name: str, response: Response, seen: Version, *, is_page: bool, is_named: bool) -> None:
+        """Set `obstacle` and `title` for a response that nothing can verify. `is_page` is the guess so far."""
+        is_labeled_html = seen.media_type in error_pages.HTML
+        if self._spec.listed:
+            # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
+            has_html = is_labeled_html and (is_page or error_pages.begins_with_tag(response.head))
+            is_page = has_html and error_pages.replaces_listed(link, response.url, has_date=bool(seen.last_modified))
+        if error_pages.is_playlist(name, response.head):
+            self.obstacle = Obstacle.STREAM
+        elif is_labeled_html and not (is_named or self._is_named_as_page):
+            self.obstacle = error_pages.obstacle_of_host(link, response.url, response.head)
+        if is_page or self.obstacle:
+            if self._spec.in_metalink:
+                # In a Metalink, an error page fails this mirror, because another mirror may have the real file.
+                raise self._error(name, response, seen)
+            self.title = error_pages.summary_of(response.head, seen.media_type)
+
+    def _error(self, name: str, response: Response, seen: Version) -> GatewayError:
+        text = error_pages.summary_of(response.head, seen.media_type)
+        return GatewayError(retry.WEB_PAGE, page_reason(name, text, self.obstacle))
