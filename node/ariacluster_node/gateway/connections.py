@@ -42,6 +42,7 @@ from ariacluster_node.gateway.errors import (
 from ariacluster_node.gateway.lenient_http import MAX_HEAD_BYTES, LenientRequest, LenientResponse
 from ariacluster_node.gateway.proxies import Proxy, ProxySettings
 from ariacluster_node.gateway.proxy_handshakes import TunnelRefused, request_tunnel
+from ariacluster_node.logins.http_schemes import DigestServers
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.retry import INTERCEPTED, LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
@@ -158,6 +159,7 @@ class OriginNetwork:
         self.usual_reach = Reach.ANY if allow_local else Reach.OTHER_MACHINES
         self.block_bytes = MAX_BLOCK_BYTES
         self.group_cookies = GroupCookies()
+        self.digest_servers = DigestServers()
         self.known_keys = known_keys
         self.logins = logins
         self._lookup = lookup

@@ -16,7 +16,7 @@ from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.content.announcements import name_in
 from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import OriginSession, name_of_server
+from ariacluster_node.gateway.origin_session import TRY_GET, OriginSession, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.system.clock import Clock
@@ -30,9 +30,6 @@ MAX_PER_SERVER = 4
 """The most probes that run at once for one server. A thousand links to one server must not look like an attack."""
 
 DOCUMENT_TYPES = ("application/x-bittorrent", "application/metalink4+xml", "application/metalink+xml")
-
-TRY_GET = frozenset({400, 403, 404, 405, 501})
-"""Statuses that some servers return for HEAD although GET would work."""
 
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,9 +1,9 @@
 """Make the HTTP requests of one download, with its headers, logins and cookies, and follow their redirects."""
 
 import asyncio
-import base64
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, aclosing, closing, suppress
+from functools import partial
 from typing import NamedTuple, Self
 from urllib.parse import unquote_to_bytes
 
@@ -48,6 +48,7 @@ from ariacluster_node.gateway.errors import (
 )
 from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.response_headers import media_type_of, retry_after_of
+from ariacluster_node.logins.http_schemes import HttpSchemes, challenge_of
 from ariacluster_node.logins.remembered import TRIAL_VALID_S, Login, has_cookie
 from ariacluster_node.state import retry
 from ariacluster_node.system import exact_urls
@@ -63,6 +64,12 @@ SUCCESSES = frozenset({200, 203, 206})
 """The statuses that come with the file. Other 2xx statuses don't: bot checks and exports that are not ready answer 202."""
 
 REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
+
+TRY_GET = frozenset({400, 403, 404, 405, 501})
+"""Statuses that some servers return for HEAD although GET would work."""
+
+_BUSY = frozenset({429, 502, 503, 504, 511})
+"""Statuses that say nothing about the login that a server wants."""
 
 MAX_REDIRECT_BYTES = 16 * 1024
 """The most bytes that are read of a redirect's own body, which is a sentence or two."""
@@ -87,6 +94,12 @@ MAX_NAMED_SERVERS = 5
 
 MAX_PREPARED = 16
 """The most servers whose prepared headers a session caches. One Metalink can name thousands of servers."""
+
+_FIRST_BYTE = ("GET", {"Range": "bytes=0-0"})
+"""The method and the headers of a request that stands in for HEAD."""
+
+_Send = Callable[[str, str, Mapping[str, str], bytes], Awaitable[aiohttp.ClientResponse]]
+"""Sends one request without a password. It gets the method, the URL, further headers and the body."""
 
 
 class _Server(NamedTuple):
@@ -140,8 +153,7 @@ class OriginSession:
         mirror that somebody else has added."""
         self._servers: dict[tuple[str, str], _Server] = {}
         """The prepared origin and headers of each server, by a link's scheme and authority, and by the referer."""
-        self._digests: dict[tuple[URL, bytes], aiohttp.DigestAuthMiddleware] = {}
-        """The state of Digest authentication (RFC 7616), by the server that has asked for it and by login."""
+        self._schemes = HttpSchemes(network.digest_servers)
         self._logins = network.logins if may_use_logins else None
         self._folder_link = folder_link
         self._detours: set[str] = set()
@@ -445,11 +457,68 @@ class OriginSession:
         *,
         remembered: Login | None = None,
     ) -> aiohttp.ClientResponse:
-        """Send one request, and once more if the server asks for Digest authentication."""
-        egress, login = None, self._login(link, url)
+        """Send one request with its login, and once more if the server asks for another scheme of authentication."""
+        login = self._login(link, url)
         if remembered and remembered.user:
             login = f"{remembered.user}:{remembered.password}".encode()
-        cookies = self._own_cookies.get(link, self.cookies)
+        send = partial(self._send_once, link=link, remembered=remembered)
+        if not login:
+            return await send(method, url, extra, body)
+        try:
+            origin, _, headers = self._server_at(exact_urls.cut(url)[0], self._referer(link, url))
+        except ValueError as error:
+            raise translate(error, name_of_server(url)) from None
+        # The user's own header is sent in place of Basic, and a proxy that fetches an FTP link needs the password anyway.
+        if not ("Authorization" in headers or origin.startswith("ftp:")):
+            await self._schemes.ask_once(origin, partial(self._ask_for_scheme, send, method, link, url, extra))
+        used_digest = self._schemes.uses_digest(origin)
+        raw = await send(method, url, extra, body, login)
+        if raw.status == 401 and self._schemes.uses_digest(origin) != used_digest:
+            raw.release()
+            return await send(method, url, extra, body, login)
+        if used_digest and challenge_of(raw) == "basic":
+            raw.release()
+            raise GatewayError(retry.LOGIN_FAILED, message("failure.login_downgrade", host=name_of_server(url)))
+        return raw
+
+    async def _ask_for_scheme(self, send: _Send, method: str, link: str, url: str, extra: Mapping[str, str]) -> None:
+        """Request `url` without its password, so that its server says how it wants that. Raises `GatewayError`.
+
+        The link may work only once, so its query is left out, and HEAD comes first. Redirects within the server are followed.
+        """
+        method, extra = (method, extra) if method == "PROPFIND" else ("HEAD", {})
+        for _ in range(MAX_REDIRECTS):
+            try:
+                raw = await send(method, url.partition("?")[0], extra, b"")
+            except GatewayError as error:
+                # Some small servers answer HEAD by closing the connection.
+                if method != "HEAD" or error.code not in (retry.UNKNOWN_ERROR, retry.BAD_RESPONSE):
+                    raise
+                method, extra = _FIRST_BYTE
+                continue
+            raw.release()
+            if raw.status in _BUSY:
+                raise self._refusal(link, url, raw, is_logged_in=False)
+            if method != "GET" and raw.status in TRY_GET:
+                method, extra = _FIRST_BYTE
+            elif raw.status in REDIRECTS and (target := _target_on_same_server(url, raw)):
+                url = target
+            else:
+                return
+
+    async def _send_once(
+        self,
+        method: str,
+        url: str,
+        extra: Mapping[str, str],
+        body: bytes,
+        login: bytes = b"",
+        *,
+        link: str,
+        remembered: Login | None,
+    ) -> aiohttp.ClientResponse:
+        """Send one request, with the `login` if one is given. Raises `GatewayError`."""
+        egress, cookies = None, self._own_cookies.get(link, self.cookies)
         if remembered:
             cookies = cookies.of_login(remembered)
         try:
@@ -458,16 +527,12 @@ class OriginSession:
             parsed = URL(f"{server.origin}{exact_urls.escape(rest.partition('#')[0])}", encoded=True)
             egress = self.network.egress_for(server.target, self.options, self.local_servers)
             headers = self._headers(server, parsed, extra, cookies, remembered)
-            raw = await self._request(egress, method, parsed, headers, login, cookies, body)
-            is_digest = raw.status == 401 and raw.headers.get("WWW-Authenticate", "").lower().startswith("digest")
-            if is_digest and login and not raw.request_info.headers.get("Authorization", "").startswith("Digest"):
-                raw.release()
-                user, _, password = login.decode(errors="replace").partition(":")
-                self._digests[parsed.origin(), login] = aiohttp.DigestAuthMiddleware(user, password)
-                headers = self._headers(server, parsed, extra, cookies, remembered)
-                raw = await self._request(egress, method, parsed, headers, login, cookies, body)
+            middlewares = self._schemes.authorize(server.origin, login, headers) if login else ()
+            raw = await self._request(egress, method, parsed, headers, middlewares, cookies, body)
         except LIBRARY_ERRORS as error:
             raise translate(error, name_of_server(url), egress.proxy if egress else None) from None
+        if raw.status == 401:
+            self._schemes.note_challenge(server.origin, raw, is_protected=self.network.is_protected(url))
         return raw
 
     async def _request(
@@ -476,14 +541,11 @@ class OriginSession:
         method: str,
         url: URL,
         headers: CIMultiDict[str],
-        login: bytes,
+        middlewares: Sequence[aiohttp.ClientMiddlewareType],
         cookies: Cookies,
         body: bytes,
     ) -> aiohttp.ClientResponse:
-        proxy, proxy_url, digest = egress.proxy, None, self._digests.get((url.origin(), login)) if login else None
-        # As in aria2 and curl, Basic (RFC 7617) is sent unasked: some servers answer 404 without it.
-        if login and digest is None and "Authorization" not in headers:
-            headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
+        proxy, proxy_url = egress.proxy, None
         tunnels = url.scheme == "https" or self.options.get("proxy-method") == "tunnel"
         if proxy and not proxy.is_socks and not tunnels:
             proxy_url = URL(f"{proxy.scheme}://{proxy.host}:{proxy.port}")
@@ -499,7 +561,7 @@ class OriginSession:
             timeout=self._timeouts,
             # aiohttp stops reading once it has buffered twice `read_bufsize`, which is here a little more than one block.
             read_bufsize=self.network.block_bytes * 5 // 8,
-            middlewares=(digest,) if digest else (),
+            middlewares=middlewares,
         )
         if fields := raw.headers.getall("Set-Cookie", ()):
             cookies.store(url, fields, self.clock.now() / 1000)
@@ -573,6 +635,15 @@ class OriginSession:
             yield from (("Cache-Control", "no-cache"), ("Pragma", "no-cache"))
         if is_marked:
             yield OUTGOING, "1"
+
+
+def _target_on_same_server(url: str, redirect: aiohttp.ClientResponse) -> str:
+    """Return the target of a redirect from `url`; empty if it is invalid, or leads to another server."""
+    try:
+        target = exact_urls.resolve(url, redirect.headers.get("Location", "").strip())
+    except ValueError:
+        return ""
+    return target if target != url and server_of(target) == server_of(url) else ""
 
 
 async def _announced_by(redirect: aiohttp.ClientResponse) -> Announced:

@@ -186,7 +186,7 @@ async def test_proxy_of_a_mirror_gets_no_session(cluster: Cluster) -> None:
         links = [f"{server.url}/x", f"ftp://{server.address}/x"]
         task = await ask(node, "POST", "/tasks", {"urls": links, "options": {"ftp-proxy": proxy.url}})
         await cluster.finished([task["id"]])
-    assert "Authorization" in server.requests[0].headers
+    assert "Authorization" in next(request for request in server.requests if request.method == "GET").headers
     assert proxy.requests and not any(request.cookies for request in proxy.requests)
 
 
@@ -223,7 +223,7 @@ async def test_links_in_a_document_get_no_login(cluster: Cluster, tmp_path: Path
         for task in (await node.get("/tasks"))[1]:
             await ask(node, "DELETE", f"/tasks/{task['id']}")
     for request in server.requests:
-        assert ("Authorization" in request.headers) == (request.path != "/admin/delete")
+        assert ("Authorization" in request.headers) == (request.path != "/admin/delete" and request.method != "HEAD")
 
 
 @pytest.mark.slow

@@ -72,7 +72,7 @@ async def test_header_overrides_link_and_options(
     async with scripted(lambda _: Response()) as server:
         link = f"http://{login}{server.address}/x"
         await fetch(network, link, *headers, http_user="ada", http_passwd="lovelace", referer="*")
-    assert server.requests[0].headers.getall("Authorization") == [sent]
+    assert server.requests[-1].headers.getall("Authorization") == [sent]
     assert server.requests[0].headers["Referer"] == f"{server.url}/x"
 
 
@@ -85,11 +85,11 @@ async def test_secrets_go_only_to_trusted_servers(network: OriginNetwork, is_tru
         link, headers = f"http://bob:secret@{home.address}/x?token=secret", ("Cookie: a=secret", "X-Token: secret")
         trusted = other.address if is_trusted else ""
         await fetch(network, link, *headers, "Accept: a/b", http_user="ada", referer="*", trusted_hosts=trusted)
-    first, second = home.requests[0].headers, other.requests[0].headers
+    first, second = home.requests[-1].headers, other.requests[-1].headers
     for name in ("Authorization", "Cookie", "X-Token"):
         assert (second.get(name) == first[name]) is is_trusted, name
     assert second["Referer"] == f"{home.url}/x", "a host may be trusted by somebody who has not entered the link"
-    assert is_trusted or ("secret" not in str(second) and "Authorization" not in second)
+    assert is_trusted or ("secret" not in str(other.requests) and "Authorization" not in second)
     assert (second["Accept"], second["Host"]) == ("a/b", other.address)
 
 

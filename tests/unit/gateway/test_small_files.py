@@ -163,9 +163,11 @@ async def test_secrets_go_only_to_the_server_of_the_group(network: OriginNetwork
         client = open_client(network, f"http://ada:secret@{server.address}/", headers=("Cookie: id=secret",))
         for url in (server.url, other.url, f"http://bob:own@{server.address}/"):
             assert await fetch(client, url) == SmallFile(BODY)
-    logins = [base64.b64decode(request.headers["Authorization"].split()[1]) for request in server.requests]
+    question, *requests = server.requests
+    assert (question.method, "Authorization" in question.headers) == ("HEAD", False)
+    logins = [base64.b64decode(request.headers["Authorization"].split()[1]) for request in requests]
     assert logins == [b"ada:secret", b"bob:own"]
-    assert [request.cookies for request in server.requests] == [{"id=secret"}] * 2
+    assert [request.cookies for request in server.requests] == [{"id=secret"}] * 3
     assert not any(name in request.headers for request in other.requests for name in ("Authorization", "Cookie"))
 
 

@@ -72,7 +72,9 @@ class Home:
         return None
 
     def logins_seen(self, server: Server) -> list[str]:
-        return [request.headers.get("Authorization", "") for request in server.requests]
+        """Return the login of each request, apart from those that only ask for the scheme of authentication."""
+        logins = [(request.method, request.headers.get("Authorization", "")) for request in server.requests]
+        return [login for method, login in logins if login or method != "HEAD"]
 
 
 def answer(request: Request) -> Response:
@@ -179,7 +181,7 @@ async def test_wrong_login_is_sent_once_for_many_requests_until_it_is_retried(ho
     await home.change({home.server.url: ServerLogin(user="ada", password="wrong")})
     for sent in (1, 2):
         causes = await asyncio.gather(*(home.cause(f"{home.server.url}/{number}") for number in range(20)))
-        assert (set(causes), len(home.server.requests)) == ({Cause.LOGIN_WITHHELD}, sent)
+        assert (set(causes), len(home.logins_seen(home.server))) == ({Cause.LOGIN_WITHHELD}, sent)
         await home.change({home.server.url: ServerLogin()})
 
 
@@ -251,7 +253,7 @@ async def test_renewed_cookie_stays_on_its_port(home: Home) -> None:
 
 async def test_session_is_sent_exactly_when_its_login_is(home: Home) -> None:
     server, other = home.server.url, home.other.url
-    home.server.script = lambda _: Response(200, {"Set-Cookie": "sid=1"})
+    home.server.script = lambda request: Response(200, {"Set-Cookie": "sid=1"} if request.method == "GET" else {})
     home.other.script = lambda _: redirect(f"{server}/detour", cookie="planted=1")
     session = home.session(first := f"{server}/a", mirror := f"{other}/a")
     for link in (first, mirror, first):
@@ -259,7 +261,7 @@ async def test_session_is_sent_exactly_when_its_login_is(home: Home) -> None:
     assert home.other.requests[0].cookies == set()
     with_login = [request.cookies for request in home.server.requests if "Authorization" in request.headers]
     assert with_login == [set(), {"sid=1"}]
-    assert home.server.requests[1].cookies == {"planted=1"}
+    assert home.server.requests[2].cookies == {"planted=1"}
 
 
 async def test_only_a_folder_opens_other_links_of_its_server(home: Home) -> None:
