@@ -170,7 +170,7 @@ class RemoteFile:
         """The file's name in the download's folder. If none was given, the first response decides."""
         self.final_name = ""
         """The name for the finished file, if the server has chosen it or it can't be used during the download; else empty."""
-        self.page_check = PageCheck(spec, session)
+        self.page_check = PageCheck(spec, session.options)
         self.announced_checksum = ""
         """The checksum that a server has announced, if the finished file must be verified with it; else empty."""
         self.validator = ""

@@ -26,7 +26,7 @@ Some options differ from aria2 in detail:
 - `checksum` is refused for a link to a torrent or Metalink.
 - Files that you haven't selected are never published, whatever `bt-remove-unselected-file` says.
 - A node never asks for compression. With `http-accept-gzip`, a checksum refers to the decompressed response.
-- FTP is always passive, and a Basic login is sent without a challenge, unless the server [wants Digest](logins.md#passwords-over-http).
+- FTP is always passive, and Basic is sent unasked, unless the server [wants Digest](logins.md#passwords-over-http).
 
 | option | | applies to | default | reason |
 |---|---|---|---|---|

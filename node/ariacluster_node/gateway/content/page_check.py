@@ -1,5 +1,7 @@
 """Notice that the responses for a file bring something else, such as a web page, and remember what it is."""
 
+from collections.abc import Mapping
+
 from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.file_types import is_binary
 from ariacluster_node.gateway import error_pages
@@ -7,7 +9,6 @@ from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.error_pages import Obstacle
 from ariacluster_node.gateway.errors import GatewayError, page_reason
-from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.versions import Version
 from ariacluster_node.state import retry
 
@@ -15,14 +16,14 @@ from ariacluster_node.state import retry
 class PageCheck:
     """Judges the content of one file: by the first bytes of each response, and by the whole page if it is HTML."""
 
-    def __init__(self, spec: FileSpec, session: OriginSession) -> None:
+    def __init__(self, spec: FileSpec, options: Mapping[str, str]) -> None:
         self.title = ""
         """The title of the page that the file seems to be; else empty."""
         self.obstacle: Obstacle | None = None
         """The kind of that page, if it is known."""
         self.is_index = False
         """Whether the file is a server's generated index of a folder."""
-        self._spec, self._session = spec, session
+        self._spec, self._options = spec, options
         self._is_named_as_page = spec.listed is None and error_pages.names_page(spec.name)
         """Whether the user has chosen a name such as `page.html`, and so wants a page."""
         self._html_link = self._html_address = ""
@@ -41,7 +42,7 @@ class PageCheck:
         A new version would discard the partial file, which has the version `first`. For the first response to a task's own
         link, only set `title`: that is just a guess, so the download goes on. `is_named` says that the response gives a name.
         """
-        if self._session.options.get(KEEP_PAGE) == "true":
+        if self._options.get(KEEP_PAGE) == "true":
             return
         self.is_index |= not is_named and error_pages.is_index(seen.media_type, response.head)
         size = first.size if first else self._spec.size
