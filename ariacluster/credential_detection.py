@@ -16,7 +16,7 @@ import msgspec
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task_spec import Document, TaskSpec
-from ariacluster.domain.url_parser import decoded, has_token, hide_path_keys, lower, server_of, split
+from ariacluster.domain.url_parser import decoded, fields, has_token, hide_path_keys, lower, server_of, split
 
 Change = Callable[[str], str]
 """A function that gets the text of a secret and returns its replacement, such as the encrypted text."""
@@ -172,10 +172,10 @@ def _url(url: str, change: NamedChange, owner: str = "the link", *, is_nested: b
         is_secret = _SECRET_NAME.search(name) or _is_token(decoded(value)) or (not is_nested and _wraps_secret(value))
         return f"{name}={change(f'token of {owner}', value)}" if is_secret else found[0]
 
-    start, fields = _split_at_fields(url)
+    start, query = _split_at_fields(url)
     if "@" in start and not lower(start).startswith("magnet:"):
         start = _login(start, change, owner, _LOGIN)
-    return start + _QUERY_FIELD.sub(field, fields)
+    return start + _QUERY_FIELD.sub(field, query)
 
 
 def _split_at_fields(url: str) -> tuple[str, str]:
@@ -291,6 +291,22 @@ def has_passkey(tracker: str) -> bool:
     """Return whether the URL of a tracker has a secret."""
     without_host = tracker.replace(split(tracker).host, "host", 1)  # A long host name would pass for a passkey.
     return redact_tracker(without_host) != without_host
+
+
+def is_private_magnet(link: str, options: Mapping[str, str]) -> bool:
+    """Return whether the link is a magnet link whose torrent seems to be private, because its tracker has a passkey.
+
+    Only its metadata could prove that. The option `bt-tracker` is often one list for all downloads, so it counts only if all
+    trackers that the link is left with have a passkey.
+    """
+    if split(link).scheme != "magnet":
+        return False
+    excluded = {tracker.strip() for tracker in options.get("bt-exclude-tracker", "").split(",")}
+    own = [tracker for tracker in fields(split(link).query, "tr") if tracker not in excluded]
+    added = [tracker.strip() for tracker in options.get("bt-tracker", "").split(",") if tracker.strip()]
+    if own:
+        return any(map(has_passkey, own))
+    return bool(added) and all(map(has_passkey, added))
 
 
 def redact_message(text: str) -> str:

@@ -5,7 +5,7 @@ derived from it.
 """
 
 from collections.abc import Collection
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from hashlib import blake2b
 from typing import Annotated, Any, Literal, NamedTuple, get_origin, get_type_hints
 
@@ -14,6 +14,7 @@ import msgspec
 from ariacluster import units
 from ariacluster.domain.event_kinds import shown_kind
 from ariacluster.domain.member import DEFAULT_SLOTS, Member
+from ariacluster.messages import message
 
 MIN_FREE = 1_000_000_000
 """The default for the bytes that stay free on every disk, because a node must be able to write its log."""
@@ -86,6 +87,18 @@ class RememberedLogin(msgspec.Struct, frozen=True, kw_only=True):
     """When the login was entered or retried, in ms since the epoch."""
     refused_link: str = ""
     """The link for which the server has refused the login, which is then not sent any more; empty while it works."""
+
+
+class TorrentUse(IntEnum):
+    """How far a task takes part in BitTorrent, which decides the nodes that may run it."""
+
+    NONE = 0
+    FILE = 1
+    """The task fetches a .torrent file. Its site learns the node's address, unless a proxy hides it."""
+    PEERS = 2
+    """The task talks to peers, trackers or the DHT, from which no proxy hides the node's address."""
+    PEERS_DESPITE_PROXY = 3
+    """As `PEERS`, for a task that has a proxy of its own."""
 
 
 class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -199,7 +212,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     torrent_nodes: Annotated[
         str,
         Setting(
-            "only this node or tag may use BitTorrent; empty: all. Offline nodes obey once they are back",
+            "only this node or tag may use BitTorrent; empty: all at home without a proxy",
             "text",
         ),
     ] = ""
@@ -267,12 +280,30 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         host, _, _ = origin.rpartition(":")
         return self.origin_limits.get(origin, self.origin_limits.get(host, self.origin_connections))
 
-    def allows_bittorrent(self, member: Member) -> bool:
-        """Return whether `torrent_nodes` lets the member use BitTorrent. A machine that replaces a node may lack its VPN."""
+    def is_torrent_node(self, member: Member) -> bool:
+        """Return whether `torrent_nodes` is empty or names the member. A machine that replaces a node may lack its VPN."""
         key, is_tag, value = self.torrent_nodes.partition("=")
         if is_tag:
             return member.tags.get(key) == value
         return self.torrent_nodes in ("", member.id)
+
+    def torrent_obstacle(self, member: Member, use: TorrentUse) -> str:
+        """Return the clause that says why the member may not use BitTorrent in this way; empty if it may.
+
+        This is the one rule for downloading, seeding and the DHT. The nodes that `torrent_nodes` names may do all of it, and
+        no others. Without that setting, a node may unless it would bypass a proxy, or is away from home.
+        """
+        if use is TorrentUse.NONE:
+            return ""
+        if self.torrent_nodes:
+            return "" if self.is_torrent_node(member) else message("bittorrent.not_named", node=member.name)
+        if use is TorrentUse.FILE:
+            return ""
+        if use is TorrentUse.PEERS_DESPITE_PROXY:
+            return "bittorrent.own_proxy"
+        if member.has_proxy:
+            return message("bittorrent.proxy", node=member.name)
+        return message("bittorrent.away", node=member.name) if member.away else ""
 
     def slots_of(self, member: Member) -> int:
         """Return how many tasks the member runs at a time.

@@ -1,6 +1,7 @@
 """Tasks: their states and transitions, their failures, results and copies, and their display names."""
 
 import re
+from collections.abc import Mapping
 from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple
 
@@ -10,9 +11,9 @@ from ariacluster.domain.aria2_options import CHECK_INTEGRITY
 from ariacluster.domain.causes import shows_torrent
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.member import Member
-from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.settings import ClusterSettings, TorrentUse
 from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec
-from ariacluster.domain.url_parser import PORTS, decoded, fields, hide_path_keys, info_hash_of, split
+from ariacluster.domain.url_parser import PORTS, decoded, fields, hide_path_keys, info_hash_of, is_torrent_link, split
 
 LATEST_MS = 253_402_300_799_000
 """The last second of the year 9999, in ms since the epoch. `datetime` cannot represent a later time."""
@@ -590,6 +591,14 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return shows_torrent(self.reason) or bool(self.info_hash)
 
     @property
+    def torrent_use(self) -> TorrentUse:
+        """How far the task is known to take part in BitTorrent."""
+        if self.needs_bittorrent:
+            return use_of_peers(self.spec.options)
+        is_link = not self.is_group and any(map(is_torrent_link, self.spec.urls))
+        return TorrentUse.FILE if is_link else TorrentUse.NONE
+
+    @property
     def checks_existing_files(self) -> bool:
         """Whether the task is a known torrent that is downloaded only if its files are not at its destination already."""
         options = self.spec.options
@@ -654,11 +663,17 @@ NO_DATA: dict[str, Any] = {"data_node": None, "spare_nodes": (), "needed_space":
 """The values to set in a `Task` whose partial download is of no use any more."""
 
 
+def use_of_peers(options: Mapping[str, str]) -> TorrentUse:
+    """Return the `TorrentUse` of a torrent with these aria2 options. An empty option only turns the node's proxy off."""
+    has_proxy = any(value for name, value in options.items() if name.endswith("-proxy") and name != "no-proxy")
+    return TorrentUse.PEERS_DESPITE_PROXY if has_proxy else TorrentUse.PEERS
+
+
 def may_run(member: Member, task: Task, settings: ClusterSettings) -> bool:
-    """Return whether the member may download or seed the task: by the task's node and tags, and by `torrent_nodes`."""
+    """Return whether the member may download or seed the task: by its node and tags, and by the rule for BitTorrent."""
     if not member.may_run(task.spec.node, task.spec.tags.items()):
         return False
-    return settings.allows_bittorrent(member) or not task.needs_bittorrent
+    return not settings.torrent_obstacle(member, task.torrent_use)
 
 
 def after_transition(task: Task, name: str, at: int, **changes: Any) -> Task:

@@ -28,6 +28,9 @@ _TOKEN = re.compile(r"(?<![A-Za-z0-9])(?:[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]*[0
 _TORRENT_PATH = re.compile(r"/(?:torrents?|rss|announce)(?:\.php)?(?:/|\Z)|/download/[0-9]+/|\.torrent\Z")
 """Matches the paths at which sites offer torrents, and those of trackers."""
 
+_TORRENT_SCRIPT = re.compile(r"\.torrent(?:&|\Z)|[?&](?:torrent_pass|passkey)=|/torrents?/download/|/torrents\.php\?")
+"""Matches the path and query, in lower case, at which a site's script sends a .torrent file, as in Gazelle and UNIT3D."""
+
 _OTHER_FILE = re.compile(r"\.(?!torrent\Z|php\Z)[A-Za-z0-9]{1,7}\Z")
 """Matches the extension of a file that is no torrent."""
 
@@ -83,6 +86,18 @@ def is_encrypted_scheme(link: str) -> bool:
 def has_token(text: str) -> bool:
     """Return whether a part of the text looks like a token or hash, which nobody can guess."""
     return _TOKEN.search(text) is not None
+
+
+def is_torrent_link(link: str) -> bool:
+    """Return whether the link itself shows that it leads to a .torrent file. Any other link may turn out to do so, too."""
+    text = lower(decoded(link))
+    if "torrent" not in text and "passkey" not in text:
+        return False  # This is the fast path for long lists.
+    url = split(link)
+    path, query = lower(decoded(url.path)), lower(decoded(url.query))
+    if path.endswith((".torrent", ".torrent.gz")):
+        return True
+    return not _OTHER_FILE.search(path) and _TORRENT_SCRIPT.search(f"{path}?{query}") is not None
 
 
 def hide_path_keys(link: str) -> str:

@@ -343,7 +343,7 @@ class Node:
             aria2c=settings.aria2c_path,
             clock=clock,
             balancer=balancer,
-            gate=BitTorrentGate(lambda: self._wiring.torrent_permission.is_granted()),
+            gate=BitTorrentGate(lambda use: self._wiring.torrent_permission.is_granted(use), has_dht=settings.dht),
         )
         small_files = HttpSmallFiles(network, clock, balancer).open
         return Engine(

@@ -251,7 +251,7 @@ class Wiring:
         """Create aria2c, the gateway and the listers, with the keys, logins and relays that they get from the cluster."""
         replica, data_folder = self.replica, self.adapters.data_folder
         self.known_keys = KnownKeys(replica, data_folder.server_keys, data_folder.save_server_keys)
-        self.torrent_permission = TorrentPermission(replica, self.me)
+        self.torrent_permission = TorrentPermission(replica, self.me, lambda: self.home_networks.private)
         self.logins = RememberedLogins(replica, self.credentials, self.home_networks.is_private)
         relays = RelayClient(replica, self.node_status, self._peers, self.clock)
         self.engine = self.adapters.create_engine(self.known_keys, self.logins, relays)
@@ -613,6 +613,7 @@ class Wiring:
             member_links=self.member_links,
             cache_problem=self.hooks.first_problem,
             waiting_clients=lambda: self.newcomers.own_waiting_clients(),
+            has_dht=self.settings.dht,
         )
         self.status_reporter: StatusReporter = StatusReporter(
             self.replica,
@@ -643,6 +644,12 @@ class Wiring:
         }
         self.transfer_server = TransferServer(replica, self.bandwidth, sources, reconciler.pass_on)
 
+    def _is_known_to_have_dht(self, node: str) -> bool:
+        if node == self.me.id:
+            return self.settings.dht
+        report = self.node_status.view(node).report
+        return report is not None and report.has_dht
+
     def _create_task_changes(self) -> None:
         """Create the services that add, edit, pause and remove tasks."""
         replica, clock, permits, refresh = self.replica, self.clock, self.required_permits, self.task_files.refresh
@@ -657,6 +664,7 @@ class Wiring:
             permits,
             self.logins,
             lambda task: really_seeds(task, self.node_status.last_progress(task)),
+            self._is_known_to_have_dht,
         )
         self.downloaded_files = DownloadedFiles(replica, self.listings, self.task_files)
         moved_files = MovedFiles(self.downloaded_files, clock)

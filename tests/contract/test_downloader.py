@@ -659,7 +659,7 @@ async def test_removed_torrent_signs_off_only_while_the_node_may_use_bittorrent(
     """No poll comes between the loss of the permission and the removal, as when a setting changes during the worker's round."""
     is_allowed = True
     (film := tmp_path / "film").write_bytes(bytes(SIZE))
-    async with tracker() as tracking, _real(aria2, tmp_path, BitTorrentGate(lambda: is_allowed)) as real:
+    async with tracker() as tracking, _real(aria2, tmp_path, BitTorrentGate(lambda _: is_allowed)) as real:
         link = tracking.publish(make_torrent(film, tracking.announce))
         await add_torrent(real.downloader, _job(A, link, tmp_path / "staging"))
         # aria2 signs off only at a tracker whose answer it has read, which the second announce shows.
@@ -675,7 +675,10 @@ async def _with_torrent(aria2: str, tmp_path: Path) -> AsyncIterator[tuple[RealB
     """Yield a downloader that runs the torrent A, and a function that takes away its permission for BitTorrent."""
     is_forbidden = asyncio.Event()
     (film := tmp_path / "film").write_bytes(bytes(SIZE))
-    async with tracker() as tracking, _real(aria2, tmp_path, BitTorrentGate(lambda: not is_forbidden.is_set())) as real:
+    async with (
+        tracker() as tracking,
+        _real(aria2, tmp_path, BitTorrentGate(lambda _: not is_forbidden.is_set())) as real,
+    ):
         link = tracking.publish(make_torrent(film, tracking.announce))
         await add_torrent(real.downloader, _job(A, link, tmp_path / "staging"))
         yield real, is_forbidden.set

@@ -16,6 +16,7 @@ from .host import Host
 from .lab import Lab
 from .networks.steps import join_with_code
 from .swarm import LanSwarm, count_packets, has_open_ports, lan_swarm, sent_packets, upload
+from .test_away import add_router, connect, start_laptop, until_private
 
 pytestmark = [pytest.mark.integration, available.needed]
 
@@ -225,3 +226,44 @@ async def test_setting_comes_along_into_another_cluster(home: Home, is_locked: b
         await join_with_code(plain, other, f"join {other.api} --yes")
     await waits(other, task_id, "Only nodes with vpn=yes may use BitTorrent")
     assert await sent_packets(plain) == await sent_packets(other) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_nas", [False, True])
+async def test_laptop_runs_no_torrent_in_a_hotel_and_goes_on_at_home(has_nas: bool) -> None:
+    """Alone, the laptop is its own leader. With the NAS, it has no leader in the hotel."""
+    async with Lab(hosts=2) as lab, lan_swarm(await lab.origin()) as swarm:
+        laptop, nas = lab.hosts
+        await add_router(lab, "router")
+        hotel = await add_router(lab, "hotel")
+        await lab.split(hotel)
+        await connect(laptop)
+        seeded, running = await swarm.seed("seeded", "running", size=LARGE)
+        if has_nas:
+            await nas.start("--machine", "server")
+        await start_laptop(laptop)
+        await lab.one_cluster()
+        here = {"node": laptop.name}
+        seeding = await add(laptop, upload(seeded) | here | {"options": {"seed-ratio": "0"}})
+        await all_completed(lab, laptop, [seeding])
+        loading = await add(laptop, upload(running) | here | SLOW)
+
+        async def both_run() -> bool:
+            shown = await tasks(laptop)
+            return bool(shown[seeding]["seeding_details"]["node"]) and shown[loading]["status"] == "downloading"
+
+        await until(both_run, "the laptop seeds and downloads")
+        await lab.split(laptop, hotel)
+        await connect(laptop)
+        await until_private(lab, laptop)
+        await waits(laptop, loading, "is away from home")
+
+        async def is_silent() -> bool:
+            says_why = "is away from home" in (await tasks(laptop))[seeding]["seeding_details"]["text"]
+            return says_why and not await has_open_ports(laptop)
+
+        await until(is_silent, "aria2c has closed its ports, and the seeding says why")
+
+        await lab.split(hotel)
+        await connect(laptop)
+        await until(both_run, "both go on at home")

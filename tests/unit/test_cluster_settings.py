@@ -191,5 +191,5 @@ async def test_torrent_nodes_leaves_out_a_later_node_with_the_same_name(
 ) -> None:
     await policies.change(SettingsPatch(torrent_nodes="m"))
     chosen, settings = site.nodes["m"].me, site.leader().replica.state.settings
-    assert settings.allows_bittorrent(chosen)
-    assert not settings.allows_bittorrent(msgspec.structs.replace(chosen, id="f" * 16))
+    assert settings.is_torrent_node(chosen)
+    assert not settings.is_torrent_node(msgspec.structs.replace(chosen, id="f" * 16))

@@ -216,7 +216,7 @@ class Judge:
             return concern.of_transfers
         requirements = concern.requirements
         nodes = [node for node in self._nodes if node.matches(requirements)]
-        if not nodes and (requirements.node or requirements.tags or requirements.needs_bittorrent):
+        if not nodes and (requirements.node or requirements.tags or requirements.torrent_use):
             return Trouble.NO_NODE
         if self._lack_paths(nodes, requirements):
             return Trouble.NO_PATH

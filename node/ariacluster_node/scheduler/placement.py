@@ -8,9 +8,11 @@ import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from ariacluster.domain.causes import Cause, blames_older_files, cause_of, causes_in, quoted_error
+from msgspec.structs import replace
+
+from ariacluster.domain.causes import Cause, blames_older_files, cause_of, causes_in, quoted_error, shows_torrent
 from ariacluster.domain.member import Member
-from ariacluster.domain.settings import ClusterSettings, Strategy
+from ariacluster.domain.settings import ClusterSettings, Strategy, TorrentUse
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
 from ariacluster.domain.url_parser import is_encrypted_scheme
 from ariacluster.messages import message
@@ -150,12 +152,19 @@ class Candidate(NamedTuple):
         return requirements.are_met_by(self.view.member, self.settings)
 
     def obstacle(self, requirements: Requirements) -> str:
-        """Return the message that the node can't log in for such a task, deliver it or store it; otherwise empty."""
-        if reason := self.login_obstacle(requirements.login):
+        """Return the message that the node can't run such a task where it is, deliver it or store it; otherwise empty."""
+        if reason := self.login_obstacle(requirements.login) or self.torrent_obstacle(requirements.torrent_use):
             return reason
         # A node that was chosen for torrents runs them away from home, too.
-        is_chosen = requirements.needs_bittorrent and bool(self.settings.torrent_nodes)
+        is_chosen = bool(requirements.torrent_use and self.settings.torrent_nodes)
         return self.paths.obstacle(self.view, requirements, is_chosen=is_chosen) or self.disk_obstacle(requirements.dir)
+
+    def torrent_obstacle(self, use: TorrentUse) -> str:
+        """Return `ClusterSettings.torrent_obstacle`. Only its report shows that a laptop without a tunnel is away from home."""
+        member, report = self.view.member, self.view.report
+        if use and report and report.is_private:
+            member = replace(member, away=True)
+        return self.settings.torrent_obstacle(member, use)
 
     def login_obstacle(self, server: str) -> str:
         """Return the message that the node would not send this server's remembered login; otherwise empty."""
@@ -361,7 +370,7 @@ def choose(task: Task, candidates: Iterable[Candidate], strategy: Strategy = Str
     if not available:
         return None
     best, *others = sorted(available, key=lambda candidate: _rank(task, candidate, strategy))
-    if task.needs_bittorrent and best.settings.torrent_nodes:
+    if shows_torrent(task.reason) or (task.needs_bittorrent and best.settings.torrent_nodes):
         # `Task.needs_bittorrent` may depend on this reason, which keeps a waiting task from moving to an excluded node.
         return Choice(best.id, message("placement.bittorrent", node=best.view.member.name))
     why = _why_chosen(task, best, others[0] if others else None, strategy)
@@ -603,12 +612,15 @@ def _torrent_rule(state: ClusterState) -> str:
 
 
 def no_torrent_node_reason(state: ClusterState, task: Task) -> str:
-    """Return the message that only `torrent_nodes` keeps all members from running the task, with advice; otherwise empty."""
+    """Return the message that only the rule for BitTorrent keeps all members from the task, with advice; otherwise empty."""
     settings, members = state.settings, state.members.values()
     suitable = [member for member in members if member.may_run(task.spec.node, task.spec.tags.items())]
-    if not (task.needs_bittorrent and suitable) or any(map(settings.allows_bittorrent, suitable)):
+    obstacles = [settings.torrent_obstacle(member, task.torrent_use) for member in suitable]
+    if not (obstacles and all(obstacles)):
         return ""
-    if not any(map(settings.allows_bittorrent, members)):
+    if not settings.torrent_nodes:
+        return message("waiting.bittorrent", reasons=list(dict.fromkeys(obstacles)))
+    if not any(map(settings.is_torrent_node, members)):
         return message("waiting.no_torrent_node", rule=_torrent_rule(state))
     return message(
         "waiting.other_than_torrent_node", rule=_torrent_rule(state), id=task.id, options=any_node_options(task)
@@ -650,15 +662,26 @@ def _node_wait_reason(state: ClusterState, task: Task, candidates: Sequence[Cand
         return missing_tags_reason(task, members) or message("waiting.pinned", node=state.name_of(task.spec.node or ""))
     reasons = {candidate.id: candidate.obstacle(requirements) or candidate.unavailable_reason for candidate in matching}
     usable = [candidate for candidate in matching if not reasons[candidate.id]]
-    if not usable and requirements.needs_bittorrent and state.settings.torrent_nodes:
-        return message("waiting.torrent_nodes", rule=_torrent_rule(state), reasons=list(reasons.values()))
     if not usable:
-        return message("waiting.unavailable", reasons=list(reasons.values()))
+        return _no_usable_node_reason(state, requirements, candidates, list(reasons.values()))
     if laptop := reserved_for(state, task, usable):
         usable = [laptop]
     if with_space := [candidate for candidate in usable if candidate.has_space(requirements)]:
         return _turn_wait_reason(state, task, with_space, now)
     return _no_space_reason(task, usable, requirements)
+
+
+def _no_usable_node_reason(
+    state: ClusterState, requirements: Requirements, candidates: Sequence[Candidate], reasons: list[str]
+) -> str:
+    """Return the message with the `reasons` of the matching nodes, and with the rule for BitTorrent if that bars any node."""
+    use = requirements.torrent_use
+    if use and state.settings.torrent_nodes:
+        return message("waiting.torrent_nodes", rule=_torrent_rule(state), reasons=reasons)
+    suitable = (node for node in candidates if node.view.member.may_run(requirements.node, requirements.tags))
+    if barred := [obstacle for node in suitable if (obstacle := node.torrent_obstacle(use))]:
+        return message("waiting.bittorrent", reasons=list(dict.fromkeys((*reasons, *barred))))
+    return message("waiting.unavailable", reasons=reasons)
 
 
 def _no_space_reason(task: Task, usable: Sequence[Candidate], requirements: Requirements) -> str:

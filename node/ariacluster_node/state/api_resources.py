@@ -110,12 +110,12 @@ def really_seeds(task: Task, progress: Progress | None) -> bool:
 
 
 def proxy_warning(state: ClusterState, task: Task) -> str:
-    """Return a message if the task is a torrent whose user may rely on a proxy: its own, or that of a node that may run it."""
+    """Return a message if the task is a torrent that bypasses a proxy, which only the nodes in `torrent_nodes` let it do."""
+    if not state.settings.torrent_nodes:
+        return ""
     if task.is_group or task.state in (TaskState.FAILED, TaskState.CANCELED) or (task.result and not task.seeding):
         return ""
-    # The warning must come before a link is fetched, so its name has to do.
-    is_torrent_link = name_of(task).lower().endswith(".torrent") and task.spec.options.get("follow-torrent") != "false"
-    if not (task.info_hash or is_torrent_link):
+    if not task.torrent_use or (task.spec.options.get("follow-torrent") == "false" and not task.info_hash):
         return ""
     own = [value for name, value in task.spec.options.items() if name.endswith("-proxy") and name != "no-proxy"]
     nodes = (member for member in state.members.values() if member.has_proxy and may_run(member, task, state.settings))

@@ -146,7 +146,11 @@ def senders_of(task: Task, folders: Folders, no_path_to: Collection[str] = ()) -
 
 
 def able_seeders(task: Task, folders: Folders, settings: ClusterSettings) -> list[Member]:
-    """Return the nodes that have a stored copy of a torrent and may run it, the best seeder first. Absent nodes come last."""
+    """Return the nodes to which the log lets a torrent's seeding move, the best seeder first. Absent nodes come last.
+
+    They have a stored copy, and suit the task's node, its tags and `torrent_nodes`. Every release must apply a `Move` alike, so
+    further conditions belong in `allowed_seeders`.
+    """
     stored = {copy.folder: copy for copy in task.copies if copy.state is CopyState.STORED and copy.folder in folders}
 
     def drawbacks(member: Member) -> tuple[int, ...]:
@@ -161,12 +165,18 @@ def able_seeders(task: Task, folders: Folders, settings: ClusterSettings) -> lis
         )
 
     members = (member for folder in stored for member in folders[folder].members)
-    return sorted((member for member in members if may_run(member, task, settings)), key=drawbacks)
+    suitable = (member for member in members if member.may_run(task.spec.node, task.spec.tags.items()))
+    return sorted(filter(settings.is_torrent_node, suitable), key=drawbacks)
+
+
+def allowed_seeders(task: Task, folders: Folders, settings: ClusterSettings) -> list[Member]:
+    """Return the `able_seeders` that may use BitTorrent now."""
+    return [member for member in able_seeders(task, folders, settings) if may_run(member, task, settings)]
 
 
 def better_seeder(task: Task, folders: Folders, settings: ClusterSettings) -> str | None:
     """Return the id of the node that should take over the task's seeding; None if it stays with its node, if only to wait."""
-    best = next(iter(able_seeders(task, folders, settings)), None) if task.seeding else None
+    best = next(iter(allowed_seeders(task, folders, settings)), None) if task.seeding else None
     return best.id if best and is_present(best) and best.id != task.node else None
 
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from sortedcontainers import SortedDict, SortedList
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.settings import ClusterSettings, TorrentUse
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_spec import Priority
 from ariacluster_node.state.origin_servers import origins_of
@@ -128,14 +128,11 @@ class Requirements(NamedTuple):
     """The folder that gets the files, which decides their disk. None stands for any subfolder; see `_known_destination`."""
     login: str = ""
     """The server whose remembered login the task waits for, if any."""
-    needs_bittorrent: bool = False
-    """Whether only the nodes in the setting `torrent_nodes` may run the task."""
+    torrent_use: TorrentUse = TorrentUse.NONE
 
     def are_met_by(self, member: Member, settings: ClusterSettings) -> bool:
         """Return `task.may_run` for the tasks with these requirements."""
-        return member.may_run(self.node, self.tags) and (
-            not self.needs_bittorrent or settings.allows_bittorrent(member)
-        )
+        return member.may_run(self.node, self.tags) and not settings.torrent_obstacle(member, self.torrent_use)
 
 
 NO_REQUIREMENTS = Requirements((), None)
@@ -145,15 +142,9 @@ NO_REQUIREMENTS = Requirements((), None)
 def requirements_of(task: Task) -> Requirements:
     """Return the conditions that a node must meet to run the task."""
     names_nodes = task.spec.tags or task.spec.prefer_tags or task.spec.node or task.spec.deliver_to or task.is_group
-    login, needs_bittorrent = awaited_login(task), task.needs_bittorrent
+    login, torrent_use = awaited_login(task), task.torrent_use
     if not (
-        task.size
-        or task.needed_space
-        or names_nodes
-        or task.spec.from_rpc
-        or task.spec.dir
-        or login
-        or needs_bittorrent
+        task.size or task.needed_space or names_nodes or task.spec.from_rpc or task.spec.dir or login or torrent_use
     ):
         return NO_REQUIREMENTS
     # Files that are there already need no room. If they aren't, the node reports the space that it lacks.
@@ -171,7 +162,7 @@ def requirements_of(task: Task) -> Requirements:
         tuple(sorted(task.spec.prefer_tags.items())),
         _known_destination(task),
         login,
-        needs_bittorrent,
+        torrent_use,
     )
 
 

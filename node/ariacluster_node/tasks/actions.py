@@ -22,7 +22,7 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
 )
 from ariacluster.domain.member import Member, RemovedMember
-from ariacluster.domain.task import DOWNLOADED, FINAL, CopyJob, CopyState, Task, TaskState, may_run, name_of
+from ariacluster.domain.task import DOWNLOADED, FINAL, CopyJob, CopyState, Task, TaskState, name_of
 from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
@@ -412,8 +412,8 @@ class TaskActions:
         tags = target.tags
         if missing := [f"{key}={value}" for key, value in sorted(task.spec.tags.items()) if tags.get(key) != value]:
             raise Conflict("refused.tags", node=target.name, tags=missing)
-        if not may_run(target, task, self.replica.state.settings):
-            raise Conflict("refused.bittorrent", node=target.name)
+        if reason := candidate.torrent_obstacle(task.torrent_use):
+            raise Conflict("refused.bittorrent", reason=reason)
         if not candidate.has_space_for(task):
             spare, size = format_size(max(0, candidate.free_for(task.spec.destination))), format_size(task.size)
             raise Conflict("refused.space", node=target.name, free=spare, size=size)

@@ -11,9 +11,9 @@ from ariacluster.protocol.task_resources import SeedingResource
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.peers.status_report import Progress
-from ariacluster_node.scheduler.placement import any_node_options
+from ariacluster_node.scheduler.placement import any_node_options, no_torrent_node_reason
 from ariacluster_node.state.api_resources import really_seeds
-from ariacluster_node.state.file_locations import Folders, able_seeders, copies_with_files, is_present
+from ariacluster_node.state.file_locations import Folders, allowed_seeders, copies_with_files, is_present
 from ariacluster_node.state.replica import Replica
 
 
@@ -53,7 +53,7 @@ class SeedingStatus:
         replica, state = self.replica, self.replica.state
         if replica.standalone and task.node != replica.node_id:
             return message("seeding.unknown", node=state.name_of(task.node or ""))
-        able = able_seeders(task, self.folders, state.settings)
+        able = allowed_seeders(task, self.folders, state.settings)
         if not able:
             return self._why_unable(task)
         best = able[0]
@@ -69,8 +69,10 @@ class SeedingStatus:
     def _why_unable(self, task: Task) -> str:
         """Return the message that says why no node both has a stored copy and may seed it, and what to do."""
         members, settings = self.replica.state.members.values(), self.replica.state.settings
-        if not any(map(settings.allows_bittorrent, members)):
+        if not any(map(settings.is_torrent_node, members)):
             return message("seeding.no_node", nodes=self.replica.state.name_of(settings.torrent_nodes))
+        if not settings.torrent_nodes and (reason := no_torrent_node_reason(self.replica.state, task)):
+            return message("seeding.waiting", reason=reason)
         allowed = [member for member in members if may_run(member, task, settings)]
         if not allowed:
             return message("seeding.pinned", id=task.id, options=any_node_options(task))

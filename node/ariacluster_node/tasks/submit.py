@@ -20,6 +20,7 @@ from msgspec import UNSET
 from ariacluster.credential_detection import (
     check_inherited,
     has_same_route,
+    is_private_magnet,
     restore_headers,
     secret_fields,
     with_links,
@@ -139,6 +140,8 @@ class Submissions:
     logins: RememberedLogins | None = None
     really_seeds: Callable[[Task], bool] = lambda task: False
     """Returns whether a node reports that it seeds the task."""
+    has_dht: Callable[[str], bool] = lambda node: False
+    """Returns whether the node with this id is known to have its DHT on."""
 
     async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "", by_owner: bool = False) -> str:
         """Submit a task, and return its id once it is committed.
@@ -493,10 +496,21 @@ class Submissions:
         now = self.clock.now() if self.replica.knows_time.is_set() else 0
         urls = [to_content_link(url, self.replica.state.settings.hf_endpoint) for url in urls_of(create)]
         spec = task_validation.validate_task(urls=urls, now=now, **options)
+        self._check_magnet(spec)
         stored = self._encrypt(spec, repeats)
         # The size is limited because the whole task must fit into one log entry when it is imported into a cluster later.
         task_validation.validate_size(stored)
         return stored
+
+    def _check_magnet(self, spec: TaskSpec) -> None:
+        """Raise `InvalidInput` for a private magnet link that each suitable node would refuse; see `BitTorrentGate`."""
+        if spec.urls[0] == PLACEHOLDER or not is_private_magnet(spec.urls[0], spec.options):
+            return
+        state = self.replica.state
+        suitable = (member for member in state.members.values() if member.may_run(spec.node, spec.tags.items()))
+        nodes = [member.id for member in suitable if state.settings.is_torrent_node(member)]
+        if nodes and all(map(self.has_dht, nodes)):
+            raise InvalidInput("input.private_magnet", field="url")
 
     def _encrypt(self, spec: TaskSpec, source: Task | None, entered: TaskSpec = EMPTY_SPEC) -> TaskSpec:
         """Return a new or changed spec with its secrets encrypted, as it is stored.

@@ -21,8 +21,9 @@ from ariacluster.domain.aria2_options import start_options
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, Unavailable, explain
 from ariacluster.domain.member import Member
 from ariacluster.domain.seeding import has_seeded_enough
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Seeding, Task, may_run
-from ariacluster.messages import shorten, to_text
+from ariacluster.messages import message, shorten, to_text
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.seeding_layout import check_view
 from ariacluster_node.state.commands import Command, RecordSeeding, StopSeeding
@@ -147,7 +148,8 @@ class Seeder:
                 if is_record_due and _is_worth_recording(seed, task):
                     commands.append(_record(seed))
                 if obstacle or not may_run(me, task, state.settings):
-                    seed.obstacle, seed.checked_at = obstacle, -math.inf
+                    seed.obstacle = obstacle or _why_barred(me, task, state.settings)
+                    seed.checked_at = -math.inf
                     barred.append(task.id)
                 else:
                     await self._continue(seed, task, now)
@@ -313,6 +315,12 @@ def _needs_restart(old: Task, new: Task) -> bool:
 def _is_worth_recording(seed: _Seed, task: Task) -> bool:
     is_timed = "seed-time" in task.spec.options
     return seed.uploaded > task.uploaded or (is_timed and seed.seeded_s - task.seeded_s >= RECORD_TIME_S)
+
+
+def _why_barred(me: Member, task: Task, settings: ClusterSettings) -> str:
+    """Return the message that this node may not use BitTorrent for the task; empty if it may."""
+    obstacle = settings.torrent_obstacle(me, task.torrent_use)
+    return obstacle and message("waiting.bittorrent", reasons=[obstacle])
 
 
 def _record(seed: _Seed) -> RecordSeeding:

@@ -15,6 +15,7 @@ from tests.support.folders import content_of
 from tests.support.nodes import Node
 from tests.support.servers import torrent
 from tests.support.servers.libtorrent_peer import libtorrent_peer
+from tests.support.servers.origin import serving
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -78,6 +79,7 @@ async def test_node_announces_its_port_and_says_what_it_cannot_do(tmp_path: Path
     (tmp_path / "file").write_bytes(b"content")
     async with torrent.tracker() as tracker, AsyncExitStack() as stack:
         node = await started(stack, tmp_path, "--torrent-port", str(port), "--proxy", "socks5h://127.0.0.1:1")
+        await ask(node, "PATCH", "/settings", {"torrent_nodes": node.name})
         with_tracker = f"magnet:?xt=urn:btih:{'cd' * 20}&tr={quote(tracker.announce, safe='')}"
         direct = await add(node, with_tracker, options={"all-proxy": ""})
         assert not direct["warning"]
@@ -95,3 +97,37 @@ async def test_node_announces_its_port_and_says_what_it_cannot_do(tmp_path: Path
         for links in (["http://127.0.0.1:1/a.torrent"], ["http://127.0.0.1:1/b", "http://127.0.0.1:1/c.torrent"]):
             result = await cli.ariacluster("add", "--paused", *links, url=f"http://{node.address}")
             assert result.err.count("BitTorrent bypasses the proxy") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["setting", "variable", "option"])
+async def test_torrent_waits_rather_than_bypass_a_proxy(
+    tmp_path: Path, source: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    proxy = "http://127.0.0.1:1"
+    if source == "variable":
+        monkeypatch.setenv("ftp_proxy", proxy)
+    async with AsyncExitStack() as stack:
+        node = await started(stack, tmp_path, *(["--proxy", proxy] if source == "setting" else []))
+        options = {"all-proxy": proxy} if source == "option" else {}
+        task = await add(node, MAGNET, options=options)
+        task = await task_when(node, task, lambda found: found["reason_code"] != "waiting.scheduler", "it is decided")
+        assert (task["status"], task["reason_code"], task["warning"]) == ("pending", "waiting.bittorrent", "")
+        assert "would bypass" in task["reason"]
+
+        await ask(node, "PATCH", "/settings", {"torrent_nodes": node.name})
+        await task_when(node, task, lambda found: found["status"] == "downloading", "the named node runs it")
+
+
+@pytest.mark.slow
+async def test_magnet_link_with_a_passkey_is_refused_while_the_dht_is_on(tmp_path: Path) -> None:
+    private = f"{MAGNET}&tr={quote(f'http://127.0.0.1:1/{"0f" * 16}/announce', safe='')}"
+    async with AsyncExitStack() as stack, serving() as web:
+        node = await started(stack, tmp_path, "--dht", "--dht-entry", "127.0.0.1:1")
+        options = {"bt-enable-lpd": "false"}  # Local peer discovery would send multicast packets beyond loopback.
+        status, problem = await node.post("/tasks", {"url": private, "options": options})
+        assert (status, problem.get("detail_code")) == (400, "input.private_magnet")
+
+        task = await add(node, web.url("/bytes/1/indexer", redirect=private), options=options)
+        task = await task_when(node, task, lambda found: found["status"] == "failed", "the node refuses it")
+        assert "Add its .torrent file" in task["reason"]
