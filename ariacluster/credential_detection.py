@@ -5,6 +5,9 @@ Only `_map_named_secrets` and the functions that it calls decide what is a secre
 - People who read the task see `***` instead.
 - The node stores it encrypted, at the position in the link, header or option where it was submitted.
 - It is sent only to the servers that it was entered for, and through the same proxies.
+
+A passkey in the path of a task's link (`url_parser.map_path_keys`) is encrypted in a step of its own, `map_plain_path_keys`.
+Version 0.1.0 can't decrypt it, and the files of a folder are found by the path of its link.
 """
 
 import re
@@ -16,7 +19,16 @@ import msgspec
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task_spec import Document, TaskSpec
-from ariacluster.domain.url_parser import decoded, fields, has_token, hide_path_keys, lower, server_of, split
+from ariacluster.domain.url_parser import (
+    decoded,
+    fields,
+    has_token,
+    is_encrypted_key,
+    lower,
+    map_path_keys,
+    server_of,
+    split,
+)
 
 Change = Callable[[str], str]
 """A function that gets the text of a secret and returns its replacement, such as the encrypted text."""
@@ -31,6 +43,9 @@ Any text that looks encrypted counts as a secret, so the same parts of a task ar
 """
 
 _ENCRYPTED = re.compile(MARK + "[A-Za-z0-9_-]{14,}+")
+
+_PATH_KEY = "passkey of the link"
+"""The name of a secret in the path of a link."""
 
 _URL_IN_TEXT = re.compile(r'\b[A-Za-z][A-Za-z0-9+.-]{0,15}:(?://|\?)[^\s"\\]+')
 
@@ -110,7 +125,7 @@ def _map_named_secrets(spec: TaskSpec, change: NamedChange) -> TaskSpec:
     """Return the spec with each secret replaced by the result of `change`; the same object if nothing changes."""
     if not (spec.headers or spec.options) and not any(map(_may_have_secrets, spec.urls)):
         return spec  # Most tasks have only plain links, and so no secrets to search for.
-    urls = tuple(_url(url, change) for url in spec.urls)
+    urls = tuple(_url(_encrypted_path_keys(url, change), change) for url in spec.urls)
     headers = tuple(_header(header, change) for header in spec.headers)
     options = {key: _option(key, value, change) for key, value in spec.options.items()}
     if urls == spec.urls and headers == spec.headers and options == spec.options:
@@ -119,7 +134,40 @@ def _map_named_secrets(spec: TaskSpec, change: NamedChange) -> TaskSpec:
 
 
 def _may_have_secrets(url: str) -> bool:
-    return "@" in url or "?" in url or "#" in url
+    return "@" in url or "?" in url or "#" in url or "~" in url
+
+
+def _encrypted_path_keys(url: str, change: NamedChange) -> str:
+    """Return the link with `change` applied to the encrypted passkeys in its path."""
+    if MARK not in url:
+        return url
+    return map_path_keys(url, lambda key: change(_PATH_KEY, key) if is_encrypted_key(key) else key)
+
+
+def map_plain_path_keys(spec: TaskSpec, change: Change) -> TaskSpec:
+    """Return the spec with `change` applied to the unencrypted passkeys in its links' paths; the same object without any."""
+    urls = tuple(map_path_keys(url, lambda key: key if is_encrypted_key(key) else change(key)) for url in spec.urls)
+    return spec if urls == spec.urls else msgspec.structs.replace(spec, urls=urls)
+
+
+def _path_keys_of(urls: Sequence[str]) -> set[str]:
+    """Return the passkeys in the paths of these links."""
+    keys: set[str] = set()
+
+    def collect(key: str) -> str:
+        keys.add(key)
+        return key
+
+    for url in urls:
+        map_path_keys(url, collect)
+    return keys
+
+
+def without_path_keys(name: str, urls: Sequence[str]) -> str:
+    """Return the name of a file from these links without their passkeys. It has one if the server has not named the file."""
+    for key in sorted(_path_keys_of(urls), key=len, reverse=True):
+        name = name.replace(key, "download")
+    return name
 
 
 def _option(key: str, value: str, change: NamedChange) -> str:
@@ -269,7 +317,7 @@ def restore_headers(headers: Sequence[str], known: Sequence[str]) -> list[str]:
 
 def redact_url(url: str) -> str:
     """Return the URL without its password, tokens, signatures and the passkeys of trackers."""
-    return hide_path_keys(_url(url, _hide) if _may_have_secrets(url) else url)
+    return map_path_keys(_url(url, _hide) if _may_have_secrets(url) else url, lambda _: "***")
 
 
 def redact_link(url: str, torrent: Document | None) -> str:
@@ -467,6 +515,8 @@ def check_inherited(new: TaskSpec, old: TaskSpec, entered: TaskSpec) -> None:
     if has_same_route(old, new):
         return
     names = added_secrets(entered, new)
+    if _path_keys_of(new.urls) - _path_keys_of(entered.urls):
+        names.add(_PATH_KEY)
     if new.document is not None and new.document.has_secrets:
         names.add(f"links in the {new.document.kind}")
     if names:

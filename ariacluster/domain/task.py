@@ -13,7 +13,15 @@ from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings, TorrentUse
 from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec
-from ariacluster.domain.url_parser import PORTS, decoded, fields, hide_path_keys, info_hash_of, is_torrent_link, split
+from ariacluster.domain.url_parser import (
+    PORTS,
+    decoded,
+    fields,
+    hide_keys_for_name,
+    info_hash_of,
+    is_torrent_link,
+    split,
+)
 
 LATEST_MS = 253_402_300_799_000
 """The last second of the year 9999, in ms since the epoch. `datetime` cannot represent a later time."""
@@ -235,7 +243,10 @@ class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     home_bytes: int = 0
     """The size of the files that came from a disk at home, and that no attempt of this task has fetched from a server."""
     home_notes: tuple[str, ...] = ()
-    """For the first few of these files that may not be what their links have: messages that name the file at home."""
+    """For the first few of these files that may not be what their links have: messages that name the file at home.
+
+    For a torrent: the message that its symbolic links were left out, if it has any.
+    """
 
 
 class CopyState(StrEnum):
@@ -707,7 +718,7 @@ def name_of(task: Task) -> str:
         return task.spec.out
     if task.spec.document is not None:
         return task.spec.document.name
-    return name_of_url(hide_path_keys(task.spec.urls[0])) if task.spec.urls else task.id
+    return name_of_url(hide_keys_for_name(task.spec.urls[0])) if task.spec.urls else task.id
 
 
 def name_of_url(url: str) -> str:

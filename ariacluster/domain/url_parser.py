@@ -10,6 +10,7 @@ import base64
 import binascii
 import re
 import string
+from collections.abc import Callable
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -27,6 +28,24 @@ _TOKEN = re.compile(r"(?<![A-Za-z0-9])(?:[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]*[0
 
 _TORRENT_PATH = re.compile(r"/(?:torrents?|rss|announce)(?:\.php)?(?:/|\Z)|/download/[0-9]+/|\.torrent\Z")
 """Matches the paths at which sites offer torrents, and those of trackers."""
+
+_KEY_PATH = re.compile(
+    r"/(?:torrents?|(?:torrent)?rss|feeds?|atom|announce)(?:\.php|\.xml)?(?:/|\Z)"
+    r"|/(?:download|dl)(?:\.php)?/[0-9]+/"
+    r"|\.(?:torrent|torrent\.gz|rss|atom)\Z",
+    re.IGNORECASE | re.ASCII,
+)
+"""Matches all paths that may have a user's passkey: those of torrents, trackers and feeds."""
+
+_TORRENT_OR_FEED = re.compile(r"\.(?:torrent|torrent\.gz|rss|atom|xml)\Z", re.IGNORECASE | re.ASCII)
+
+_ENCRYPTED_KEY = re.compile(r"~[A-Za-z0-9_-]{43,}")
+"""Matches an encrypted passkey, which is far longer than the name in a path such as `/~alice/`."""
+
+_PATH_WORD = re.compile(rf"{_ENCRYPTED_KEY.pattern}|[A-Za-z0-9_-]+")
+
+_KEY_CHARS = 20
+"""The length from which a part of a path may be a passkey, although it has no run of letters and digits that shows it."""
 
 _TORRENT_SCRIPT = re.compile(r"\.torrent(?:&|\Z)|[?&](?:torrent_pass|passkey)=|/torrents?/download/|/torrents\.php\?")
 """Matches the path and query, in lower case, at which a site's script sends a .torrent file, as in Gazelle and UNIT3D."""
@@ -100,8 +119,45 @@ def is_torrent_link(link: str) -> bool:
     return not _OTHER_FILE.search(path) and _TORRENT_SCRIPT.search(f"{path}?{query}") is not None
 
 
-def hide_path_keys(link: str) -> str:
-    """Return a link that seems to lead to a torrent or tracker with `***` for each token in its path; any other as it is."""
+def map_path_keys(link: str, change: Callable[[str], str]) -> str:
+    """Return a link that seems to lead to a torrent, tracker or feed with `change` applied to each passkey in its path.
+
+    Encrypted passkeys count, too. Encrypting one never changes whether a link is of this kind.
+    """
+    if not _KEY_PATH.search(link.partition("?")[0].partition("#")[0]):
+        return link  # This is the fast path for long lists.
+    found = _PARTS.fullmatch(link)
+    if not (found and found[2] and _KEY_PATH.search(path := found[3])):
+        return link
+    if _OTHER_FILE.search(path) and not _TORRENT_OR_FEED.search(path):
+        return link
+    path = _PATH_WORD.sub(lambda word: change(word[0]) if _is_key(word) else word[0], path)
+    return link[: found.start(3)] + path + link[found.end(3) :]
+
+
+def _is_key(word: re.Match[str]) -> bool:
+    """Return whether a word of a path looks random."""
+    text, path = word[0], word.string
+    if has_token(text) or is_encrypted_key(text):
+        return True
+    if len(text) < _KEY_CHARS or text.isdecimal():
+        return False
+    is_folder = path.endswith("/", 0, word.start()) and path.startswith("/", word.end())
+    return text.isalnum() or (is_folder and text not in (text.lower(), text.upper()))
+
+
+def is_encrypted_key(text: str) -> bool:
+    """Return whether a passkey that `map_path_keys` has found is encrypted."""
+    return _ENCRYPTED_KEY.fullmatch(text) is not None
+
+
+def hide_keys_for_name(link: str) -> str:
+    """Return the link with `***` for the passkeys that the name of its task must not show.
+
+    The history stores that name, so a link that version 0.1.0 has stored must keep its name, whatever `map_path_keys` finds.
+    """
+    if "~" in link:
+        link = map_path_keys(link, lambda key: "***" if is_encrypted_key(key) else key)
     if not ("torrent" in link or "/rss" in link or "/announce" in link or "/download/" in link):
         return link  # This is the fast path for long lists.
     found = _PARTS.fullmatch(link)

@@ -49,6 +49,10 @@ class CredentialStore:
             check_stored(encrypted, spec)
         return encrypted
 
+    def encrypt_path_keys(self, stored: TaskSpec) -> TaskSpec:
+        """Return a result of `encrypt` with the passkeys in its links' paths encrypted, too. `decrypt` reverses both."""
+        return credential_detection.map_plain_path_keys(stored, self.encrypt_secret)
+
     def decrypt(self, spec: TaskSpec) -> TaskSpec:
         """Return the spec as it was submitted. Raises `InvalidInput` if a secret can't be decrypted."""
         return credential_detection.map_secrets(spec, lambda secret: _decrypt_secret(self._own_key(), secret))

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from itertools import accumulate, islice
+from itertools import accumulate, chain, islice
 from secrets import token_hex
 from typing import Any
 
@@ -101,6 +101,9 @@ PLACEHOLDER = "magnet:?xt=urn:btih:" + 40 * "0"
 
 The same rules apply to an uploaded document as to a magnet link.
 """
+
+PATH_KEYS_SINCE = 4
+"""The command version from which a node decrypts the passkeys in the path of a link."""
 
 EMPTY_SPEC = TaskSpec(urls=())
 
@@ -330,7 +333,7 @@ class Submissions:
             task_validation.validate_size(spec)
             must_restart = current.state in INACTIVE or not (current.is_group or awaited_login(current))
             change = Retry if must_restart else Edit
-            return change(task.id, self.credentials.encrypt(spec), spec_hash(current.spec))
+            return change(task.id, self._to_store(spec, current), spec_hash(current.spec))
 
         await self.replica.change_current(command)
 
@@ -520,7 +523,21 @@ class Submissions:
         """
         if source is not None:
             check_inherited(spec, self.request_of(source), entered)
-        return self.credentials.encrypt(spec)
+        return self._to_store(spec, source)
+
+    def _to_store(self, spec: TaskSpec, source: Task | None) -> TaskSpec:
+        """Return the spec with all its secrets encrypted. Raises `Conflict` if an older node could not decrypt them."""
+        stored, state = self.credentials.encrypt(spec), self.replica.state
+        if spec.group or (with_keys := self.credentials.encrypt_path_keys(stored)) is stored:
+            return stored
+        # If version 0.1.0 has stored these links, they keep their form, because duplicates are recognized by it.
+        known = chain([source] if source else [], islice(state.duplicates_of(stored), MAX_SOURCES))
+        if any(task.spec.urls == stored.urls for task in known):
+            return stored
+        if older := [node.name for node in state.members.values() if node.command_version < PATH_KEYS_SINCE]:
+            raise Conflict("input.passkey_old_nodes", nodes=sorted(older))
+        task_validation.validate_size(with_keys)
+        return with_keys
 
     def patched(self, task: Task, patch: TaskPatch, login: str = "") -> TaskSpec:
         """Return the spec that an edit would give the task, without changing anything. Raises `InvalidInput`.
