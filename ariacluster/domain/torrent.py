@@ -81,9 +81,11 @@ class TorrentFile(NamedTuple):
     """The path relative to the torrent's folder."""
     length: int
     padding: bool = False
-    """Whether the file only aligns the next one with a piece (BEP 47), and is not wanted."""
+    """Whether the file has no content of its own, and is not wanted: it aligns the next one with a piece, or `is_link`."""
     renamed: bool = False
     """Whether `path` differs from the one that aria2 would choose."""
+    is_link: bool = False
+    """Whether the file stands for a symbolic link (BEP 47). None is ever created, because it could lead anywhere."""
 
 
 class Torrent(NamedTuple):
@@ -267,7 +269,8 @@ def _files(info: dict[bytes, Value], name: str, *, renamed: bool) -> tuple[tuple
     """Return the files in a torrent's `info`, and whether it is a single-file torrent."""
     listed = info.get(b"files")
     if listed is None:
-        return (TorrentFile(name, _length(info.get(b"length")), renamed=renamed),), True
+        is_link = _is_link(info)
+        return (TorrentFile(name, _length(info.get(b"length")), is_link, renamed, is_link),), True
     if not isinstance(listed, list) or not listed:
         raise _invalid("torrent.file_list")
     files = []
@@ -278,11 +281,20 @@ def _files(info: dict[bytes, Value], name: str, *, renamed: bool) -> tuple[tuple
         if not isinstance(parts, list) or not parts:
             raise _invalid("torrent.no_path")
         path, is_cleaned = _path(parts, "torrent.field_path")
-        attributes = entry.get(b"attr")
-        padding = isinstance(attributes, bytes) and b"p" in attributes
-        padding |= bool(_PADDING_PATH.search(path))
-        files.append(TorrentFile(path, _length(entry.get(b"length")), padding, renamed or is_cleaned))
+        is_link = _is_link(entry)
+        padding = is_link or _has_attribute(entry, b"p") or bool(_PADDING_PATH.search(path))
+        files.append(TorrentFile(path, _length(entry.get(b"length")), padding, renamed or is_cleaned, is_link))
     return tuple(files), False
+
+
+def _has_attribute(entry: dict[bytes, Value], letter: bytes) -> bool:
+    attributes = entry.get(b"attr")
+    return isinstance(attributes, bytes) and letter in attributes
+
+
+def _is_link(entry: dict[bytes, Value]) -> bool:
+    """Return whether the entry is a symbolic link. One that has bytes in the torrent's pieces is a file all the same."""
+    return _has_attribute(entry, b"l") and entry.get(b"length") == 0
 
 
 def _length(value: Value) -> int:

@@ -1,7 +1,7 @@
 """Prepare a torrent or Metalink for aria2: decompress it, rename files, find its links and padding files."""
 
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import chain, islice
 
 import msgspec
@@ -10,8 +10,9 @@ from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.file_names import logical_paths, parse_index_out, portable_paths, staging_name
 from ariacluster.domain.file_selection import padding_of, selected_numbers
 from ariacluster.domain.metalink import read_metalink, with_base_uri
-from ariacluster.domain.task_spec import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_NAME_CHARS
 from ariacluster.domain.torrent import Torrent, read_torrent
+from ariacluster.messages import message
 from ariacluster_node.storage.interface import StagedFile
 
 GZIP = b"\x1f\x8b"
@@ -40,7 +41,11 @@ class DocumentFile(msgspec.Struct, frozen=True, kw_only=True):
     signed: frozenset[str] = frozenset()
     """Paths of the files of a Metalink that have a signature."""
     padding: frozenset[int] = frozenset()
-    """The numbers of the torrent's padding files, which only align the other files with pieces (BEP 47)."""
+    """The numbers of the torrent's padding files, which only align the other files with pieces, and of its links (BEP 47)."""
+    symbolic_links: frozenset[int] = frozenset()
+    """The numbers in `padding` that stand for symbolic links."""
+    links_note: str = ""
+    """The message that the selected symbolic links are left out; empty if there are none."""
     padding_size: int = 0
     """Bytes of padding among the selected files."""
     padding_seeds: Mapping[int, int] = {}
@@ -51,6 +56,17 @@ class DocumentFile(msgspec.Struct, frozen=True, kw_only=True):
     peers: tuple[str, ...] | None = None
     """The peers (`host:port`) that the torrent's magnet link has named; None if the torrent doesn't come from a magnet link."""
     is_private: bool = False
+
+    def to_publish(self, numbers: Iterable[int]) -> dict[int, StagedFile]:
+        """Return the torrent's files with these numbers, without padding and links.
+
+        The first one in the order of a manifest carries `links_note` into the task's result.
+        """
+        files = {number: self.files[number - 1] for number in numbers if number not in self.padding}
+        if files and self.links_note:
+            first = min(files, key=lambda number: files[number].name.split("/"))
+            files[first] = files[first]._replace(home_note=self.links_note)
+        return files
 
 
 def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "") -> DocumentFile:
@@ -76,6 +92,8 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "
     # if a control file has its name.
     folder = "" if torrent.single else f"{logical_paths([torrent.name])[0]}/"
     files, top = _files_of(torrent, folder), "" if torrent.single else f"{torrent.name}/"
+    symbolic_links = frozenset(number for number in padding if torrent.files[number - 1].is_link)
+    selected = selected_numbers(options, len(files))
     return DocumentFile(
         kind=kind,
         data=data,
@@ -88,12 +106,20 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "
             if file.renamed or files[number - 1].path != top + file.path
         ),
         padding=padding,
+        symbolic_links=symbolic_links,
+        links_note=_links_note([files[number - 1].name for number in sorted(symbolic_links) if number in selected]),
         padding_size=size,
-        size=sum(torrent.files[number - 1].length for number in selected_numbers(options, len(files))) - size,
+        size=sum(torrent.files[number - 1].length for number in selected) - size,
         peers=torrent.peers,
         is_private=torrent.is_private,
-        padding_seeds={number: torrent.files[number - 1].length for number in padding if torrent.web_seeds},
+        padding_seeds={
+            number: torrent.files[number - 1].length for number in padding - symbolic_links if torrent.web_seeds
+        },
     )
+
+
+def _links_note(paths: list[str]) -> str:
+    return message("torrent.links_left_out", n=len(paths), path=paths[0][-MAX_NAME_CHARS:]) if paths else ""
 
 
 def _files_of(torrent: Torrent, folder: str) -> tuple[StagedFile, ...]:

@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from ariacluster.credential_detection import without_path_keys
 from ariacluster.domain.file_names import logical_paths, portable_name, staging_name
 from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.host.paths import is_valid_name, valid_path
@@ -21,6 +22,9 @@ from ariacluster_node.aria2.interface import DetailFile, ForbiddenName
 from ariacluster_node.storage.interface import StagedFile, digest_of
 from ariacluster_node.storage.partial_downloads import SUFFIX, finished_files
 from ariacluster_node.storage.safe_paths import accepts_file
+
+_NAMED_BY_HASH = re.compile(r"[0-9A-Fa-f]{40}\.torrent")
+"""Matches the names under which public sites offer torrents."""
 
 
 def adapt_to_disk(document: DocumentFile, destination: Path) -> DocumentFile:
@@ -71,14 +75,21 @@ def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | 
         return tuple(file for file in listed if file.path in members or os.path.isfile(folder + file.path))
     if document:
         numbers = sorted(selected_numbers(job.options, len(document.files)))
-        return tuple(document.files[number - 1] for number in numbers if number not in document.padding)
+        return tuple(document.to_publish(numbers).values())
     if plain and os.path.isfile(folder + plain.path):
         paths = [plain.path]
     else:
         # The gateway doesn't know the file's name if aria2 has chosen it, as it does for FTP.
         paths = [file.path for file in finished_files(job.folder)]
     names = [plain.name] if plain and plain.name and len(paths) == 1 else paths
+    names = [_without_passkey(job, name) for name in names]
     return tuple(map(StagedFile, paths, logical_paths(names), strict=True))
+
+
+def _without_passkey(job: Aria2Job, name: str) -> str:
+    """Return the name of a link's file without the link's passkey. A listed file and an info hash keep their names."""
+    is_chosen = job.out or job.group_id or _NAMED_BY_HASH.fullmatch(name)
+    return name if is_chosen else without_path_keys(name, job.links)
 
 
 def content_id_for(job: Aria2Job) -> str:
@@ -111,7 +122,7 @@ def running_files(
     if document:
         return tuple(replace(file, name=document.files[file.number - 1].name) for file in active)
     names = {staging_name(name): name for name in (job.out or "", plain.name if plain else "")}
-    return tuple(replace(file, name=names.get(file.path, file.path)) for file in active)
+    return tuple(replace(file, name=_without_passkey(job, names.get(file.path, file.path))) for file in active)
 
 
 def _metalink_files(document: DocumentFile, members: Collection[str]) -> list[StagedFile]:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from ariacluster.credential_detection import has_passkey, is_trusted, with_login, without_login
+from ariacluster.credential_detection import has_passkey, is_trusted, with_login, without_login, without_path_keys
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.domain.file_selection import SELECT_FILE
 from ariacluster.domain.task import FileEntry
@@ -190,6 +190,8 @@ def _remove_partial_files(folder: Path, found: Mapping[str, bool], keep: Contain
 
 def fault_of_empty(job: Aria2Job) -> Fault:
     """Return why a job has no file to download."""
+    if job.document and job.document.links_note:
+        return Fault(BAD_TORRENT, "failure.only_links")
     if selection := job.options.get(SELECT_FILE):
         return Fault(BAD_OPTION, message("failure.no_such_file", number=selection))
     if job.document and job.document.kind == "torrent":
@@ -234,7 +236,7 @@ def _follow_document(
     path.unlink()
     pauses_at_metalink = job.is_set("pause-metadata") and not (job.document or job.linked_document)
     if not is_metalink or pauses_at_metalink:
-        return FetchedDocument(document, FileEntry(name[:MAX_NAME_CHARS], len(data)))
+        return FetchedDocument(document, FileEntry(without_path_keys(name, job.links)[:MAX_NAME_CHARS], len(data)))
     redirects = {**_with_logins(document.links, job.urls), **job.redirects}
     return msgspec.structs.replace(job, urls=(), document=document, out=None, depth=job.depth + 1, redirects=redirects)
 

@@ -22,9 +22,16 @@ from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.partial_downloads import SUFFIX, control_file
 
 
-def published_numbers(document: DocumentFile, options: Mapping[str, str]) -> dict[int, int]:
-    """Return the number that each published file has in its manifest and its view, by its number in the torrent."""
-    selected = set(selected_numbers(options, len(document.files))) - document.padding
+def published_numbers(document: DocumentFile, options: Mapping[str, str], view: Path) -> dict[int, int]:
+    """Return the number that each published file has in its manifest and its view, by its number in the torrent.
+
+    Blocking.
+    """
+    wanted = set(selected_numbers(options, len(document.files)))
+    selected = wanted - document.padding
+    # Version 0.1.0 has published an empty file for each symbolic link.
+    if (links := wanted & document.symbolic_links) and (view / str(len(selected | links))).exists():
+        selected |= links
     by_name = sorted(selected, key=lambda number: document.files[number - 1].name.split("/"))
     return {number: published for published, number in enumerate(by_name, 1)}
 
@@ -36,7 +43,7 @@ def lay_out(job: Aria2Job) -> DocumentFile:
     """
     document = job.document
     assert document is not None  # Only a task with a torrent seeds.
-    torrent, published = read_torrent(document.data), published_numbers(document, job.options)
+    torrent, published = read_torrent(document.data), published_numbers(document, job.options, job.folder)
     paths = _paths_in_view(torrent, published)
     # A view of copies needs no protection, and on its disk a stand-in would take the space of the unselected file.
     is_linked = any((job.folder / str(number)).stat().st_nlink > 1 for number in published.values())
@@ -50,7 +57,7 @@ def lay_out(job: Aria2Job) -> DocumentFile:
         control.write_bytes(
             control_file(torrent.piece_length, total, pieces, bytes.fromhex(torrent.info_hash), job.uploaded)
         )
-    elif len(published) + len(document.padding) < len(paths):
+    elif len(published.keys() | document.padding) < len(paths):
         raise ForbiddenName("engine.torrent_name", name=repr(torrent.name[:200]))
     files = tuple(StagedFile(path, file.name) for path, file in zip(paths, document.files, strict=True))
     return replace(document, files=files, moved=frozenset(range(1, len(files) + 1)))
@@ -83,7 +90,7 @@ async def check_view(
     """Do a `views.PieceCheck` for the view `folder` of a torrent with these options. `turn` is as in `check_pieces`."""
 
     def plan() -> tuple[Torrent, list[str], set[int], set[int]]:
-        torrent, published = read_torrent(document.data), published_numbers(document, options)
+        torrent, published = read_torrent(document.data), published_numbers(document, options, folder)
         checkable = set().union(*_whole_pieces(torrent, published))
         doubtful = {published[n]: pieces for n, pieces in pieces_by_file(torrent) if published.get(n) in numbers}
         to_check = checkable & set().union(*doubtful.values())

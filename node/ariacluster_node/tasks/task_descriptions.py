@@ -102,7 +102,7 @@ class TaskResources:
             reason = why_outdated(task)
         if progress and really_seeds(task, progress):
             reason = reason or progress.tracker_message
-        reason = reason or self._seeding.text(task, progress) or self._reason(task, progress)
+        reason = reason or _links_note(task) or self._seeding.text(task, progress) or self._reason(task, progress)
         if task.state is TaskState.QUEUED and cause_of(reason) is Cause.SERVER_UNREACHABLE:
             # While a node only tests whether the server is back, users see the task as still pending.
             fields |= {"status": TaskState.PENDING.value, "node_id": None, "node_name": None, "worker_id": None}
@@ -269,6 +269,12 @@ def _download_progress(task: Task, group: GroupResource, progress: Progress | No
     if group.unsized_count:
         share = group.files_by_status.get("completed", 0) / max(1, group.file_count)
     return {"progress": min(ALMOST_DONE, round(100 * share, 2)), "completed_bytes": done, "total_bytes": total}
+
+
+def _links_note(task: Task) -> str:
+    """Return the message that a completed torrent lacks its symbolic links; empty if it has none."""
+    is_completed_torrent = task.state is TaskState.COMPLETED and task.torrent is not None
+    return task.result.home_notes[0] if is_completed_torrent and task.result and task.result.home_notes else ""
 
 
 def _delivery_progress(group: Task, transfers: list[TransferResource]) -> dict[str, Any]:

@@ -198,7 +198,7 @@ class ExistingFiles:
         assert task.torrent is not None  # Only a task that `checks_existing_files` gets here.
         document = await self.documents.file_of(task.torrent, task.spec.options)
         torrent = await asyncio.to_thread(read_torrent, document.data)
-        selected = set(selected_numbers(task.spec.options, len(torrent.files))) - document.padding
+        selected = document.to_publish(selected_numbers(task.spec.options, len(torrent.files)))
         if not selected:
             return None
         names = [file.name for file in document.files]
@@ -216,7 +216,12 @@ class ExistingFiles:
             size = torrent.files[number - 1].length
             fingerprint = fingerprint_if_sized(self.storage.root, paths[number - 1], size)
             return ManifestFile(
-                name=names[number - 1], size=size, modified=0, fingerprint=fingerprint, is_from_home=True
+                name=names[number - 1],
+                size=size,
+                modified=0,
+                fingerprint=fingerprint,
+                is_from_home=True,
+                home_note=selected[number].home_note,
             )
 
         # The fingerprints are taken first, so that they reveal an edit during the check.

@@ -68,7 +68,7 @@ async def published(
 ) -> tuple[Job, Path]:
     """Publish a torrent's files as if they were downloaded. Return the job that seeds them, and the middle file."""
     document, data = file_of("torrent", made.data, options), await storage.open(gid, discard_existing=True)
-    files = tuple(document.files[number - 1] for number in published_numbers(document, options))
+    files = tuple(document.files[number - 1] for number in published_numbers(document, options, data))
     for file in files:
         (data / file.path).parent.mkdir(exist_ok=True)
         (data / file.path).write_bytes((source / file.name).read_bytes())

@@ -83,6 +83,14 @@ def test_node_that_shares_the_folder_takes_over_from_a_removed_one() -> None:
     assert settle(life) == "c"
 
 
+@pytest.mark.parametrize("obstacle", ["has_proxy", "away"])
+def test_seeding_leaves_a_node_with_a_proxy_or_away_from_home_but_old_moves_still_apply(obstacle: str) -> None:
+    life = seeding("ab")
+    change(life, "a", **{obstacle: True})
+    assert settle(life) == "b"
+    assert life.commit(c.Move("t", 1, "a", "")) is None
+
+
 def test_temporary_copy_stays_until_a_keeper_may_seed() -> None:
     life, drop = seeding("b", temporary="a"), c.DropCopy("t", "a", ("b",))
     life.state.settings = replace(life.state.settings, torrent_nodes="a")
