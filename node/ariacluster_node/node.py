@@ -509,7 +509,7 @@ class Node:
 
     async def _register(self) -> None:
         """Register this node in its cluster, import the tasks of its previous cluster, and announce that it is up."""
-        await self._wiring.local_node.register()
+        await self._wiring.local_node.register(self._wiring.folder_reconciler.mount.folder_to_register)
         await self._wiring.cluster_merge.import_state()
         await self._wiring.discovered.announce()
         self._systemd.status(f"up in cluster {self._settings.cluster!r}")
