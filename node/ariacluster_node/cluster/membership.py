@@ -491,7 +491,9 @@ class LocalNode:
             status = self._replica.status
             if status is not None:
                 self._log_leader(status)
-                if status.ready and status.leader and self.access != self._committed_access():
+                # While two logs differ, a recovery needs the newer member list and lock of the two.
+                trusts_log = status.ready and status.leader and not self._replica.divergence()
+                if trusts_log and self.access != self._committed_access():
                     with suppress(NoLeader):
                         await self.enforce_committed_access()
                 await self._save_changes(self._addresses_to_save(is_current=status.ready) | {"is_new": self.is_new})

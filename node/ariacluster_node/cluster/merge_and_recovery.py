@@ -577,10 +577,12 @@ class ClusterMerge:
         if self.local_node.membership is None or self._target is None or self._target.done():
             raise NotReady("merge.not_ready")
         replica, status = self.replica, self.replica.status
+        if has_diverged := bool(replica.divergence()):
+            await self._learn_newest_access(self.local_node.membership)
         # A single voter that was restored from a backup leads again, although the others have entries that it lacks.
         votes_alone = status is not None and status.voters == (status.me,) and len(replica.state.members) > 1
         lacks_majority = not replica.has_leader and (replica.quorum_lost() or replica.standalone)
-        if not (votes_alone or lacks_majority):
+        if not (votes_alone or lacks_majority or has_diverged):
             raise Conflict("merge.has_majority")
         if lock := self.local_node.access.lock:
             lock = msgspec.structs.replace(lock, tokens=tuple(filter(keeps, lock.tokens)))
@@ -590,6 +592,14 @@ class ClusterMerge:
         self._move = self._move._replace(is_recovery=True, decided_under=self.local_node.access)
         self._target.set_result(into)
         await self._wait_until_merged()
+
+    async def _learn_newest_access(self, own: Membership) -> None:
+        """Take over a newer member list and lock of a node with another log, which would not follow a recovery otherwise."""
+        me = self.local_node.member.id
+        await self.discovered.exchange_nodes([address for node, address in own.api_addresses.items() if node != me])
+        await self._ask_members(own)
+        if self._target is None or self._target.done():
+            raise NotReady("merge.not_ready")
 
     async def _wait_until_merged(self) -> None:
         """Wait until this node has imported its state into the new cluster. Raises `NotReady` after `MERGE_TIMEOUT_S`."""
