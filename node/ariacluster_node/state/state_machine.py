@@ -12,7 +12,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
+from ariacluster.credential_detection import map_secrets
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import LATEST_MS, Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.peers.access import accepts
 from ariacluster_node.state import trust
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
@@ -95,6 +98,35 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
         events=events,
         faults=tuple(faults),
     )
+
+
+def has_dropped_secret(applied: ApplyResult, before: ClusterSettings, after: ClusterSettings) -> bool:
+    """Return whether a proposal has removed or replaced a secret of a task, or of the settings `before` it."""
+    if applied.settings_changed and not _secrets_of_settings(before) <= _secrets_of_settings(after):
+        return True
+    for old, new in applied.changes:
+        if old is not None and (new is None or new.spec is not old.spec):
+            secrets = _secrets_of(old.spec)
+            if secrets and (new is None or not secrets <= _secrets_of(new.spec)):
+                return True
+    return False
+
+
+def _secrets_of(spec: TaskSpec) -> set[str]:
+    found: set[str] = set()
+
+    def collect(secret: str) -> str:
+        found.add(secret)
+        return secret
+
+    map_secrets(spec, collect)
+    return found
+
+
+def _secrets_of_settings(settings: ClusterSettings) -> set[str]:
+    logins = (login.secret for login in settings.logins.values())
+    options = _secrets_of(TaskSpec(urls=(), options=settings.rpc_options))
+    return {*settings.notify_targets, settings.hf_token, *logins, *options} - {""}
 
 
 def _with_sender(state: ClusterState, proposal: Proposal, before: Task | None, task: Task) -> Task:
