@@ -219,6 +219,9 @@ def with_links(data: bytes, change: Callable[[str], str], first_tracker: str = "
     if not isinstance(top := reader.read(), dict):
         raise _invalid("torrent.no_info")
     links = {key: changed(top[key]) for key in (b"announce", b"announce-list", b"url-list") if key in top}
+    if b"announce" in links and top.get(b"announce-list") == []:
+        # aria2 ignores `announce` if there is a list, even an empty one.
+        links[b"announce-list"] = b"ll%bee" % links[b"announce"]
     if first_tracker:
         tiers = links[b"announce-list"][1:-1] if isinstance(top.get(b"announce-list"), list) else b""
         links[b"announce-list"] = b"l%b%be" % (_encode_list([first_tracker]), tiers)

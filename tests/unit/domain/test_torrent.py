@@ -228,3 +228,8 @@ def test_other_links_keep_the_info_hash(seeds: Bencodable, changed: object) -> N
     found = Bencode(result).read()
     assert isinstance(found, dict) and unsorted_info in result
     assert [found[key.encode()] for key in top] == [b"A", [[b"A", b"B"], [b"C"]], b"d", changed]
+
+
+def test_aria2_gets_the_only_tracker_in_place_of_an_empty_list() -> None:
+    found = Bencode(with_links(bencode({"announce": "a", "announce-list": [], "info": {}}), str.upper)).read()
+    assert isinstance(found, dict) and found[b"announce-list"] == [[b"A"]]
