@@ -319,7 +319,8 @@ def obstacles(task: TaskResource) -> list[str]:
 def result_notes(task: TaskResource) -> list[str]:
     """Return a sentence for each way in which the files of a completed task may differ from those of its servers."""
     notes = [place.reason for place in task.locations if place.kept_files and task.status == "completed"]
-    return [*notes, task.reason] if cause_of(task.reason_code) is Cause.TAKEN_FROM_HOME else notes
+    is_about_files = cause_of(task.reason_code) in (Cause.TAKEN_FROM_HOME, Cause.LINKS_LEFT_OUT)
+    return [*notes, task.reason] if is_about_files else notes
 
 
 def next_steps(task: TaskResource) -> list[str]:

@@ -13,6 +13,9 @@ from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Result, 
 from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.state.delivery_rules import ALL, targets
 
+LINKS_LEFT_OUT_SINCE = 4
+"""The command version from which a node leaves out the symbolic links of a torrent."""
+
 HAS_FILES = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY)
 """States of copies that have all files, as far as anybody knows."""
 
@@ -171,7 +174,10 @@ def able_seeders(task: Task, folders: Folders, settings: ClusterSettings) -> lis
 
 def allowed_seeders(task: Task, folders: Folders, settings: ClusterSettings) -> list[Member]:
     """Return the `able_seeders` that may use BitTorrent now."""
-    return [member for member in able_seeders(task, folders, settings) if may_run(member, task, settings)]
+    # A torrent's result has a note only if it lacks symbolic links. An older node would mistake its files for one another.
+    needed_version = LINKS_LEFT_OUT_SINCE if task.result and task.result.home_notes else 0
+    able = (member for member in able_seeders(task, folders, settings) if member.command_version >= needed_version)
+    return [member for member in able if may_run(member, task, settings)]
 
 
 def better_seeder(task: Task, folders: Folders, settings: ClusterSettings) -> str | None:

@@ -10,7 +10,7 @@ import pytest
 from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.aria2.seeding_layout import published_numbers
 from tests.integration.files.steps import ask, completed, task_when
-from tests.support import nodes
+from tests.support import cli, nodes
 from tests.support.folders import files_in
 from tests.support.servers.torrent import Bencodable, Swarm, Torrent, bencode, fetch_as_peer, seeder, tracker
 from tests.support.waiting import until
@@ -61,6 +61,9 @@ async def test_link_is_left_out_and_the_other_files_are_copied_and_seeded(tmp_pa
             found = await asyncio.to_thread(files_in, holder.downloads / "app")
             assert {f"app/{path}": content for path, content in found.items()} == FILES
         assert task["reason"] == "The torrent's symbolic link app/a was left out."
+
+        watched = await cli.ariacluster("watch", task["id"], url=f"http://{node.address}")
+        assert task["reason"] in watched.out + watched.err
 
         await task_when(node, task, lambda found: found["seeding_details"]["node"], "it seeds")
         swarm = Swarm(torrent, tracked_by.publish(torrent), tracked_by, process)

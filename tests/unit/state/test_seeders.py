@@ -91,6 +91,15 @@ def test_seeding_leaves_a_node_with_a_proxy_or_away_from_home_but_old_moves_stil
     assert life.commit(c.Move("t", 1, "a", "")) is None
 
 
+@pytest.mark.parametrize(("command_version", "seeder"), [(3, "a"), (4, "b")])
+def test_older_node_never_seeds_a_result_without_its_symbolic_links(command_version: int, seeder: str) -> None:
+    life = seeding("b", temporary="a")
+    life.state.put(replace(life.row, result=replace(life.row.result, home_notes=("torrent.links_left_out",))))
+    change(life, "a", command_version=4)
+    change(life, "b", command_version=command_version)
+    assert settle(life) == seeder
+
+
 def test_temporary_copy_stays_until_a_keeper_may_seed() -> None:
     life, drop = seeding("b", temporary="a"), c.DropCopy("t", "a", ("b",))
     life.state.settings = replace(life.state.settings, torrent_nodes="a")
