@@ -27,9 +27,10 @@ from ariacluster_node.aria2.file_lists import check_own_paths
 from ariacluster_node.aria2.interface import Download, ForbiddenName
 from ariacluster_node.aria2.rpc import Call, Refused
 from ariacluster_node.gateway.aria2_responses import GatewayDownload, Reply, reply_with
+from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.peer_tracker import PeerTracker
-from ariacluster_node.gateway.remote_file import CLOCK_CHECKS, ByteRange, FileSpec
+from ariacluster_node.gateway.remote_file import CLOCK_CHECKS, ByteRange
 from ariacluster_node.state.retry import BAD_TORRENT, FILE_SYSTEM_LIMIT
 
 CONNECTION_OPTIONS = frozenset({"split", "max-connection-per-server"})
