@@ -58,7 +58,13 @@ from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Refusal
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.merge_rules import after_removal, export_commands, restrict_import, without_history
+from ariacluster_node.state.merge_rules import (
+    after_removal,
+    export_commands,
+    restrict_import,
+    resume_notifications,
+    without_history,
+)
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
@@ -708,6 +714,8 @@ class ClusterMerge:
         names = ImportedNames(state.members.values(), self.replica.committed.members.values())
         while batch := list(map(names.adapt, islice(commands, CHUNK_SIZE))):
             await self._import_commands(batch)
+        if replaces_source and created_target and (marks := resume_notifications(state, self.replica.committed)):
+            await self._import_commands([*marks])
 
     async def _import_commands(self, commands: list[Command]) -> None:
         """Propose these commands until the cluster has taken them. A single task that is too large is logged and skipped."""

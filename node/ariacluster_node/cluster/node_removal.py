@@ -187,11 +187,11 @@ class NodeRemoval:
             redirects = []  # The node is still a member when this entry is checked. The leader redirects the tasks afterwards.
         if member and others and self._must_hand_over(member):
             await self._take_vote(member)
+        commands: list[Command] = [Unregister(removed.id, removed.deliver_to), *redirects]
         if member and replacement:
             # `Unregister` then finds its successor: the only other member with the name of a lost one.
             renamed = replace(state.members.get(replacement.id, replacement), name=member.name)
-            await self._commit([MarkLost(member.id, self._heard_at(member)), Register(renamed)])
-        commands: list[Command] = [Unregister(removed.id, removed.deliver_to), *redirects]
+            commands = [MarkLost(member.id, self._heard_at(member)), Register(renamed), *commands]
         if removed.id == self.replica.node_id:
             # The others may disconnect a node before it has seen its own removal in the log. It then starts a cluster of its
             # own, in which the proposal must not be repeated.
@@ -203,10 +203,11 @@ class NodeRemoval:
     async def _commit(self, commands: list[Command], *, patience_s: float = 0) -> None:
         """Commit a removal, or raise its refusal. An `UnknownOutcome` is raised only after `patience_s`."""
         try:
-            outcome, *_ = await self.replica.propose(commands)
+            outcomes = await self.replica.propose(commands)
         except UnknownOutcome:
             await asyncio.sleep(patience_s)
             raise
+        outcome = outcomes[[type(command) for command in commands].index(Unregister)]
         if isinstance(outcome, Refusal):
             raise by_code(outcome.code)(outcome.detail, field=outcome.field or None)
 

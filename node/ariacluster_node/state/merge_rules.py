@@ -24,6 +24,7 @@ from ariacluster_node.state.commands import (
     ImportTask,
     ImportUsage,
     LearnServerKeys,
+    MarkNotified,
     RecordMerge,
 )
 from ariacluster_node.state.file_locations import folders_with_files, short_hash
@@ -273,3 +274,15 @@ def export_commands(
     closed = state.successor is not None
     for merged_cluster, complete in (state.merged_clusters | {cluster_id: closed}).items():
         yield RecordMerge(merged_cluster, complete)
+
+
+def resume_notifications(old: ClusterState, recovered: ClusterState) -> list[MarkNotified]:
+    """Return the commands after which a recovered cluster sends the events that the old one had yet to send.
+
+    The targets in `old.notified` are encrypted with the old key, so they are matched by their order.
+    """
+    return [
+        MarkNotified(target, recovered.notified[target], seq)
+        for target, seq in zip(dict.fromkeys(old.settings.notify_targets), old.notified.values(), strict=False)
+        if target in recovered.notified
+    ]

@@ -8,7 +8,7 @@ import html
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import accumulate, islice
+from itertools import accumulate
 from typing import NamedTuple
 
 from ariacluster.domain.errors import AriaClusterError
@@ -41,7 +41,7 @@ A longer list would fit into no response, and would push the other tasks out of 
 """
 
 MAX_GROUP_FILES = 1_000
-"""Maximum number of a group's files that are listed here. aria2 clients can't ask for pages, and poll every second."""
+"""The most files of a group that is listed here. aria2 clients can't ask for pages, and poll every second."""
 
 MAX_TRACKERS_BYTES = 150_000
 """Memory limit for the listed trackers of one torrent: about 500. A torrent may have more than fit into a response."""
@@ -66,7 +66,7 @@ class Contents(NamedTuple):
     """The list of a task's files, and the other facts from its torrent."""
 
     files: Sequence[ContentFile]
-    """The files in the order of their numbers in `select-file`; empty if their paths exceed `MAX_PATHS_CHARS`."""
+    """The files in the order of their numbers in `select-file`; empty beyond `MAX_PATHS_CHARS` or `MAX_GROUP_FILES`."""
     torrent: Torrent | None = None
     """The task's torrent without its list of files; None if the task is no torrent."""
     memory_bytes: int = 0
@@ -162,7 +162,7 @@ class TaskContents:
     async def _load(self, task: Task, timeout: float) -> Contents:
         if task.listing:
             async with asyncio.timeout(timeout):
-                return _measured(await self._first_files(task, task.listing))
+                return _measured(await self._group_files(task, task.listing))
         wanted, published = Contents(()), task.files_in()
         if document := task.linked_document if _offers_files(task) else task.torrent:
             convert = _from_torrent if task.torrent else _from_metalink
@@ -174,14 +174,14 @@ class TaskContents:
                 published = await self._task_files.published(task)
         return await finish_in_thread(_as_published, task, wanted, published)
 
-    async def _first_files(self, group: Task, listing: StoredListing) -> list[ContentFile]:
+    async def _group_files(self, group: Task, listing: StoredListing) -> list[ContentFile]:
+        """Return all files of a group, or none if there are too many. A client would take a part of them for the whole."""
+        if listing.file_count > MAX_GROUP_FILES:
+            return []
         files: list[ContentFile] = []
-        for index in range(len(listing.pages)):
-            page = await self.listings.page(listing, index)
-            entries = islice((entry for entry in page.values() if not entry.is_dropped), MAX_GROUP_FILES - len(files))
+        async for page in self.listings.pages(listing):
+            entries = (entry for entry in page.values() if not entry.is_dropped)
             files += (ContentFile(f"{group.spec.path}/{entry.path}", entry.size or 0) for entry in entries)
-            if len(files) == MAX_GROUP_FILES:
-                break
         return files
 
 

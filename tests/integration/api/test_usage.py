@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import nodes
+from tests.integration.files.steps import download
+from tests.support import nodes, ports
 from tests.support.fakes.notification_sender import webhook
 from tests.support.servers.origin import serving
 from tests.support.waiting import until
@@ -75,3 +76,21 @@ async def test_download_stops_at_the_data_cap_and_continues_without_it(tmp_path:
         await node.call("PATCH", "/settings", {"data_cap": None})
         [done] = await cluster.finished([task["id"]])
         assert cluster.path(done).read_bytes() == origin.body(path)
+
+
+@pytest.mark.slow
+async def test_recovered_cluster_sends_what_the_dead_leader_could_not(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 2) as cluster, serving() as origin:
+        leader = await cluster.leader()
+        [other] = [node for node in cluster.nodes if node is not leader]
+        port = ports.free_port()
+        await leader.call("PATCH", "/settings", {"notify": f"http://127.0.0.1:{port}/hook"})
+        await download(other, origin.url("/bytes/10/a.bin"), node=other.name)
+        await leader.kill()
+        async with webhook(port) as (_, texts):
+
+            async def is_recovered() -> bool:
+                return await other.recover() == 200
+
+            await until(is_recovered, "the cluster is recovered")
+            await until(lambda: f"{other.name} downloaded a.bin." in "".join(texts), "the notification arrives")

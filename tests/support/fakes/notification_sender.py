@@ -28,7 +28,7 @@ class FakeNotificationSender:
 
 
 @asynccontextmanager
-async def webhook() -> AsyncIterator[tuple[str, list[str]]]:
+async def webhook(port: int = 0) -> AsyncIterator[tuple[str, list[str]]]:
     """Yield `host:port` of a server, and the texts that it got. It refuses /down, and redirects /redirectSTATUS."""
     texts: list[str] = []
 
@@ -42,5 +42,5 @@ async def webhook() -> AsyncIterator[tuple[str, list[str]]]:
         texts.append((await request.json())["message"])
         return web.json_response({})
 
-    async with RawTestServer(receive) as server:
+    async with RawTestServer(receive, port=port) as server:
         yield f"127.0.0.1:{server.port}", texts

@@ -18,6 +18,7 @@ from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.extras.aria2_rpc.gids import find_download
 from ariacluster_node.extras.aria2_rpc.task_lists import TaskLists
+from ariacluster_node.extras.aria2_rpc.tell_status import status_of
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import (
     Assign,
@@ -169,15 +170,19 @@ async def test_progress_is_that_of_the_delivery_once_all_files_are_downloaded() 
     assert (show(site).status, show(site).progress, show(site).completed_bytes) == ("delivering", 50, 100)
 
 
-async def test_aria2_clients_see_one_download_with_its_first_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(contained_files, "MAX_GROUP_FILES", 1)
+@pytest.mark.parametrize(("most", "paths"), [(2, ["set/z/first.iso", "set/b/second.iso"]), (1, ["set"])])
+async def test_aria2_clients_see_one_download_with_all_its_files_or_its_folder(
+    monkeypatch: pytest.MonkeyPatch, most: int, paths: list[str]
+) -> None:
+    monkeypatch.setattr(contained_files, "MAX_GROUP_FILES", most)
     site = await site_with_group(entries=[Entry(path="old", url="http://h/set/old", is_dropped=True), *ENTRIES])
     node = site.leader()
     lists = TaskLists(node.replica, node.node_status, site.clock)
     assert [task.id for task in await lists.waiting(0, 10)] == [GROUP, SINGLE]
     assert find_download(node.replica.state, GROUP[:4]) is node.task(GROUP)
     shown = await node.contents.read(node.task(GROUP))
-    assert shown and [file.path for file in shown.files] == ["set/z/first.iso"]
+    files = status_of(node.task(GROUP), None, shown)["files"]
+    assert [file["path"] for file in files] == [f"/downloads/{path}" for path in paths]
     await site.commit(*start(N), COMPLETE)
     assert [task.id for task in lists.active()] == [GROUP]
 

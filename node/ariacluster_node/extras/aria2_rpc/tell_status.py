@@ -401,7 +401,7 @@ def _files(task: Task, total: int, completed: int, live: LiveResource | None) ->
     files: Sequence[tuple[str, int, int]] = ()
     if task.result and len(task.result.files) == task.result.file_count:
         files = [(file.path, file.length, file.length) for file in task.files_in()]
-    elif live and not (task.result or task.torrent):
+    elif live and not (task.result or task.torrent or task.is_group):
         files = [(file.path, file.length, file.completed) for file in live.files if _is_below(file.path)]
     for number, (path, length, done) in enumerate(files, 1):
         uris = uris_of(task) if number == 1 else []
