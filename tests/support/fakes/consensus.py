@@ -150,6 +150,7 @@ class FakeConsensus:
         self._where = dict(addresses or {})
         self._bootstrap = bootstrap
         self._compact_entries = compact_entries
+        self._is_out_of_files = False
         self.expedited: set[str] = set()
         """The nodes that `expedite` has named. That has no other effect, because this log sends no batches."""
         self._applied = 0
@@ -217,8 +218,6 @@ class FakeConsensus:
 
     def set_out_of_files(self, is_out_of_files: bool) -> None:
         self._is_out_of_files = is_out_of_files
-
-    _is_out_of_files = False
 
     def followers(self) -> list[Follower]:
         cluster = self._cluster

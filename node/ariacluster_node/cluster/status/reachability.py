@@ -97,6 +97,10 @@ class Reachability:
             node = view.member.id
             if view.online:
                 views.append(view)
+            elif self._node_status.is_out_of_files and not view.member.vote_released:
+                # This node may be unable to get reports, so silence proves nothing. Raft's older connections still work.
+                is_connected = self._replica.consensus.is_connected(node)
+                views.append(replace(view, online=is_connected, is_unreachable=not is_connected, report=None))
             elif node in unreachable:
                 views.append(replace(view, is_unreachable=True))
             elif leader and self._node_status.unlinked_for(node) is None:
