@@ -254,7 +254,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     keep_finished: Annotated[
         int,
         Setting(
-            "finished downloads that stay in the list; the oldest are removed, but not their files; 0: all",
+            "finished downloads that stay in the list; at 10000, also all that have files; 0: all",
             is_sensitive=True,
         ),
     ] = 10_000
