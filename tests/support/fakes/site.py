@@ -151,7 +151,8 @@ class SiteNode(Wiring):
             observe_machine=self._observe_machine,
         )
         base = Settings(data=str(data), dir=str(self.download_folder), mdns=site.multicast, join=list(invited_by))
-        super().__init__(msgspec.structs.replace(base, allow_local=True, **settings), adapters, me, membership, {})
+        base = msgspec.structs.replace(base, allow_local=True, dht=False)  # like the real nodes of the tests
+        super().__init__(msgspec.structs.replace(base, **settings), adapters, me, membership, {})
         set_up_extras(self)
         self.consensus = FakeConsensus(self.replica, cluster=site.consensus, me=me.id, listens=me.raft_address)
         site.peers.nodes[self.api_address] = self
