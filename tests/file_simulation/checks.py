@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from ariacluster.domain.file_names import STAGING
-from ariacluster.domain.task import Copy, CopyState, Task, TaskState
+from ariacluster.domain.task import CopyState, Task, TaskState
 
 from .cluster import Cluster, Machine
 from .disks import Folder, Wish
@@ -44,7 +44,7 @@ def when_verified(cluster: Cluster) -> Iterator[str]:
     for task in cluster.truth.tasks.values():
         wish, folders = cluster.disks.wishes[task.id], _reachable(cluster)
         is_stored = any(copy.state is CopyState.STORED and copy.folder in folders for copy in task.copies)
-        for marker, folder in folders.items() if task.result and not wish.doubtful else ():
+        for marker, folder in folders.items() if task.result else ():
             copy = task.copy_in(marker)
             listed = [file.path for file in task.files_in(copy)] if copy and copy.state is not CopyState.WANTED else []
             own = {path: file for path, file in folder.files.items() if file.task == task.id}
@@ -67,18 +67,13 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
             is_intact = copy.state is CopyState.STORED and cluster.disks.had_all(folder, task.id, 0)
             if not (is_intact or copy.is_temporary):  # a crash may have interrupted its deletion
                 yield f"the untouched copy in {folder.name} is not intact"
-        if (
-            folder
-            and copy.state is CopyState.STORED
-            and copy.error
-            and not (copy.job or _is_doubted(task, copy, folder))
-        ):
+        if folder and copy.state is CopyState.STORED and copy.error and not copy.job:
             yield f"an old error is left in {folder.name}"
     stored = [copy for copy in task.copies if copy.state is CopyState.STORED and copy.folder in folders]
     intact = [copy for copy in stored if folders[copy.folder].has_all(task.id, wish)]
     if task.state is TaskState.DELIVERING and not any(one.is_lost for one in cluster.machines.values()):
         yield "a delivery does not end"
-    if not intact or wish.doubtful or task.state is TaskState.CANCELED:
+    if not intact or task.state is TaskState.CANCELED:
         return
     if task.delivery_due and any(one.node and _is_target(task, one) for one in cluster.machines.values()):
         yield "a delivery does not end"
@@ -91,7 +86,7 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
     awaits_target = task.state is TaskState.DELIVERING and task.delivery_due
     is_under_way = awaits_target or any(copy.job for copy in task.copies)
     if sum(copy.is_keeper for copy in intact) >= wanted and not is_under_way:
-        left = (copy for copy in intact if copy.is_temporary and not _is_doubted(task, copy, folders[copy.folder]))
+        left = (copy for copy in intact if copy.is_temporary)
         yield from (f"the temporary copy in {folders[copy.folder].name} is left" for copy in left)
     emptied = {
         key for key, one in folders.items() if one in wish.removed_from or cluster.disks.is_touched(one, task.id)
@@ -111,12 +106,6 @@ def _has_content(task: Task, wish: Wish, folder: Folder, paths: list[str]) -> bo
     found = [folder.files.get(path) for path in paths]
     contents = [file and (file.task == task.id or file.may_stay) and file.content for file in found]
     return contents == list(wish.files.values())
-
-
-def _is_doubted(task: Task, copy: Copy, folder: Folder) -> bool:
-    """Return whether a temporary copy stays and says why: its attributes have changed before it had digests."""
-    may_stay = any(file.task == task.id and file.may_stay for file in folder.files.values())
-    return may_stay and copy.is_temporary and bool(copy.damage) and copy.error.startswith("copy.doubted")
 
 
 def _is_target(task: Task, machine: Machine) -> bool:

@@ -3,13 +3,11 @@
 The judge sees system calls and requests. It knows nothing of what the nodes believe.
 """
 
-import base64
 import os
 import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -19,7 +17,6 @@ import pytest
 
 from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.task_spec import Copies
-from ariacluster_node.storage.interface import digest_of
 from ariacluster_node.system.concurrency import WakeEvent
 from tests.support.disk_calls import MOVES, wrap_call
 
@@ -40,8 +37,7 @@ TASK_ID = re.compile(r"/([0-9a-f]{16})(?=/)")
 class Wish:
     """What the user has asked of one task. `files`: their contents by name. `copies`: every value so far. `moved_to`:
     the nodes that its moves have named. `requests`: how often
-    the files may arrive in a folder again, by its name or `*`. `doubtful`: the original contents by those after an
-    edit that nobody can notice, because it kept the time of a file without digests."""
+    the files may arrive in a folder again, by its name or `*`."""
 
     files: dict[str, bytes]
     copies: list[Copies | None]
@@ -49,7 +45,6 @@ class Wish:
     moved_to: set[str] = field(default_factory=set)
     removed_from: set[Folder] = field(default_factory=set)
     requests: Counter[str] = field(default_factory=Counter)
-    doubtful: dict[bytes, bytes] = field(default_factory=dict)
     downloads: Counter[bytes] = field(default_factory=Counter)
     unheard_losses: int = 0
     """The files that the user has taken from a node that may have been unable to report their repair."""
@@ -65,21 +60,16 @@ class Wish:
             return (1 + len(self.files)) * (downloads + self.requests.total()) + self.unheard_losses
         return downloads + self.requests[folder.name] + self.requests["*"]
 
-    def original(self, content: bytes) -> bytes:
-        return self.doubtful.get(content, content)
-
 
 @dataclass
 class File:
-    """A file that the user sees. `task`: empty if it is the user's. `may_stay`: the user has touched it before it was
-    hashed. `is_edited`: that was an edit which kept its time, so it may still count as a copy."""
+    """A file that the user sees. `task`: empty if it is the user's. `may_stay`: the user has moved it away and back,
+    so its node may have given it up meanwhile."""
 
     content: bytes
     task: str = ""
     arrived_at: float = 0.0
-    is_download: bool = False
     may_stay: bool = False
-    is_edited: bool = False
 
 
 class Folder:
@@ -113,14 +103,6 @@ class Folder:
     def on_disk(self) -> dict[str, bytes]:
         return {str(path.relative_to(self.root)): path.read_bytes() for path in _visible_files(self.root)}
 
-    def has_digests(self, task_id: str, content: bytes) -> bool:
-        """Return whether all manifests of the task have the digests of this file, wherever it was downloaded."""
-        blocks = (content[at : at + BLOCK_BYTES] for at in range(0, len(content), BLOCK_BYTES))
-        digests = base64.b64encode(b"".join(digest_of(block) for block in blocks))
-        journals = (self.root / STAGING / "manifests").glob("*")
-        lines = [line for path in journals for line in path.read_bytes().splitlines() if task_id.encode() in line]
-        return {line[:24] for line in lines} == {line[:24] for line in lines if digests in line}
-
 
 class Disks:
     """`wishes`: by task id. `note` adds a line to the timeline, and `fail` ends the round."""
@@ -135,8 +117,6 @@ class Disks:
         self._copied: Counter[tuple[str, str, bytes]] = Counter()
         self._half_published: set[str] = set()
         """The staged files that have been linked to their targets, and have yet to be unlinked."""
-        self._unlinked: list[tuple[Folder, File, float]] = []
-        """The published files that have lost a staged hard link, which changes their fingerprints, with the time."""
         self._proofs: list[tuple[Folder, str, float, float]] = []
         self._taken: list[tuple[Folder, File, float]] = []
         self._note, self._fail = note, fail
@@ -153,8 +133,6 @@ class Disks:
                 self._on_interrupted()
                 raise
             path = _path_of(args[0], options.get("dir_fd")) if name == "unlink" else None
-            if path and STAGING in path.parts:
-                self._before_staged_unlink(path)
             result = None if name == "fsync" else call(*args, **options)
             if path:
                 self._half_published.discard(str(path))
@@ -181,7 +159,7 @@ class Disks:
         """Return whether each file of the task is in the folder, or the user has taken it from there since then."""
         taken = (file for where, file, at in self._taken if where is folder and at >= since)
         wish, files = self.wishes[task_id], (*folder.files.values(), *taken)
-        return {wish.original(file.content) for file in files if file.task == task_id} >= set(wish.files.values())
+        return {file.content for file in files if file.task == task_id} >= set(wish.files.values())
 
     def is_touched(self, folder: Folder, task_id: str) -> bool:
         return any(where is folder and file.task == task_id for where, file, _ in self._taken)
@@ -197,19 +175,7 @@ class Disks:
         return (folder, str(path.relative_to(folder.root))) if folder else None
 
     def _on_interrupted(self) -> None:
-        """A node can't tell whether a file without digests was edited, if it had no time to record its fingerprint."""
-        for file in (file for folder in self.folders for file in folder.files.values()):
-            if file.arrived_at == time.time() and sum(map(len, self.wishes[file.task].files.values())) > BLOCK_BYTES:
-                file.may_stay |= file.is_download
-        for folder, file, at in self._unlinked:
-            file.may_stay |= at == time.time() and not folder.has_digests(file.task, file.content)
-
-    def _before_staged_unlink(self, staged: Path) -> None:
-        for folder in (folder for folder in self.folders if folder.root in staged.parents):
-            for path, file in folder.files.items():
-                with suppress(OSError):
-                    if file.is_download and file.task in staged.parts and staged.samefile(folder.root / path):
-                        self._unlinked.append((folder, file, time.time()))
+        """Note that a node has died, or met an error, between two changes to its disk. That excuses nothing here."""
 
     def _on_moved(self, source: str, target: Path) -> None:
         for path in _visible_files(target) if self._place_of(target) else ():
@@ -220,13 +186,14 @@ class Disks:
             self.on_event()
             old = folder.files.get(name)
             # A file that the user has asked to delete may be replaced before the node gets to delete it.
-            if old and (old.is_edited or not old.task or not self.wishes[old.task].is_deleted):
+            if old and (not old.task or not self.wishes[old.task].is_deleted):
                 self._fail(f"a file was overwritten: {folder.name}/{name}")
-            if wish.original(content) not in wish.files.values():
+            if content not in wish.files.values():
                 self._fail(f"wrong bytes were published: {folder.name}/{name} of {task_id}")
-            folder.files[name] = File(content, task_id, time.time(), is_download := "/copies/" not in source)
+            folder.files[name] = File(content, task_id, time.time())
+            is_download = "/copies/" not in source
             folder.last_owners[name] = task_id
-            self.arrivals[key := (folder.name, task_id, wish.original(content))] += 1
+            self.arrivals[key := (folder.name, task_id, content)] += 1
             # If the user takes a file away after a crash between its link and its unlink, no node can tell that it was there.
             self._copied[key] += not (is_download or source in self._half_published)
             if os.path.lexists(source):
@@ -241,7 +208,7 @@ class Disks:
         folder, name = place
         file = folder.files.pop(name)
         self._note(f"deletes {folder.name}/{name} of {file.task}")
-        if file.is_edited or not file.task:
+        if not file.task:
             self._fail(f"a file of the user was deleted: {folder.name}/{name}")
         elif not self.wishes[file.task].is_deleted:
             wish, left = self.wishes[file.task], self._other_copies(file)

@@ -16,6 +16,7 @@ from ariacluster_node.storage import safe_paths
 from ariacluster_node.storage.checked_files import CheckedFiles
 from ariacluster_node.storage.download_folder import Marker
 from ariacluster_node.storage.file_deletion import FileDeleter
+from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.transfer import Transfer
 
@@ -135,11 +136,11 @@ MUTATIONS = {
     "audit": Mutation(
         FolderReconciler._audit, "self.enqueue([task_id])", "pass", "copies are lacking", "add rest delete_file", seed=2
     ),
-    "doubt": Mutation(
-        FileDeleter._unlink,
-        "entry.is_doubted or",
+    "hash-before-publishing": Mutation(
+        FinishedDownloads._hash_in_steps,
+        "request.checksum and",
         "",
-        "a file of the user was deleted",
-        "add arrival change_file rest remove",
+        "wrong bytes|is left|is not stored",
+        "add arrival change_file read rest remove",
     ),
 }

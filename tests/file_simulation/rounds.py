@@ -40,6 +40,7 @@ _SMALL = {
     "CHECKED_AT_ONCE_BYTES": 3 * BLOCK_BYTES,
     "MIN_FOLLOWED_BYTES": 3 * BLOCK_BYTES,
     "SMALL_FILE_BYTES": 2 * BLOCK_BYTES,
+    "CTIME_STEP_NS": 0,  # The simulated user waits for a new change time instead.
     "MIN_JOURNAL_BYTES": 1000,
     "_SYNC_THREADS": 1,
     "MAX_PAUSE_S": 8.0,

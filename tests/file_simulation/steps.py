@@ -204,7 +204,7 @@ class Steps:
                 data = b""
                 async for block in content.read(0, content.length):
                     data += block
-                    if not (expected.startswith(data) or expected in wish.doubtful.values()):
+                    if not expected.startswith(data):
                         self._fail(f"wrong bytes were served: file {number} of {task.id}")
 
         for machine in self._cluster.machines.values():
@@ -219,11 +219,7 @@ class Steps:
         at = self._rng.randrange(len(file.content) or 1)
         content = file.content[:at] + b"#" + file.content[at + 1 :]
         self._note(f"the user edits {folder.name}/{path} of {file.task}, keeps_time={keeps_time}")
-        wish = self._disks.wishes[file.task]
         self._write(folder, path, content, MODIFIED_NS if keeps_time else time.time_ns())
-        if keeps_time and file.content and not folder.has_digests(file.task, file.content):
-            wish.doubtful[content] = wish.original(file.content)
-            folder.files[path] = File(content, file.task, may_stay=True, is_edited=True)
 
     def delete_file(self) -> None:
         folder, path = self._file()
@@ -249,10 +245,9 @@ class Steps:
 
     def link_file(self) -> None:
         folder, path = self._file()
-        self._note(f"the user links {folder.name}/{path} of {(file := folder.files[path]).task}")
+        self._note(f"the user links {folder.name}/{path} of {folder.files[path].task}")
         wait_for_new_ctime(folder.root / path)
         os.link(folder.root / path, folder.root.with_name(f"link-{secrets.token_hex(4)}"))
-        file.may_stay |= not folder.has_digests(file.task, file.content)
 
     def create_file(self) -> None:
         folder = self._rng.choice([folder for folder in self._disks.folders if folder.away is None])

@@ -38,14 +38,11 @@ from ariacluster_node.storage.safe_paths import (
     has_ctime,
     open_regular,
 )
-from ariacluster_node.storage.transfer import block_digests
+from ariacluster_node.storage.transfer import BLOCKS_PER_STEP, block_digests
 from ariacluster_node.system.check_meter import checking, count_checked
 
 READ_BYTES = 256 * 1024
 """Bytes that are read at a time for a client."""
-
-BLOCKS_PER_STEP = 4
-"""The number of blocks that one call in a thread hashes. Hashing can only be cancelled between such calls."""
 
 CHECKED_AT_ONCE_BYTES = 64 << 20
 """Up to this size, a file whose fingerprint has changed is compared with its digests before it is sent.
@@ -202,7 +199,9 @@ class CheckedFiles:
         """
         file = await read_in_thread(self.open_now, manifest_id, number)
         limit = BLOCK_BYTES if file.matches_fingerprint else CHECKED_AT_ONCE_BYTES
-        if file.is_trusted or (file.matches_mtime and file.entry.size > limit):
+        # Without digests, only the checksum of the whole file can show an edit.
+        is_checked_on_its_way = file.entry.is_hashed or not file.entry.checksum
+        if file.is_trusted or (file.matches_mtime and file.entry.size > limit and is_checked_on_its_way):
             return file
         file.close()
         with suppress(NotReady):

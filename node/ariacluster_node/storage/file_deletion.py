@@ -19,7 +19,7 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.manifests import Fate, Manifest, Manifests
 from ariacluster_node.storage.open_files import StoredFile
-from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher, is_used_by_others
+from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher, has_content, is_used_by_others
 from ariacluster_node.storage.safe_paths import (
     fingerprint_of,
     has_ctime,
@@ -182,6 +182,8 @@ class FileDeleter:
         if proof and not (entry.is_hashed and entry.digests in proof.contents):
             return False
         if proof and file.fingerprint in proof.fingerprints and has_ctime(file.status):
+            return False
+        if entry.is_small and not has_content(file.descriptor, entry):
             return False
         self._unlink_unchanged(entry.path, file.fingerprint)
         return True

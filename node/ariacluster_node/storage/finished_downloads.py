@@ -1,10 +1,10 @@
-"""Turn complete downloads into published files: sync them, hash small ones, and copy them if their `dir` is on another disk."""
+"""Turn complete downloads into published files: sync and hash them, and copy them if their `dir` is on another disk."""
 
 import os
 import re
 import secrets
 import stat
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
@@ -15,7 +15,7 @@ import structlog
 
 from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
-from ariacluster.host.files import boot_id, is_in_use, open_no_link, sync_path
+from ariacluster.host.files import boot_id, is_in_use, sync_path
 from ariacluster_node.storage.disk_account import DiskAccount, Reservation
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
 from ariacluster_node.storage.interface import (
@@ -31,7 +31,8 @@ from ariacluster_node.storage.manifests import Manifest, Manifests
 from ariacluster_node.storage.partial_downloads import finished_files
 from ariacluster_node.storage.publisher import Publisher, attempt
 from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, write_durably
-from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, whole_file
+from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, hash_in_steps, whole_file
+from ariacluster_node.system.check_meter import checking
 
 log = structlog.get_logger()
 
@@ -45,6 +46,9 @@ That file is sorted last, so that the content keeps its file numbers and gives t
 """
 
 _PROCESS_ID = secrets.token_hex(8)
+
+_MIN_FILE_COST_BYTES = 64 << 10
+"""Opening a file takes about as long as hashing this many bytes."""
 
 _SYNC_THREADS = 4
 """How many downloads are synced concurrently.
@@ -75,6 +79,8 @@ class _Sync(msgspec.Struct):
 
     is_done: bool = False
     has_failed: bool = False
+    digests: dict[tuple[str, int, int], bytes] = {}
+    """The digests of the files that have been hashed, by their `_version_of`."""
 
 
 class _Copied(NamedTuple):
@@ -96,8 +102,8 @@ class _Described(NamedTuple):
 class FinishedDownloads:
     """Publishes the downloads that this node has completed.
 
-    All methods block, except `copy_to_disk`. The caller holds the locks of the tasks, except for `copy_to_disk` and `sync`,
-    which take long.
+    All methods block, except `hash` and `copy_to_disk`. The caller holds the locks of the tasks, except for these two and
+    `sync`, which take long.
     """
 
     def __init__(
@@ -166,6 +172,39 @@ class FinishedDownloads:
             return False  # The staging folder has been opened again or discarded meanwhile.
         self._mark_complete(request, files)
         return True
+
+    async def hash(self, request: PublishRequest) -> None:
+        """Hash the download's files in steps that can be cancelled. Publishing does what is left, and reports any error."""
+
+        def steps() -> Iterator[bool]:
+            if self._folder.data_of(request.task_id) and not self.receipt_of(request.task_id):
+                yield from self._hash_in_steps(request, self.files_of(request))
+
+        with suppress(Unavailable), checking():
+            left = steps()
+            while await in_thread("storage.cannot_read", next, left, False):
+                pass
+
+    def _hash_in_steps(self, request: PublishRequest, files: Sequence[StagedFile]) -> Iterator[bool]:
+        """Fill `_Sync.digests`, and yield True after each step.
+
+        Once a file has appeared, nothing but its digests or its checksum can tell an edit from the download. So only a large
+        file with a checksum is left to the `BackgroundHasher`.
+        """
+        data = self._folder.work_folder(request.task_id) / DATA
+        known, read_bytes = self._syncs.setdefault(request.task_id, _Sync()).digests, 0
+        for file in files:
+            if (version := _version_of(data, file)) in known:
+                continue
+            size, digests = _size_of(data / file.path), bytearray()
+            if request.checksum and len(files) == 1 and size > BLOCK_BYTES:
+                return
+            for more in hash_in_steps(data / file.path, size):
+                digests += more
+                if (read_bytes := read_bytes + max(size, _MIN_FILE_COST_BYTES)) >= BLOCK_BYTES:
+                    read_bytes = 0
+                    yield True
+            known[version] = bytes(digests)
 
     def names_of(self, request: PublishRequest) -> list[str]:
         """Return the paths that the files are to get below their `dir`."""
@@ -239,14 +278,14 @@ class FinishedDownloads:
         if not (real_folder(folder) and real_folder(data := folder / DATA)):
             raise Unavailable("storage.no_files", id=request.task_id, folder=self._folder.root)
         staged = self.files_of(request)
-        self._sync(request.task_id, staged)
+        state = self._sync(request.task_id, staged)
         sizes = [_size_of(data / file.path) for file in staged]
-        digests = [b""] * len(staged)
         if copied := self._copied.get(request.task_id):
             digests = [file.digests for file in copied.inventory.files]
-        # Hash a small download at once, because that takes less time than its fsync.
-        elif sum(sizes) <= BLOCK_BYTES:
-            digests = [_digest_of(data / file.path, size) for file, size in zip(staged, sizes, strict=True)]
+        else:
+            for _ in self._hash_in_steps(request, staged):
+                pass
+            digests = [state.digests.get(_version_of(data, file), b"") for file in staged]
         names, checksum = _names_of(request, staged), (request.checksum or "") if len(staged) == 1 else ""
         files = (
             ManifestFile(
@@ -376,12 +415,10 @@ def _names_of(request: PublishRequest, files: Sequence[StagedFile]) -> list[str]
     return [request.name] if request.name and len(names) == 1 and "/" not in names[0] else names
 
 
-def _digest_of(path: Path, size: int) -> bytes:
-    descriptor = open_no_link(path, os.O_RDONLY)
-    try:
-        return block_digests(descriptor, size, 0, 1)
-    finally:
-        os.close(descriptor)
+def _version_of(data: Path, file: StagedFile) -> tuple[str, int, int]:
+    """Return a staged file's path, size and modification time, which tell it from that of a download that has started over."""
+    status = (data / file.path).lstat()
+    return file.path, status.st_size, status.st_mtime_ns
 
 
 def _size_of(path: Path) -> int:

@@ -223,6 +223,14 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
         return len(self.digests) // DIGEST_BYTES * BLOCK_BYTES >= self.size
 
     @property
+    def is_small(self) -> bool:
+        """Whether the file is one block with a known digest.
+
+        Such a file is compared with its digest whenever it is read, deleted or replaced. So it needs no `WriteGuard`.
+        """
+        return self.size <= BLOCK_BYTES and self.is_hashed
+
+    @property
     def entry_path(self) -> str:
         """In a group: the file's path in the listing, which is `name` without the group's folder."""
         return self.name.partition("/")[2]

@@ -83,7 +83,7 @@ class StoredFile(LocalFile):
         number, at = divmod(offset, BLOCK_BYTES)
         if number != self._block_number:
             data = super()._pread(offset, length)
-            if self.is_trusted and self.is_untouched():
+            if self.is_trusted and not self.entry.is_small and self.is_untouched():
                 return data
             if not (digest := self.entry.digests[number * DIGEST_BYTES :][:DIGEST_BYTES]):
                 if is_unchanged(fstat(self.descriptor), self.entry.size, self.entry.modified):

@@ -19,7 +19,7 @@ from ariacluster.host.files import delete, lstat
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder
 from ariacluster_node.storage.interface import BLOCK_BYTES, ManifestFile
 from ariacluster_node.storage.manifests import Manifests
-from ariacluster_node.storage.safe_paths import fingerprint_of, is_unchanged, without_writers
+from ariacluster_node.storage.safe_paths import fingerprint_of, is_unchanged, wait_for_new_ctime, without_writers
 
 PINS = "pins"
 """The folder for pins in a staging folder. Each is named `TASK/NUMBER-DIGEST`, so that a name never gets other content."""
@@ -122,6 +122,8 @@ class Pins:
             is_same = os.path.samestat(before, after) and is_unchanged(after, before.st_size, before.st_mtime_ns)
             if not (is_protected and is_same):
                 return
+            if after.st_size > BLOCK_BYTES:  # A smaller file is read before it is deleted.
+                wait_for_new_ctime(after.st_ctime_ns)
             for head, number, file, _ in self._manifests.owners_of(path):
                 if file.fingerprint != fingerprint_of(before) or file.fingerprint == fingerprint_of(after):
                     continue

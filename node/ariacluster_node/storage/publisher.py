@@ -10,12 +10,13 @@ import itertools
 import os
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.checksums import start_hash
+from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import (
     STAGING,
     distinct_namer,
@@ -32,22 +33,28 @@ from ariacluster.host.files import (
     lstat,
     mark_as_downloaded,
     move_new,
+    open_no_link,
+    read_at,
     set_owner,
     sync_path,
 )
 from ariacluster.host.files import replace as replace_file
 from ariacluster.host.paths import is_valid_name, stored_path, valid_path
 from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable, unavailable
-from ariacluster_node.storage.interface import ManifestFile
+from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, ManifestFile
 from ariacluster_node.storage.manifests import Fate, Manifest, Manifests, Move, Owner, without_claims
 from ariacluster_node.storage.safe_paths import (
+    WriteGuard,
     fingerprint_of,
     is_unchanged,
     missing_folders,
+    open_regular,
     parts_of,
     remove,
     rename_or_copy,
+    wait_for_new_ctime,
 )
+from ariacluster_node.storage.transfer import block_digests
 
 SetPermissions = Callable[[Path], None]
 
@@ -185,8 +192,8 @@ class Publisher:
             changed: set[Path] = set()
             # Prepare each destination only once, because most files go to the same folder.
             prepare = functools.cache(functools.partial(self.prepare, changed))
-            with self.folders_lock:
-                results = [attempt("storage.cannot_publish", self._run, manifest, prepare) for manifest in planned]
+            with self.folders_lock, closing(WriteGuard()) as guard:
+                results = [attempt("storage.cannot_publish", self._run, one, prepare, guard) for one in planned]
             for folder in changed:
                 with suppress(FileNotFoundError):  # Somebody has already moved the folder away.
                     sync_path(folder)
@@ -223,7 +230,9 @@ class Publisher:
         changed.update(self._root / path for path in (dir, *(new.rpartition("/")[0] for new in made)))
         return inherited_permissions(self._root / dir, self._root)
 
-    def _run(self, manifest: Manifest, prepare: Callable[[str, bool], SetPermissions | None]) -> Manifest:
+    def _run(
+        self, manifest: Manifest, prepare: Callable[[str, bool], SetPermissions | None], guard: WriteGuard
+    ) -> Manifest:
         """Run the renames of one manifest, and return it with the final paths and fingerprints. Roll back after an error."""
         if manifest.stamp:  # In a retry, the staged files may only seem to be gone because their disk is unmounted.
             self._folder.check_disk(manifest.dir)
@@ -242,7 +251,7 @@ class Publisher:
                 source = self._assemble(move, {number: files[number - 1].path for number in move.staged})
                 if set_permissions:
                     set_permissions(source)
-                while (ctimes := self._put(manifest.dir, source, moves[index], files, is_retry)) is None:
+                while (ctimes := self._put(manifest.dir, source, moves[index], files, is_retry, guard)) is None:
                     is_retry, taken = False, moves[index].target
                     target = self.free_path(checked(move.wanted), set(), manifest.naming)
                     for number in move.staged:
@@ -252,7 +261,7 @@ class Publisher:
                     self._manifests.save([replace(manifest, files=tuple(files), moves=tuple(moves))])
                 claim = self._manifests.next_stamp()  # Another file may have claimed the path since the plan.
                 for number in move.staged:
-                    files[number - 1] = self._placed(files[number - 1], claim, ctimes.get(number))
+                    files[number - 1] = self._placed(files[number - 1], claim, ctimes.get(number), guard)
         except OSError, Unavailable:
             with suppress(OSError, Unavailable):
                 self._roll_back(replace(manifest, files=tuple(files), moves=tuple(moves)))
@@ -260,7 +269,7 @@ class Publisher:
         return replace(manifest, files=tuple(files), moves=())
 
     def _put(
-        self, dir: str, source: Path, move: Move, files: Sequence[ManifestFile], is_retry: bool
+        self, dir: str, source: Path, move: Move, files: Sequence[ManifestFile], is_retry: bool, guard: WriteGuard
     ) -> dict[int, int] | None:
         """Rename a file or folder to the move's target, and return None if that name is taken.
 
@@ -277,6 +286,11 @@ class Publisher:
                 with suppress(OSError):
                     self._folder.add_disk(dir)
             ctimes.update(_ctimes_in_tree(path, move, files))
+            if not all(files[number - 1].is_small for number in move.staged):
+                if move.tree:
+                    wait_for_new_ctime(max(ctimes.values(), default=0))
+                else:
+                    guard.hold(path)
             has_replaced = bool(move.replaces) and self._overwrite(path, move)
             return has_replaced or move_new(path, target, reserved=is_retry)
 
@@ -324,7 +338,18 @@ class Publisher:
             status = lstat(self._root / file.path)
         except FileNotFoundError, NotADirectoryError:
             return None
-        return status if fingerprint_of(status) == file.fingerprint else None
+        if fingerprint_of(status) != file.fingerprint or (file.is_small and self._differs(file)):
+            return None
+        return status
+
+    def _differs(self, file: ManifestFile) -> bool:
+        """Read the file, and return whether it is missing or has other bytes than its row says."""
+        with (
+            suppress(FileNotFoundError, NotADirectoryError, NotFound),
+            open(open_regular(self._root, file.path), "rb", 0) as opened,
+        ):
+            return not has_content(opened.fileno(), file)
+        return True
 
     def _overwrite(self, source: Path, move: Move) -> bool:
         """Replace the target, unless it has changed since the plan, which may be from before a crash."""
@@ -334,16 +359,19 @@ class Publisher:
                 return True
         return False
 
-    def _placed(self, file: ManifestFile, claim: int, ctime_ns: int | None) -> ManifestFile:
+    def _placed(self, file: ManifestFile, claim: int, ctime_ns: int | None, guard: WriteGuard) -> ManifestFile:
         """Return the row with its new claim and the fingerprint after its rename; unchanged if the file was already edited.
 
-        `ctime_ns` is the change time that the file must still have, or None if the rename has changed it.
+        `ctime_ns` is the change time that the file must still have, or None if the rename has changed it. A large file
+        then gets a fingerprint only if the `guard` has held it.
         """
         with suppress(FileNotFoundError, NotADirectoryError):
             status = lstat(self._root / file.path)
             has_its_ctime = ctime_ns is None or status.st_ctime_ns == ctime_ns
             if has_its_ctime and (status.st_size, status.st_mtime_ns) == (file.size, file.modified):
-                return replace(file, claim=claim, fingerprint=fingerprint_of(status), is_doubted=False)
+                needs_guard = ctime_ns is None and not file.is_small
+                fingerprint = guard.fingerprint(status) if needs_guard else fingerprint_of(status)
+                return replace(file, claim=claim, fingerprint=fingerprint, is_doubted=False)
         return file
 
     def _assemble(self, move: Move, paths: Mapping[int, str]) -> Path:
@@ -394,7 +422,12 @@ class Publisher:
             return False
         [(number, path)] = move.staged.items()
         status, file = lstat(self._staged(path)), files[number - 1]
-        return status.st_nlink > 1 and not is_unchanged(status, file.size, file.modified)
+        if status.st_nlink == 1:
+            return False
+        if not is_unchanged(status, file.size, file.modified):
+            return True
+        with open(open_no_link(self._staged(path), os.O_RDONLY), "rb", 0) as staged:
+            return not has_content(staged.fileno(), file)
 
     def _staged(self, path: str) -> Path:
         """Return the full path of a staged file. Raises `Unavailable` unless the manifest's `path` is in a staging folder."""
@@ -512,6 +545,16 @@ def check_form(path: str) -> None:
         split_path(path)
     except InvalidInput as error:
         raise Unavailable(error.message) from None
+
+
+def has_content(descriptor: int, file: ManifestFile) -> bool:
+    """Read an open file, and return whether it matches the row's digests, or else its checksum. True if the row has neither."""
+    if file.is_hashed or not file.checksum:
+        return block_digests(descriptor, file.size, 0, len(file.digests) // DIGEST_BYTES) == file.digests
+    hashed, expected = start_hash(file.checksum, file.size)
+    for start in range(0, file.size, BLOCK_BYTES):
+        hashed.update(read_at(descriptor, BLOCK_BYTES, start))
+    return hashed.hexdigest() == expected
 
 
 def _ctimes_in_tree(tree: Path, move: Move, files: Sequence[ManifestFile]) -> dict[int, int]:

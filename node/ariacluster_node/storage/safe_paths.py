@@ -7,6 +7,7 @@ import posixpath
 import shutil
 import stat
 import tempfile
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import chain, groupby
@@ -25,6 +26,15 @@ FAT_TIME_STEP_NS, EXFAT_TIME_STEP_NS = 2_000_000_000, 10_000_000
 
 NTFS_TIME_STEP_NS = 100
 """The step to which Windows cuts off a modification time, which a node on Linux may have recorded for a shared folder."""
+
+CTIME_STEP_NS = 16_000_000
+"""The longest tick of the clock from which systems take change times. Two changes within one tick may get the same time."""
+
+MAX_GUARD_S = 10.0
+"""Seconds for which a `WriteGuard` counts on a lease. Linux ends it after 45 s if a program is waiting."""
+
+MAX_GUARDED_FILES = 64
+"""The most files that a `WriteGuard` keeps open."""
 
 
 def parts_of(dir: str) -> tuple[str, ...]:
@@ -169,6 +179,54 @@ def without_writers(root: Path, path: str) -> Iterator[bool]:
             stack.callback(os.close, descriptor)
             is_protected = stack.enter_context(files.without_writers(descriptor))
         yield is_protected
+
+
+def wait_for_new_ctime(ctime_ns: int) -> None:
+    """Sleep until the next change of a file with this change time gives it another one."""
+    # The limit is for network shares, whose clocks may differ.
+    time.sleep(max(0, min(CTIME_STEP_NS, ctime_ns + CTIME_STEP_NS - time.time_ns())) / 1e9)
+
+
+class WriteGuard:
+    """Keeps other programs from writing to files that are being published, until an edit is sure to change their fingerprints.
+
+    A rename changes a file's ctime. So a fingerprint that is taken afterwards would hide an edit that came in between, and has
+    kept size and modification time. Call `close` in the end.
+    """
+
+    def __init__(self) -> None:
+        self._leases = ExitStack()
+        self._count = 0
+        self._last_ctime_ns = 0
+        self._held_since: float | None = None
+        """When the latest file got its lease, in monotonic seconds; None if it has none."""
+
+    def hold(self, path: Path | str) -> None:
+        """Keep writers away from a staged file, if its disk can do that. Call this right before the rename."""
+        if self._count >= MAX_GUARDED_FILES:
+            self.close()
+        self._held_since = None
+        with suppress(OSError):
+            descriptor = files.open_no_link(Path(path), os.O_RDONLY)
+            self._leases.callback(os.close, descriptor)
+            self._count += 1
+            if self._leases.enter_context(files.without_writers(descriptor)):
+                self._held_since = time.monotonic()
+
+    def fingerprint(self, status: os.stat_result) -> str:
+        """Return the fingerprint of the latest file after its rename; empty if it may have been edited, and must be read."""
+        held_since, self._held_since = self._held_since, None
+        if held_since is None or time.monotonic() - held_since > MAX_GUARD_S:
+            return ""
+        self._last_ctime_ns = status.st_ctime_ns
+        return fingerprint_of(status)
+
+    def close(self) -> None:
+        """Let other programs write to the files."""
+        if self._count:
+            wait_for_new_ctime(self._last_ctime_ns)
+        self._leases.close()
+        self._count = 0
 
 
 def remove_empty(root: Path, path: PurePosixPath) -> bool:

@@ -33,6 +33,7 @@ from ariacluster_node.storage.publisher import Publisher, attempt
 from ariacluster_node.storage.safe_paths import DATA, list_tree, missing_folders, remove
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, discard_if_published
+from ariacluster_node.system.concurrency import cancel_and_wait
 
 log = structlog.get_logger()
 
@@ -221,7 +222,13 @@ class LocalDownloadStorage(DownloadStorage):
                 self._finished.identical[request.task_id] = identical
 
     async def _sync(self, request: PublishRequest) -> bool:
-        has_files = await in_thread("storage.cannot_write", self._finished.sync, request)
+        # Hashing needs the processor, and syncing the disk, so they run at the same time.
+        hashing = asyncio.create_task(self._finished.hash(request))
+        try:
+            has_files = await in_thread("storage.cannot_write", self._finished.sync, request)
+            await hashing
+        finally:
+            await cancel_and_wait(hashing)
         if has_files:
             await self._finished.copy_to_disk(request)
         return has_files

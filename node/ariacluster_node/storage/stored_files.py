@@ -50,7 +50,7 @@ from ariacluster_node.storage.safe_paths import (
     remove,
 )
 from ariacluster_node.storage.superseded_files import SupersededFiles
-from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
+from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, hash_in_steps, whole_file
 from ariacluster_node.storage.views import VIEWS, Views
 from ariacluster_node.system.check_meter import checking
 from ariacluster_node.system.check_schedule import CheckSchedule
@@ -411,6 +411,9 @@ class StoredFiles(CheckedFiles):
             return NewFile(row, content)
         incoming = await self.incoming_folder(head.task, posixpath.dirname(posixpath.join(head.dir, row.name)))
         if path.is_relative_to(incoming.parents[1]):  # Both are in the same staging folder.
+            # Once a file has appeared, nothing but its digests or its checksum can tell an edit from the download.
+            if not (row.checksum or row.is_hashed):
+                row = replace(row, digests=await _digests_of(path, row.size))
             return NewFile(row, path)
         await read_in_thread(lambda: (incoming / path.name).mkdir(exist_ok=True))
         source = FolderSource(path.parent, Inventory(files=(whole_file(path.name, row.size, row.modified),)))
@@ -601,3 +604,11 @@ class StoredFiles(CheckedFiles):
 
         if numbers:
             await in_thread("storage.cannot_write", save)
+
+
+async def _digests_of(path: Path, size: int) -> bytes:
+    steps, digests = hash_in_steps(path, size), bytearray()
+    with checking():
+        while more := await read_in_thread(next, steps, b""):
+            digests += more
+    return bytes(digests)

@@ -55,6 +55,9 @@ from ariacluster_node.system.speed_meter import TransferMeter
 
 log = structlog.get_logger()
 
+BLOCKS_PER_STEP = 4
+"""The number of blocks that one call in a thread hashes. Hashing can only be cancelled between such calls."""
+
 REQUESTS_IN_FLIGHT = 2
 """The number of requests that are under way. On a slow link, an interruption loses only their bytes."""
 
@@ -118,6 +121,15 @@ def block_digests(descriptor: int, size: int, first: int, count: int) -> bytes:
             block += read_at(descriptor, missing, start + len(block)) or bytes(missing)
         digests += digest_of(block)
     return bytes(digests)
+
+
+def hash_in_steps(path: Path, size: int) -> Iterator[bytes]:
+    """Yield the digests of a staged file, a few blocks at a time, so that the caller can stop in between. Blocking."""
+    for first in range(0, -(-size // BLOCK_BYTES), BLOCKS_PER_STEP):
+        with open(open_no_link(path, os.O_RDONLY), "rb", 0) as file:
+            digests = block_digests(file.fileno(), size, first, BLOCKS_PER_STEP)
+        count_checked(min(BLOCKS_PER_STEP * BLOCK_BYTES, size - first * BLOCK_BYTES))
+        yield digests
 
 
 class _Damage(NamedTuple):

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine
 from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 import structlog
 
@@ -15,6 +16,7 @@ from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import OriginProbe, Probe
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.storage.interface import DownloadStorage, PublishRequest
+from ariacluster_node.system.check_meter import CheckMeter
 
 log = structlog.get_logger()
 
@@ -30,7 +32,7 @@ class CheckKind(Enum):
 
     SOURCE = "is the file still the one that another task downloaded?"
     SERVERS = "are the servers reachable?"
-    DISK = "has the file been flushed to disk?"
+    DISK = "has the file been hashed and flushed to disk?"
     DOCUMENT = "has a majority of the nodes stored the document?"
 
 
@@ -87,6 +89,13 @@ class BackgroundChecks:
         self._running: dict[tuple[CheckKind, str, int], asyncio.Task[CheckResult | Exception]] = {}
         """The checks that are running or whose results wait, by kind, task id and attempt."""
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
+        self._meters: WeakValueDictionary[str, CheckMeter] = WeakValueDictionary()
+        """The progress of the running checks of `CheckKind.DISK`, by task id."""
+
+    def hashed_bytes(self, task_id: str) -> int | None:
+        """Return how much of a finished download has been hashed; None unless that is under way and takes long."""
+        meter = self._meters.get(task_id)
+        return meter.checked if meter else None
 
     def attach(self, group: asyncio.TaskGroup) -> None:
         """Forget all checks, and run future ones in `group`. Each start of the worker's loop brings a new task group."""
@@ -153,7 +162,8 @@ class BackgroundChecks:
     async def _run_check(self, kind: CheckKind, task: Task, request: PublishRequest | None) -> CheckResult | Exception:
         try:
             if request is not None:
-                await self.storage.sync(request)
+                with self._meters.setdefault(task.id, CheckMeter()).measuring():
+                    await self.storage.sync(request)
                 return CheckResult(None)
             if kind is CheckKind.SERVERS:
                 async with self._slots:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.staging import LocalDownloadStorage
 
 from .steps import Nodes
@@ -27,3 +28,9 @@ def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
 @pytest.fixture
 def folders(nodes: Nodes, root: Path) -> LocalDownloadStorage:
     return nodes.start(root)
+
+
+@pytest.fixture
+def without_digests(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Publish downloads before they are hashed, as version 0.1.0 did with large ones."""
+    monkeypatch.setattr(FinishedDownloads, "_hash_in_steps", lambda *_: iter(()))

@@ -93,6 +93,7 @@ async def test_half_written_line_of_another_node_is_read_once_it_is_whole(nodes:
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
+@pytest.mark.usefixtures("without_digests")
 async def test_lost_index_is_rebuilt_with_the_digests(nodes: Nodes, root: Path, is_damaged: bool) -> None:
     folders = nodes.start(root)
     manifest = await download(folders, {"film": bytes(BLOCK_BYTES + 1)})

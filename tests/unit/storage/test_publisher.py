@@ -385,6 +385,7 @@ async def test_discard_needs_no_free_space(
     assert os.listdir(root / ".ariacluster" / NODE) == []
 
 
+@pytest.mark.usefixtures("without_digests")
 async def test_seeded_file_can_be_deleted_before_it_is_hashed(folders: LocalDownloadStorage, root: Path) -> None:
     """The end of seeding removes a hard link, which changes the fingerprint."""
     write(await folders.open(A, discard_existing=True), {"film": bytes(BLOCK_BYTES + 1)})

@@ -11,7 +11,7 @@ import threading
 import time
 import zipfile
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -19,18 +19,21 @@ import pytest
 from blake3 import blake3
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
+from ariacluster.host import files as host_files
+from ariacluster.host.files import move_new
 from ariacluster_node.files.zip_archive import zip_files
-from ariacluster_node.storage import checked_files
+from ariacluster_node.storage import checked_files, publisher
 from ariacluster_node.storage.check_results import Depth, Proof
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.manifests import Manifests
+from ariacluster_node.storage.safe_paths import fingerprint_of
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.disk_calls import refuse, wrap_call
 
-from .steps import FILES, A, B, Nodes, below, content, download, edit, faults, publish_all, write
+from .steps import FILES, A, B, Nodes, below, content, download, edit, faults, publish_all, receive, write
 
 LARGE = random.Random(1).randbytes(2 * BLOCK_BYTES + 5)
-"""Too large to be hashed while it is published."""
+"""A file of several blocks."""
 
 DIGESTS = b"".join(blake3(LARGE[at : at + BLOCK_BYTES]).digest() for at in range(0, len(LARGE), BLOCK_BYTES))
 
@@ -144,6 +147,7 @@ async def test_large_file_is_sent_up_to_its_changed_block(
         assert await file.read(2 * BLOCK_BYTES + 1, 100) == LARGE[-4:]
 
 
+@pytest.mark.usefixtures("without_digests")
 async def test_hashing_resumes_after_a_restart(nodes: Nodes, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checked_files, "BLOCKS_PER_STEP", 1)
     manifest = await download(folders := nodes.start(root), {"film": LARGE})
@@ -167,6 +171,7 @@ async def test_digests_of_another_hash_count_as_missing(nodes: Nodes, root: Path
     assert await folders.files.digests(manifest, 1, 0) == blake3(b"12345").digest()
 
 
+@pytest.mark.usefixtures("without_digests")
 async def test_size_and_time_decide_until_a_file_is_hashed(folders: LocalDownloadStorage, root: Path) -> None:
     manifest = await download(folders, {"film": LARGE})
     with closing(await folders.files.open(manifest, 1)) as file:
@@ -178,6 +183,7 @@ async def test_size_and_time_decide_until_a_file_is_hashed(folders: LocalDownloa
 
 
 @pytest.mark.parametrize("is_edited", [False, True])
+@pytest.mark.usefixtures("without_digests")
 async def test_file_touched_before_it_was_hashed_is_never_deleted(nodes: Nodes, root: Path, is_edited: bool) -> None:
     manifest = await download(folders := nodes.start(root), {"film": LARGE})
     edit(root / "film", b"changed" if is_edited else b"")
@@ -202,6 +208,55 @@ async def test_checksum_decides_about_file_touched_before_it_was_hashed(
     await folders.files.hash(manifest := receipt.result.manifest)
     assert await faults(folders, manifest) == ({1: Conflict} if is_edited else {})
     assert await folders.files.delete(manifest) == (["film"] if is_edited else [])
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+async def test_digests_decide_about_a_file_that_is_touched_right_after_its_download(
+    folders: LocalDownloadStorage, root: Path, is_edited: bool
+) -> None:
+    manifest = await download(folders, {"film": LARGE})
+    edit(root / "film", b"changed" if is_edited else b"")
+    assert await faults(folders, manifest) == ({1: Conflict} if is_edited else {})
+    assert await folders.files.delete(manifest) == (["film"] if is_edited else [])
+
+
+@pytest.mark.parametrize("has_leases", [False, True])
+@pytest.mark.parametrize("is_copy", [False, True])
+@pytest.mark.parametrize("data", [b"12345", LARGE], ids=["small", "large"])
+async def test_file_edited_in_the_instant_in_which_it_appears_is_neither_served_nor_deleted(
+    folders: LocalDownloadStorage,
+    root: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    data: bytes,
+    is_copy: bool,
+    has_leases: bool,
+) -> None:
+    editor = threading.Thread(target=edit, args=(root / "film", b"x"))
+
+    def move_and_edit(source: Path, target: Path, *, reserved: bool) -> bool:
+        has_moved = move_new(source, target, reserved=reserved)
+        editor.start()
+        editor.join(EDIT_S)
+        return has_moved
+
+    monkeypatch.setattr(publisher, "move_new", move_and_edit)
+    if not has_leases:
+        monkeypatch.setattr(host_files, "without_writers", lambda _: nullcontext(False))
+    manifest = (await receive(folders, {"film": data})).id if is_copy else await download(folders, {"film": data})
+    await asyncio.to_thread(editor.join)
+    with pytest.raises(Conflict), closing(await folders.files.open(manifest, 1)) as file:
+        await file.read(0, 1)
+    await folders.files.check(manifest, Depth.SURE)
+    assert await folders.files.delete(manifest) == ["film"]
+
+
+async def test_small_file_is_read_before_it_is_deleted(folders: LocalDownloadStorage, root: Path) -> None:
+    manifest = await download(folders, {"film": b"12345"})
+    edit(root / "film", b"x")
+    # An edit within one tick of the system's clock leaves the fingerprint as it is.
+    row, unseen = (await folders.files.look(manifest)).files[1], fingerprint_of(host_files.lstat(root / "film"))
+    await folders.files.from_manifests(lambda manifests: manifests.note(manifest, 1, row, fingerprint=unseen))
+    assert await folders.files.delete(manifest) == ["film"]
 
 
 async def test_deletion_keeps_what_the_user_changed_or_added(folders: LocalDownloadStorage, root: Path) -> None:
@@ -236,7 +291,11 @@ async def test_proof_covers_only_its_contents_and_expires(folders: LocalDownload
         await folders.files.delete(manifest, proof_of(*FILES.values(), seconds=-1))
     assert below(root) == FILES
     assert await folders.files.delete(manifest, proof_of(b"1", b"12345")) == ["album/2"]
-    unhashed = await download(folders, {"large": LARGE}, B)
+
+
+@pytest.mark.usefixtures("without_digests")
+async def test_proof_covers_no_file_without_digests(folders: LocalDownloadStorage) -> None:
+    unhashed = await download(folders, {"large": LARGE})
     assert await folders.files.delete(unhashed, Proof({b""}, time.time() + 60)) == ["large"]
 
 

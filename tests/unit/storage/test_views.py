@@ -90,6 +90,7 @@ async def test_files_that_are_moved_before_the_first_check_stay_in_the_view(
     assert (below(root), seed.compared) == ({}, [])
 
 
+@pytest.mark.usefixtures("without_digests")
 async def test_pieces_clear_a_file_whose_date_changes_before_it_is_hashed(
     folders: LocalDownloadStorage, root: Path
 ) -> None:
