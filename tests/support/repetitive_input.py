@@ -30,6 +30,7 @@ PARSERS = (
     "ariacluster_node.peers.address_check",
     "ariacluster_node.aria2.document_file",
     *(f"ariacluster_node.gateway.{name}" for name in ("error_pages", "proxies", "response_headers", "versions")),
+    *(f"ariacluster_node.gateway.content.{name}" for name in ("announcements", "stand_ins")),
 )
 """The modules whose functions can be called with any text, because they have no side effects."""
 

@@ -1,6 +1,7 @@
 """Detect web pages that servers send with status 200 instead of a file.
 
-Examples are login pages, captive portals, expired links, download limits, consent pages, share pages and playlists.
+Examples are login pages, captive portals, expired links, download limits, consent pages and playlists.
+`content/stand_ins.py` builds on this for the pages that only their link or their whole content gives away.
 """
 
 import html
@@ -36,6 +37,11 @@ _TEXT_EXTENSIONS = frozenset(
 )  # fmt: skip
 """Extensions of text files. Such a file is no error message just because it is short and labeled as HTML: it may well be one
 line, and scripts label all that they send as HTML."""
+
+_DATA_EXTENSIONS = frozenset({"csv", "ics", "json", "jsonl", "srt", "toml", "tsv", "vtt", "yaml", "yml"})
+"""Extensions of text files that never are a whole web page, whatever their server calls them."""
+
+_WHOLE_PAGE = re.compile(rb"(?:\xef\xbb\xbf)?\s*+<(?:!doctype\s++)?html\b", re.I)
 
 _TAG = (
     rb"<(?:!doctype\s+html|html|head|body|script|meta|title|h[1-3]|a|b|div|p|br|center|font|form|iframe|link|span|style"
@@ -92,7 +98,9 @@ def is_page(
         return False
     if extension in ("xls", "doc") and _OFFICE_EXPORT.search(head) and expected_size in (0, size):
         return False
-    has_tags, is_error = begins_with_tag(head), bool(_API_ERROR.match(head))
+    has_tags, is_error = begins_with_tag(head), is_api_error(head)
+    if extension in _DATA_EXTENSIONS and _WHOLE_PAGE.match(head):
+        return True
     if is_binary(name):
         if size < PAGE_BYTES and (has_tags or is_error or 0 < size < expected_size // 10):
             return True
@@ -110,6 +118,11 @@ def is_page(
 def begins_with_tag(head: bytes) -> bool:
     """Return whether a response begins with an HTML tag, apart from whitespace, comments and an XML declaration."""
     return _HTML.match(head[:MESSAGE_BYTES]) is not None
+
+
+def is_api_error(head: bytes) -> bool:
+    """Return whether a response begins like the error message of an API."""
+    return _API_ERROR.match(head) is not None
 
 
 def is_html(media_type: str, head: bytes) -> bool:
@@ -216,6 +229,10 @@ class Obstacle(Enum):
     """A file host's page about the file, which has a button to download it."""
     STREAM = "failure.stream"
     """The playlist or the player of a video that comes in many segments."""
+    MESSAGE = "failure.web_page"
+    """Any other answer in place of the file, such as that a quota is used up."""
+    POINTER = "failure.pointer"
+    """A few lines that say where the file is, as Git LFS stores them."""
 
 
 _LOGIN_WORDS = (
@@ -266,7 +283,7 @@ def find_obstacle(link: str, address: str, page: str) -> Obstacle | None:
     if _place_of(asked) != _place_of(reached):
         if obstacle := _obstacle_after_redirect(asked, reached, page, has_little_text):
             return obstacle
-    elif _is_link_to_page(asked):
+    elif is_link_to_page(asked):
         return None
     is_download = bool(_DOWNLOAD_LINK.search(f"{asked.path}?{asked.query}".removesuffix("?")))
     if _LOGIN_FIELD.search(page) and (is_download or _LOGIN_TITLE.search(_title_of(page))):
@@ -298,7 +315,8 @@ def _obstacle_after_redirect(asked: Url, reached: Url, page: str, has_little_tex
     return None
 
 
-def _is_link_to_page(url: Url) -> bool:
+def is_link_to_page(url: Url) -> bool:
+    """Return whether a link itself says that it leads to a web page."""
     is_home_page = not (url.path.strip("/") or url.query)
     return is_home_page or url.path.lower().endswith((".htm", ".html"))
 
@@ -312,8 +330,13 @@ def _obstacle_in(page: str) -> Obstacle | None:
         return Obstacle.CONFIRMATION
     if _POST_FORM.search(page) and _CONSENT.search(text_of(page)):
         return Obstacle.CONFIRMATION
-    forward = _FORWARD.search(page)
-    return _obstacle_at(forward[1]) if forward else None
+    return _obstacle_at(forward_in(page))
+
+
+def forward_in(page: str) -> str:
+    """Return the address to which a page sends the browser on; empty if there is none."""
+    found = _FORWARD.search(page)
+    return found[1] if found else ""
 
 
 def _obstacle_at(address: str) -> Obstacle | None:
@@ -335,7 +358,7 @@ def _title_of(page: str) -> str:
     return summary_of(page.encode(errors="replace"), "")
 
 
-# -- streams and file hosts ---------------------------------------------------------------------------------------
+# -- streams ------------------------------------------------------------------------------------------------------
 
 _PLAYLIST = re.compile(
     rb"(?:\xef\xbb\xbf)?\s*+(?:\#EXTM3U|(?:<[?!][^>]*+>\s*+)*+<(?:(?:\w++:)?MPD|SmoothStreamingMedia)\b)"
@@ -348,28 +371,6 @@ _STATION_LISTS = (b"[playlist]", b"http://", b"https://")
 _HLS_TAG = re.compile(rb"#EXT-X-(?!SESSION-DATA)")
 """Matches a tag of HLS, except for the one that lists of TV channels have, too."""
 
-_PLAYER_LINK = re.compile(r"(?:www\.|m\.)?(?:youtube\.com/(?:watch|shorts/|live/)|youtu\.be/.|vimeo\.com/\d)")
-
-_FILE_HOSTS = (
-    "1drv.ms", "1fichier.com", "app.box.com", "disk.yandex.com", "disk.yandex.ru", "drive.google.com", "drive.proton.me",
-    "dropbox.com", "gofile.io", "icloud.com", "mediafire.com", "mega.nz", "onedrive.live.com", "pan.baidu.com", "pcloud.link",
-    "pixeldrain.com", "sendspace.com", "swisstransfer.com", "terabox.com", "we.tl", "wetransfer.com",
-)  # fmt: skip
-"""Sites whose links lead to a page about a file. Their subdomains count, too."""
-
-_SHARE_PATH = re.compile(
-    r"""/(?:file|document|spreadsheets|presentation)/(?:u/\d/)?d/[\w-]++(?:/(?:view|edit|preview))?/?$  # Google
-    | ^/drive/(?:u/\d/)?folders/
-    | ^/scl/f[io]/  # Dropbox
-    | ^/:[a-z]:/  # SharePoint
-    | ^/sharing/(?![a-z]++/?$)[A-Za-z0-9]{9}/?$ | ^/d/[fs]/\w{12,}+  # Synology
-    | /[fd]/[0-9a-f]{20}/?$  # Seafile
-    | /s/[A-Za-z0-9]{15}(?:/?$|/(?!download))  # Nextcloud, ownCloud and Dropbox
-    | ^/[^/]++/[^/]++/(?:-/)?blob/[^/]++/.  # GitHub and GitLab""",
-    re.X,
-)
-"""The paths of share pages, on any host: many of these services also run under their customers' names."""
-
 
 def is_playlist(name: str, head: bytes) -> bool:
     """Return whether a response that starts with `head` is a stream's playlist, although the name is not that of one."""
@@ -381,23 +382,6 @@ def is_playlist(name: str, head: bytes) -> bool:
     # A name such as `play.php` says nothing. A list of radio stations is then a file, and only a list of segments is not.
     has_segments = _HLS_TAG.search(head) is not None or b"#EXTM3U" not in head
     return has_segments and extension_of(name) not in _TEXT_EXTENSIONS | {"ismc", "mpd"}
-
-
-def obstacle_of_host(link: str, address: str, head: bytes) -> Obstacle | None:
-    """Return whether an HTML response is a file host's share page or a video site's player; else None.
-
-    `address` is the URL to which `link` has redirected, and `head` is the start of the response.
-    """
-    if not decode_page(head[:MESSAGE_BYTES]):
-        return None
-    for url in map(split, (link, address)):
-        if _PLAYER_LINK.match(url.host + url.path):
-            return Obstacle.STREAM
-        is_file_host = any(f".{url.host}".endswith(f".{host}") for host in _FILE_HOSTS)
-        is_home_page = not (url.path.strip("/") or url.query)
-        if (is_file_host and not is_home_page) or _SHARE_PATH.search(url.path):
-            return Obstacle.SHARE_PAGE
-    return None
 
 
 # -- captive portals ----------------------------------------------------------------------------------------------
@@ -428,6 +412,10 @@ def is_portal(link: str, address: str, head: bytes, *, has_date: bool) -> bool:
     is_stored = has_date and link == address
     if len(text) <= MAX_FORWARD_TEXT_CHARS and not is_stored and _forwards_to_other_site(reached, page):
         return True  # Many routers answer with nothing but a script or `meta` tag that leads to their portal.
+    # The link to a page or folder accepts almost any page, so one with terms or a form is suspect without further signs.
+    is_short_answer = has_little_text and not is_stored and bool(asked.path.strip("/"))
+    if is_short_answer and (_obstacle_in(page) or _CONSENT.search(text)) and not find_obstacle(link, address, page):
+        return True
     heading = f"{address} {_title_of(page)}"
     if not _speaks_of_network(link, f"{heading} {text}" if has_little_text else heading):
         return False
@@ -441,10 +429,8 @@ def is_portal(link: str, address: str, head: bytes, *, has_date: bool) -> bool:
 
 
 def _forwards_to_other_site(url: Url, page: str) -> bool:
-    forward = _FORWARD.search(page)
-    if not (forward and forward[1].startswith(("http://", "https://"))):
-        return False
-    return _site_of(split(forward[1])) != _site_of(url)
+    target = forward_in(page)
+    return target.startswith(("http://", "https://")) and _site_of(split(target)) != _site_of(url)
 
 
 def _speaks_of_network(link: str, text: str) -> bool:

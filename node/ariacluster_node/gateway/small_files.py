@@ -28,6 +28,7 @@ from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.content.page_check import PageCheck
+from ariacluster_node.gateway.error_pages import PAGE_BYTES
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, page_reason
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
 from ariacluster_node.gateway.origin_session import OriginSession
@@ -110,10 +111,15 @@ async def fetch_file(session: OriginSession, entry: Entry, admit: Admit) -> Smal
     if response is None:
         return None
     with closing(response):
-        _refuse_page(name, remote.page_check)
+        # The whole page may tell more about what is wrong.
+        if not remote.page_check.needs_whole_page:
+            _refuse_page(name, remote.page_check)
         data = await _read(response, MAX_SMALL_BYTES, admit)
     if data is None:
         return None
+    if remote.page_check.needs_whole_page:
+        await asyncio.to_thread(remote.page_check.check_whole_page, data[:PAGE_BYTES])
+        _refuse_page(name, remote.page_check)
     await _check(data, entry)
     if remote.announced_checksum:
         await _check_sum(data, remote.announced_checksum, "failure.announced_checksum")

@@ -22,6 +22,11 @@ pytestmark = MARKS
 HTML = {"Content-Type": "text/html"}
 HLS = b"#EXTM3U\n#EXT-X-VERSION:3\n#EXTINF:4,\na.ts\n"
 PAGE = b"<html><title>report.pdf</title></html>"
+QUOTA = (
+    b"<html><title>Google Drive - Quota exceeded</title><p>Sorry, you can't view or download this file at this time."
+)
+SHELL = b'<html><title>Titanic</title><script src="/app.js"></script><div id="root"></div></html>'
+LFS = b"version https://git-lfs.github.com/spec/v1\noid sha256:%b\nsize 12345678\n" % (b"4d" * 32)
 
 
 async def test_downloads_outlast_a_portal_and_keep_their_bytes(node: Node) -> None:
@@ -55,7 +60,7 @@ async def test_downloads_outlast_a_portal_and_keep_their_bytes(node: Node) -> No
 async def test_playlist_or_share_page_is_completed_only_under_its_own_name(node: Node) -> None:
     async def check(case: tuple[str, bytes, str, str, str]) -> None:
         path, body, wrong_name, own_name, words = case
-        async with scripted(lambda request: file(request, body, HTML if body is PAGE else {})) as server:
+        async with scripted(lambda request: file(request, body, HTML if body.startswith(b"<") else {})) as server:
             task = await ended(node, await add(node, server.url + path, out=wrong_name))
             assert (task["status"], task["can_keep"]) == ("failed", True)
             assert words in task["error_message"]
@@ -64,5 +69,8 @@ async def test_playlist_or_share_page_is_completed_only_under_its_own_name(node:
     cases = {
         "playlist": ("/a.m3u8", HLS, "a.mp4", "a.m3u8", "doesn't download streams"),
         "share page": ("/file/d/1AbC/view?usp=sharing", PAGE, "view", "page.html", "page about a file"),
+        "pointer": ("/raw/main/model.zip", LFS, "model.zip", "model.pointer", "Git LFS"),
+        "quota": ("/download?id=1&confirm=t", QUOTA, "download", "page.html", "Google Drive - Quota exceeded"),
+        "script": ("/c/titanic/data", SHELL, "data", "page.html", "page about a file"),
     }
     await check_all(check, cases)

@@ -1,9 +1,9 @@
-"""Captive portals, playlists and share pages are told from the pages and files that a user wants."""
+"""Captive portals and playlists are told from the pages and files that a user wants."""
 
 import pytest
 
 from ariacluster_node.gateway.connections import OriginNetwork
-from ariacluster_node.gateway.error_pages import Obstacle, is_playlist, is_portal, obstacle_of_host
+from ariacluster_node.gateway.error_pages import is_playlist, is_portal
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
 from tests.support.servers.scripted import Request, Response, redirect, scripted
@@ -31,6 +31,10 @@ DASH = b'<?xml version="1.0"?>\n<!-- packaged -->\n<MPD type="static">'
         ("/a.iso", "", '<html><meta http-equiv="refresh" content="0; url=http://dl.files.example/a"></html>', False),
         ("/a.iso", "", '<html><meta http-equiv="refresh" content="0; url=/gone"></html>', False),
         ("/a.iso", "", '<html><meta http-equiv="refresh" content="0; url=http://[x:99999999/"></html>', True),
+        ("/a.html", "", page("Bienvenue", PASSWORD), True),
+        ("/folder/", "", page("Welcome", '<a href="terms.pdf">Terms</a> <a href="go">I agree</a>'), True),
+        ("/folder/", "", page("Sign in", PASSWORD), False),
+        ("/a.html", "", page("Contact", BUTTON), False),
         ("/a.iso", "", page("Link expired"), False),
         ("/a.iso", "", page("Not found", ARTICLE + "WiFi drivers"), False),
         ("/wifi.zip", "", page("wifi.zip is gone"), False),
@@ -125,30 +129,3 @@ async def test_last_page_of_a_portal_is_not_taken_for_the_file(network: OriginNe
 )
 def test_playlist_is_wanted_only_under_a_fitting_name(name: str, head: bytes, expected: bool) -> None:
     assert is_playlist(name, head) is expected
-
-
-@pytest.mark.parametrize(
-    ("link", "expected"),
-    [
-        ("drive.google.com/open?id=1", Obstacle.SHARE_PAGE),
-        ("files.example/file/d/1Ab-C/view?usp=sharing", Obstacle.SHARE_PAGE),
-        ("docs.google.com/document/d/1AbC/edit", Obstacle.SHARE_PAGE),
-        ("www.dropbox.com/s/abc/report.html?dl=0", Obstacle.SHARE_PAGE),
-        ("acme.sharepoint.com/:u:/g/abc", Obstacle.SHARE_PAGE),
-        ("cloud.example/index.php/s/AbCdEfGhIjKlMn0", Obstacle.SHARE_PAGE),
-        ("nas.example:5001/sharing/AbCd12345", Obstacle.SHARE_PAGE),
-        ("cloud.example/f/0123456789abcdef0123/", Obstacle.SHARE_PAGE),
-        ("blog.example/sharing/economics", None),
-        ("github.com/a/b/blob/main/Makefile", Obstacle.SHARE_PAGE),
-        ("www.youtube.com/watch?v=1", Obstacle.STREAM),
-        ("www.dropbox.com/", None),
-        ("notdropbox.com/about", None),
-        ("docs.google.com/document/d/1AbC/export?format=html", None),
-        ("news.example/s/sports", None),
-    ],
-)
-def test_share_page_is_told_by_its_link_or_its_redirect(link: str, expected: Obstacle | None) -> None:
-    link, source = f"https://{link}", page("report.pdf").encode()
-    assert obstacle_of_host(link, link, source) is expected
-    assert obstacle_of_host("https://short.example/x", link, source) is expected
-    assert obstacle_of_host(link, link, b"%PDF-1.7") is None

@@ -4,7 +4,9 @@ from collections.abc import Mapping
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.file_types import is_binary
+from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway import error_pages
+from ariacluster_node.gateway.content import stand_ins
 from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.error_pages import Obstacle
@@ -58,34 +60,50 @@ class PageCheck:
             )
             if is_placeholder or response.extent.size == 0 or (is_page and not 0 < seen.size == size):
                 raise self._error(name, response, seen)
-        elif not self._spec.can_verify(seen.size):
-            self._guess(link, name, response, seen, is_page=is_page, is_named=is_named)
-            is_known_file = first or is_named or self._spec.listed
-            if not is_known_file and error_pages.is_html(seen.media_type, response.head):
-                self._html_link, self._html_address = link, response.url
-
-    def check_whole_page(self, data: bytes) -> None:
-        """Judge a complete file that `needs_whole_page`, by its first `PAGE_BYTES`. This takes a while, so use a thread."""
-        page = error_pages.decode_page(data)
-        if page and (obstacle := error_pages.find_obstacle(self._html_link, self._html_address, page)):
-            self.obstacle, self.title = obstacle, error_pages.summary_of(data, "text/html")
-
-    def _guess(self, link: str, name: str, response: Response, seen: Version, *, is_page: bool, is_named: bool) -> None:
-        """Set `obstacle` and `title` for a response that nothing can verify. `is_page` is the guess so far."""
-        is_labeled_html = seen.media_type in error_pages.HTML
-        if self._spec.listed:
-            # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
-            has_html = is_labeled_html and (is_page or error_pages.begins_with_tag(response.head))
-            is_page = has_html and error_pages.replaces_listed(link, response.url, has_date=bool(seen.last_modified))
-        if error_pages.is_playlist(name, response.head):
-            self.obstacle = Obstacle.STREAM
-        elif is_labeled_html and not (is_named or self._is_named_as_page):
-            self.obstacle = error_pages.obstacle_of_host(link, response.url, response.head)
-        if is_page or self.obstacle:
+        elif not self._spec.has_checksum and self._seems_wrong(link, name, response, seen, is_page):
             if self._spec.in_metalink:
                 # In a Metalink, an error page fails this mirror, because another mirror may have the real file.
                 raise self._error(name, response, seen)
             self.title = error_pages.summary_of(response.head, seen.media_type)
+        # A stored page of a folder is one of its files, whatever it says.
+        is_stored = self._spec.listed and seen.last_modified and not split(link).query
+        is_known_file = is_named or is_stored or self._spec.can_verify(seen.size)
+        if not is_known_file and error_pages.is_html(seen.media_type, response.head):
+            self._html_link, self._html_address = link, response.url
+
+    def check_whole_page(self, data: bytes) -> None:
+        """Judge a complete file that `needs_whole_page`, by its first `PAGE_BYTES`. This takes a while, so use a thread."""
+        if not (page := error_pages.decode_page(data)):
+            return
+        obstacle = error_pages.find_obstacle(self._html_link, self._html_address, page)
+        if not (obstacle or self._is_named_as_page or self.is_index):
+            obstacle = stand_ins.find_stand_in(self._html_link, self._html_address, page)
+        if obstacle:
+            self.obstacle, self.title = obstacle, error_pages.summary_of(data, "text/html")
+
+    def _seems_wrong(self, link: str, name: str, response: Response, seen: Version, is_page: bool) -> bool:
+        """Return whether the start of a response shows that it is not the file, and set `obstacle` if that is known.
+
+        `is_page` is the guess by the file's name.
+        """
+        head, spec = response.head, self._spec
+        if stand_ins.is_pointer(name, seen.size, head):
+            # A listing can't vouch for a pointer, because it gives the size of that pointer.
+            self.obstacle = Obstacle.POINTER
+            return True
+        if spec.can_verify(seen.size):
+            return False
+        has_html = seen.media_type in error_pages.HTML and (is_page or error_pages.begins_with_tag(head))
+        if spec.listed:
+            # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
+            is_page = has_html and error_pages.replaces_listed(link, response.url, has_date=bool(seen.last_modified))
+        elif spec.in_metalink:
+            is_page |= has_html and not error_pages.names_page(name)
+        if error_pages.is_playlist(name, head):
+            self.obstacle = Obstacle.STREAM
+        elif not has_html:
+            self.obstacle = stand_ins.find_note(link, name, seen.size, head)
+        return is_page or self.obstacle is not None
 
     def _error(self, name: str, response: Response, seen: Version) -> GatewayError:
         text = error_pages.summary_of(response.head, seen.media_type)

@@ -1,0 +1,143 @@
+"""Pages, messages and pointers in place of a file are told from those that a user wants, on any host."""
+
+from typing import Any
+
+import pytest
+
+from ariacluster.domain.listing import Entry
+from ariacluster_node.gateway.connections import OriginNetwork
+from ariacluster_node.gateway.content.stand_ins import find_note, find_stand_in, is_pointer
+from ariacluster_node.gateway.error_pages import Obstacle, is_page
+from ariacluster_node.gateway.errors import GatewayError
+from tests.support.servers.scripted import Response, scripted
+from tests.unit.gateway.test_login_pages import ARTICLE, PASSWORD, page
+from tests.unit.gateway.test_small_files import open_client
+
+MESSAGE, SHARE, POINTER = Obstacle.MESSAGE, Obstacle.SHARE_PAGE, Obstacle.POINTER
+
+SITE = "https://example.pt"
+SCRIPT = '<script src="/app.js"></script>'
+VIDEO = '<meta property="og:type" content="video.other"><meta property="og:video:url" content="/embed">'
+LFS = b"version https://git-lfs.github.com/spec/v1\noid sha256:%b\nsize 12345678\n" % (b"4d" * 32)
+
+
+@pytest.mark.parametrize(
+    ("path", "source", "expected"),
+    [
+        ("/download?id=1&confirm=t", page("Google Drive - Quota exceeded"), MESSAGE),
+        ("/download?id=1", page("할당량 초과", ARTICLE), MESSAGE),
+        ("/uc?export=download&id=1", page("Acme", ARTICLE), MESSAGE),
+        ("/api/download/models/297334", page("Acme", ARTICLE), MESSAGE),
+        ("/s/abc/report.html?dl=1", page("Acme", ARTICLE), MESSAGE),
+        ("/get.php?f=model.zip", page("Acme", "Kontingent aufgebraucht"), MESSAGE),
+        ("/x7Kq2", page("Acme", "You have reached your daily download limit."), MESSAGE),
+        ("/v/1", page("File not found | Acme", ARTICLE), MESSAGE),
+        ("/c/titanic/data", page("Titanic", SCRIPT), SHARE),
+        ("/t/1", page("Transfer", f"<noscript>{ARTICLE}</noscript>Loading…{SCRIPT}"), SHARE),
+        ("/open?id=1", page("report.pdf - Drive", "Sign in"), SHARE),
+        ("/u/1", page("model.zip (2 GB)", f'{ARTICLE}<a href="/x">Download</a>'), SHARE),
+        ("/file/1/model.zip.html", page("Download model.zip"), SHARE),
+        (
+            "/p/latest",
+            page("Thanks", f'<meta http-equiv="refresh" content="5; url=//dl.example/a.iso">{ARTICLE}'),
+            SHARE,
+        ),
+        ("/watch?v=1", page("A film", VIDEO + ARTICLE), Obstacle.STREAM),
+        ("/about", page("About us", "Short."), None),
+        ("/report?id=5", page("Report", f"All is well.{SCRIPT}"), None),
+        ("/", page("App", SCRIPT), None),
+        ("/files/app.html", page("App", SCRIPT), None),
+        ("/downloads/release/python-3120/", page("Python 3.12", ARTICLE), None),
+        ("/download?os=linux", page("Get it", ARTICLE), None),
+        ("/blog/7", page("How we fixed a quota exceeded error in production", ARTICLE), None),
+        ("/errors/quota-exceeded", page("Quota exceeded", ARTICLE), None),
+        ("/blog/8", page("Inside setup.exe", ARTICLE), None),
+        ("/news/9", page("News - Example.pt", "Short."), None),
+        ("/document/d/1AbC/export?format=html", page("Notes", ARTICLE), None),
+        ("/sharing/economics", page("Economics", ARTICLE), None),
+        ("/s/sports", page("Sports", ARTICLE), None),
+    ],
+    ids=lambda value: str(value)[:40],
+)
+def test_page_is_judged_by_its_link_and_its_content(path: str, source: str, expected: Obstacle | None) -> None:
+    assert find_stand_in(SITE + path, SITE + path, source) is expected
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/file/d/1Ab-C/view?usp=sharing",
+        "/document/d/1AbC/edit",
+        "/:u:/g/abc",
+        "/index.php/s/AbCdEfGhIjKlMn0",
+        "/sharing/AbCd12345",
+        "/f/0123456789abcdef0123/",
+        "/a/b/blob/main/Makefile",
+    ],
+)
+def test_viewer_is_told_by_its_link_or_its_redirect(path: str) -> None:
+    for link in (SITE + path, "https://short.example/x"):
+        assert find_stand_in(link, SITE + path, page("Viewer", ARTICLE)) is SHARE
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("table.csv", LFS, True),
+        ("scan.nii.gz", b"../../.git/annex/objects/Xk/9F/MD5E-s5--0.nii.gz", True),
+        ("scan.nii.gz", b"/annex/objects/MD5E-s5--0.nii.gz\n", True),
+        ("model.pointer", LFS, False),
+        ("spec.md", b"A pointer looks like this:\n" + LFS, False),
+    ],
+)
+def test_pointer_is_wanted_only_under_a_fitting_name(name: str, text: bytes, expected: bool) -> None:
+    assert is_pointer(name, len(text), text) is expected
+
+
+@pytest.mark.parametrize(
+    ("path", "text", "expected"),
+    [
+        ("/a.zip", b"outs:\n- md5: %b\n  size: 5\n" % (b"4d" * 16), POINTER),
+        ("/a.zip.dvc", b"outs:\n- md5: %b\n  size: 5\n" % (b"4d" * 16), None),
+        ("/a.zip", b"../v2/a.zip", POINTER),
+        ("/a.zip", b"a-1.2.zip", POINTER),
+        ("/a.zip", b"https://cdn.example/7\n", POINTER),
+        ("/a.zip", b"Bandwidth limit exceeded", MESSAGE),
+        ("/download?id=1", b'{"error": {"code": 7}}', MESSAGE),
+        ("/files/7", b"Too many requests", MESSAGE),
+        ("/files/error.txt", b"Not found", None),
+        ("/latest", b"https://cdn.example/7\n", None),
+        ("/a.bin", b"Hello", None),
+    ],
+)
+def test_short_text_is_judged_by_what_the_link_promises(path: str, text: bytes, expected: Obstacle | None) -> None:
+    assert find_note(SITE + path, path.partition("?")[0].rpartition("/")[2], len(text), text) is expected
+
+
+def test_page_is_no_table_whatever_its_server_says() -> None:
+    assert is_page("table.csv", "text/csv", 64, b"<!DOCTYPE html>", is_named=True)
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "fields", "reason"),
+    [
+        ("/get.php?id=1", page("Quota exceeded").encode(), {}, "web_page.*Quota exceeded"),
+        ("/get.php?id=1", page("Acme", PASSWORD).encode(), {}, "login_page"),
+        ("/model.zip", LFS, {}, "pointer"),
+        ("/model.zip", LFS, {"size": len(LFS)}, "pointer"),
+    ],
+    ids=["quota", "login", "pointer", "listed pointer"],
+)
+async def test_small_file_of_a_folder_is_judged_alike(
+    network: OriginNetwork, path: str, body: bytes, fields: dict[str, Any], reason: str
+) -> None:
+    async def fetch(**options: str) -> bytes:
+        async with open_client(network, server.url, options=options).connection() as connection:
+            file = await connection.fetch(Entry(path=path[1:].partition("?")[0], url=server.url + path, **fields))
+        return file.data if file else b""
+
+    headers = {"Content-Type": "text/html" if body.startswith(b"<") else "text/plain"}
+    async with scripted(lambda _: Response(200, headers, body)) as server:
+        with pytest.raises(GatewayError, match=reason):
+            await fetch()
+        assert await fetch(**{"keep-page": "true"}) == body
