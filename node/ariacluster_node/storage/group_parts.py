@@ -31,6 +31,7 @@ from ariacluster_node.storage.publisher import (
     local_paths,
 )
 from ariacluster_node.storage.safe_paths import (
+    WriteGuard,
     fingerprint_of,
     has_owner,
     is_unchanged,
@@ -379,23 +380,25 @@ class PartPublisher:
         """Move the files to their paths, and return their rows."""
         changed: set[Path] = set()
         prepare = functools.cache(functools.partial(self._publisher.prepare, changed))
+        guard = WriteGuard()
 
         def move(file: _Staged) -> ManifestFile:
             if set_permissions := prepare(file.row.path.rpartition("/")[0], True):
                 set_permissions(Path(file.source))
             target = f"{self._root}/{file.row.path}"
-            if not rename_or_copy(Path(file.source), Path(target), functools.partial(_move, file.row, target)):
+            if not rename_or_copy(Path(file.source), Path(target), functools.partial(_move, file.row, target, guard)):
                 # Another node of this folder may have published the same file since the plan.
                 if not (row := self._plan(head, file, None)).fingerprint:
                     raise Unavailable("storage.name_taken_by_other", path=row.path)
                 return row
             with suppress(FileNotFoundError):
                 if is_unchanged(status := lstat(target), file.row.size, file.row.modified):
-                    return replace(file.row, fingerprint=fingerprint_of(status), replaces="")
+                    fingerprint = fingerprint_of(status) if file.row.is_small else guard.fingerprint(status)
+                    return replace(file.row, fingerprint=fingerprint, replaces="")
             return replace(file.row, replaces="")  # Somebody has already changed the file, so it gets no fingerprint.
 
         rows = {}
-        with self._publisher.folders_lock:
+        with self._publisher.folders_lock, closing(guard):
             for number, file in moves.items():
                 if isinstance(moved := attempt("storage.cannot_publish", move, file), Unavailable):
                     errors[number] = moved
@@ -479,8 +482,10 @@ def _sync_all(paths: Iterable[str]) -> None:
         sync_path(path)
 
 
-def _move(row: ManifestFile, target: str, source: Path) -> bool:
+def _move(row: ManifestFile, target: str, guard: WriteGuard, source: Path) -> bool:
     """Move `source` to `target`. Return False if the name is taken by a file other than the one that the row `replaces`."""
+    if not row.is_small:
+        guard.hold(source)
     with suppress(FileNotFoundError):
         if row.replaces and fingerprint_of(lstat(target)) == row.replaces:
             replace_file(source, target)
