@@ -74,7 +74,7 @@ class Cluster(FakeCluster):
         self.disks = disks
         self.origin = origin
         self.truth = ClusterState()
-        self.machines: dict[str, Machine] = {}
+        self.machines: dict[str, Machine] = _Machines()
         self.probes: dict[str, Probe | None] = {}
         self.new_downloader: Callable[[Cluster, Process], FakeDownloader] = _Downloader
         self.damage = 0.0
@@ -97,6 +97,16 @@ class Cluster(FakeCluster):
         self.active_at = time.time()
         self._on_commit(proposal := log_codec.decode_proposal(payload), apply(self.truth, proposal))
         return super()._commit(payload)
+
+
+class _Machines(dict[str, "Machine"]):
+    """The machines by name. A reinstalled one is found by its substitute name, too, such as `b-bbbb`."""
+
+    def __missing__(self, name: str) -> Machine:
+        machine_name, dash, _ = name.partition("-")
+        if not dash:
+            raise KeyError(name)
+        return self[machine_name]
 
 
 class Machine:

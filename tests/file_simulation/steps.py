@@ -139,7 +139,7 @@ class Steps:
         task, members = self._task(), self._cluster.truth.members.values()
         target = self._destination(task)
         source = self._rng.choice([None, *(one for one in members if task.copy_in(one.folder) and one != target)])
-        self._disks.wishes[task.id].moved_to.add(target.name)
+        self._disks.wishes[task.id].moved_to.add(self._cluster.machines[target.name].name)
         what = f"moves {task.id} from {source and source.name} to {target.name}"
         self._ask(what, lambda node: node.task_actions.move(task.id, target, source))
 
