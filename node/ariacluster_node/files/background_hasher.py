@@ -1,4 +1,4 @@
-"""Hash large downloads after they have been published, so that completing a download doesn't wait for its digests."""
+"""Hash the files that were published without digests: large ones that have a checksum, and those of version 0.1.0."""
 
 import asyncio
 from contextlib import suppress

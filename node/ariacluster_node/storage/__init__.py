@@ -8,6 +8,8 @@ Invariants:
 - A finished file is renamed into place. Its manifest is written first, so that a crash in between doesn't cause a second
   download.
 - Publishing replaces only an intact file that a manifest lists: on request, or because that file is about to be deleted anyway.
+- A file has its digests or a checksum before it appears, and its fingerprint hides no edit (`safe_paths.WriteGuard`). Only
+  files of version 0.1.0 may lack both.
 - A path belongs to the file that was published there last. A group inherits the unchanged files of a removed group with the
   same source.
 - One check decides whether a finished file is intact (`checked_files.py`). A file that fails it belongs to the user, and is not
