@@ -1,6 +1,6 @@
 """Keep each name to one node, so that a target or a pin stays the node that the user has chosen.
 
-Entry points: `choice.py` chooses the name with which a node joins and registers, and `imports.py` adapts the state of a
+Entry point: `choice.py`, which chooses the name with which a node joins and registers. `imports.py` adapts the state of a
 cluster that is merged into this one.
 
 Invariants:

@@ -94,5 +94,5 @@ def _rivals(member: Member, state: ClusterState) -> Iterator[Member]:
             yield other
 
 
-def _is_older(one: Member, other: Member) -> bool:
-    return (one.joined_at, one.id) < (other.joined_at, other.id)
+def _is_older(member: Member, other: Member) -> bool:
+    return (member.joined_at, member.id) < (other.joined_at, other.id)
