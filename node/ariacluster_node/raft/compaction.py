@@ -27,6 +27,15 @@ little room in the log, but longer to apply than their whole snapshot takes to l
 KEEP_BYTES = 8 * 1024 * 1024
 """Limit for the bytes of commands that stay in the log after a snapshot, for followers that lag a little."""
 
+ERASE_DELAY_S = 1.0
+"""Seconds between `erase_before` and the erasure, in which the followers get the entries that are erased."""
+
+ERASE_BYTES_PER_S = 200_000
+"""Each erasure takes a snapshot. So it waits a second longer for this many bytes of the last one, to limit the writes."""
+
+ERASE_RETRY_S = 60.0
+"""Seconds until an erasure is tried again whose snapshot has failed."""
+
 
 class _SyncObj(FollowerRole):
     """The layer of the Raft core that decides when to take a snapshot, and shortens the log afterwards."""
@@ -38,13 +47,40 @@ class _SyncObj(FollowerRole):
         """The snapshot that the host is writing right now, if any."""
         self._applied_at = now()
         """When the latest entry was applied."""
+        self._erasures: list[int] = []
+        """The indexes before which the log is to be erased: that of the next erasure, and the latest one requested since."""
+        self._erase_at = 0.0
+        """When the next erasure is due."""
         super().__init__(given)
 
+    def erase_before(self, index: int) -> None:
+        """Soon erase the entries and snapshots before the applied entry `index` from the disk, because they have a secret."""
+        if not self._erasures:
+            self._delay_erasure()
+        self._erasures[1:] = [index]
+
+    def _delay_erasure(self) -> None:
+        self._erase_at = now() + ERASE_DELAY_S + self._snapshots.size / ERASE_BYTES_PER_S
+
+    def _is_erasure_due(self) -> bool:
+        return bool(self._erasures) and now() >= self._erase_at
+
+    def _erase(self) -> None:
+        """Carry out the next erasure, if a snapshot covers its entries."""
+        if self._snapshots.latest is None or self._snapshots.latest.index < self._erasures[0]:
+            return
+        self._drop_first(self._erasures.pop(0) - self.__raftLog[0][1])
+        self.__raftLog.rewrite()
+        self._delay_erasure()
+
     def __tryLogCompaction(self) -> None:
+        if self._is_erasure_due():
+            self._erase()
         entries, size = self._since_snapshot
         is_quiet = now() - self._applied_at > QUIET_S
         bound = max(COMPACT_BYTES, self._snapshots.size // (32 if is_quiet else 8))
-        if self._freezing is not None or (entries < self._compact_entries and size < bound):
+        is_due = entries >= self._compact_entries or size >= bound or self._is_erasure_due()
+        if self._freezing is not None or not is_due:
             return
         self._since_snapshot = [0, 0]
         index = self.__raftLastApplied
@@ -75,13 +111,17 @@ class _SyncObj(FollowerRole):
             if size > KEEP_BYTES:
                 surplus = place
                 break
-        if surplus > 0:
-            self.__raftLog.deleteEntriesTo(surplus)
+        self._drop_first(surplus)
+
+    def _drop_first(self, count: int) -> None:
+        if count > 0:
+            self.__raftLog.deleteEntriesTo(count)
             self._configurations.forget_before(self.__raftLog[0][1])
 
     def snapshot_failed(self, meta: SnapshotMeta) -> None:
         """Record that the requested snapshot could not be written. The next one is tried after the usual number of entries."""
         self._freezing = None
+        self._erase_at = now() + ERASE_RETRY_S
 
 
 Compaction = _SyncObj

@@ -210,7 +210,8 @@ class PySyncObjConsensus(Consensus, Listener):
 
     def on_entry(self, index: int, payload: bytes) -> None:
         try:
-            self._machine.apply(index, payload)
+            if self._machine.apply(index, payload) and self._thread is not None:
+                self._thread.erase_before(index)
         except (UnsupportedCommand, MemoryError) as error:
             # Stop the node. The other nodes can apply this entry, so skipping it would make this node's state differ.
             self._inbox.close()

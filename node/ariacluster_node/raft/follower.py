@@ -205,6 +205,7 @@ class _SyncObj(LeaderRole):
         log.info("log replaced by snapshot", index=meta.index, term=meta.term)
         self._snapshots.adopt(meta)
         self.__raftLog.reset(meta.index, meta.term)
+        self.__raftLog.rewrite()  # The old entries may have secrets that the snapshot no longer has.
         self._configurations = Configurations(Configuration(meta.config_index, meta.voters))
         self.__raftCommitIndex = self.__raftLastApplied = meta.index
         self._commit(meta.index)

@@ -15,8 +15,10 @@ SECOND_DISK_TIMEOUT_S = 1.0
 class StateMachine(Protocol):
     """The replicated state that the consensus drives. Every node gets the same calls in the same order."""
 
-    def apply(self, index: int, payload: bytes) -> None:
+    def apply(self, index: int, payload: bytes) -> bool:
         """Apply the committed entry `index` completely or not at all. Called once per index, in order, on the event loop.
+
+        Returns whether the entry has dropped a secret. The earlier entries and snapshots are then erased from the disk.
 
         Raises `UnsupportedCommand` if a newer version wrote the entry, or `MemoryError`. Both stop the node. It must raise
         nothing else.

@@ -232,6 +232,10 @@ class RaftThread:
         """On the leader: send these learners each entry at once for a while."""
         self.do(lambda: self.core.expedite(nodes))
 
+    def erase_before(self, index: int) -> None:
+        """Have the entries and snapshots before this applied entry erased from the disk soon."""
+        self.do(lambda: self.core.erase_before(index))
+
     def set_address(self, node: str, address: str) -> None:
         """Set the address (`host:port`) at which `node` is dialed."""
         self.do(lambda: self.links.set_address(node, address))

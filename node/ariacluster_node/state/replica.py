@@ -41,7 +41,7 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.handlers.failure_handlers import with_verdict
 from ariacluster_node.state.proposals import build_proposals
 from ariacluster_node.state.replica_mode import ALLOWED, Fallback, Mode
-from ariacluster_node.state.state_machine import ApplyResult, apply
+from ariacluster_node.state.state_machine import ApplyResult, apply, has_dropped_secret
 from ariacluster_node.system.clock import Clock
 
 log = structlog.get_logger()
@@ -135,8 +135,8 @@ class Replica:
 
     # -- StateMachine ---------------------------------------------------------------------------------------------
 
-    def apply(self, index: int, payload: bytes) -> None:
-        """Apply a committed log entry to the replicated state, and tell its proposer and the watchers."""
+    def apply(self, index: int, payload: bytes) -> bool:
+        """Apply a committed log entry, and tell its proposer and the watchers. Return whether it has dropped a secret."""
         try:
             proposal = log_codec.decode_proposal(payload)
         except UnsupportedCommand:
@@ -144,8 +144,9 @@ class Replica:
         except AriaClusterError as error:
             # No node can read the entry, so skipping it keeps all copies of the state equal.
             log.error("log entry skipped", index=index, reason=error.detail)
-            return
+            return False
         members = self.committed.members  # A member that this entry removes must still hear of that.
+        settings = self.committed.settings
         applied = apply(self.committed, proposal)
         if applied.faults:
             log.error(
@@ -160,8 +161,10 @@ class Replica:
         self._expedite_learners(members.values(), proposal, applied)
         if self.fallback and self.standalone:
             self.fallback.follow()
-            applied = applied._replace(changes=())
-        self._notify(applied)
+            self._notify(applied._replace(changes=()))
+        else:
+            self._notify(applied)
+        return has_dropped_secret(applied, settings, self.committed.settings)
 
     def _expedite_learners(self, members: Iterable[Member], proposal: Proposal, applied: ApplyResult) -> None:
         """On the leader: have the entry sent at once to the learners that may have to act on it."""

@@ -139,6 +139,8 @@ class Wal:
         """The term, vote and commit index that will be on disk when the pending write is done."""
         self._promising = False
         """Whether the last record has entries or a vote, and so needs another record after it; see `onOneSecondTimer`."""
+        self._must_rewrite = False
+        """Whether the next write begins a segment with all entries; see `rewrite`."""
         self._removals_due = 0
         """The number of obsolete segments that may be deleted when the pending write is done."""
         self._numbers: list[int] = []
@@ -189,6 +191,10 @@ class Wal:
         """Delete the entries before this list position, which a snapshot covers. They may reappear after a restart."""
         del self._entries[:entryTo]
 
+    def rewrite(self) -> None:
+        """Have the next write begin a segment with all entries, so that the files with the deleted ones are removed."""
+        self._must_rewrite = True
+
     def sync(self) -> None:
         """Write all changes to disk now, unless the disk is full. Raises `DiskFailed`.
 
@@ -206,7 +212,8 @@ class Wal:
         if self._writing is not None:
             return self._repeat(self._writing)
         due, self._due = self._due, False
-        if self._pending or not self.is_vote_saved or (due and (self._promising or self._known != self._written)):
+        is_urgent = self._pending or not self.is_vote_saved or self._must_rewrite
+        if is_urgent or (due and (self._promising or self._known != self._written)):
             return self._start_write(due=due)
         if due:
             self._remove_obsolete_segment()
@@ -335,7 +342,12 @@ class Wal:
         changes = self._pending if self._known == self._written else [*self._pending, self._known]
         has_new_vote = (self._known.term, self._known.vote) != (self._written.term, self._written.vote)
         opening = None
-        if self._size >= SEGMENT_BYTES:
+        if self._must_rewrite:
+            # As after a reset, the truncation at 0 makes the older segments obsolete.
+            before = self._numbers[-1], self._size
+            opening = self._next_segment(self._numbers[-1] + 1, before, self._known, [0, *self._entries])
+            changes, self._lows, self._must_rewrite = [], [0] * len(self._lows), False
+        elif self._size >= SEGMENT_BYTES:
             # Start a new segment. It need not repeat any changes, because the full segment is completely on disk.
             opening = self._next_segment(self._numbers[-1] + 1, (self._numbers[-1], self._size), self._written, [])
         record = record_bytes(changes, self._numbers[-1], self._salt, self._records)
