@@ -85,8 +85,8 @@ class CommittedLog(NamedTuple):
     def _differs_at(self, mark: Mark, first_commands: tuple[Mark, ...]) -> bool:
         place = mark.position - self.entries[0][1]
         if place < 0:
-            # The entry is gone, but a later term must not have begun before it.
-            return any(first.position <= mark.position and first.term > mark.term for first in first_commands)
+            # The entry is gone, but no later term may have begun by then. A term begins with an empty entry.
+            return any(first.position - 1 <= mark.position and first.term > mark.term for first in first_commands)
         if place >= len(self.entries):
             return False
         own = _mark_of(self.entries[place])

@@ -51,7 +51,7 @@ def test_no_prefix_differs_from_its_log_however_they_are_compacted() -> None:
 
 @pytest.mark.parametrize(
     ("kept", "rolled_back"),
-    [("|abcd", "|ab|xyz"), ("|ab|cd", "|ab|xyz"), ("|ab|c|d", "|ab|wxyz"), ("|ab|c|", "|ab|x|yz")],
+    [("|abc", "|ab|xyz"), ("|abcd", "|ab|xyz"), ("|ab|cd", "|ab|xyz"), ("|ab|c|d", "|ab|wxyz"), ("|ab|c|", "|ab|x|yz")],
 )
 def test_other_entries_are_noticed_also_after_a_compaction(kept: str, rolled_back: str) -> None:
     assert differ(log_of(kept), log_of(rolled_back))
