@@ -73,7 +73,7 @@ class LocalNode:
         `is_temporary` says that this node runs only for a short time, so that no other node should join it.
         """
         self.member = member
-        """This node's record. Its name is a substitute if another member has the one that this node wants."""
+        """The record of this node. Its name is a substitute if another member has the one that this node wants."""
         self._wanted_name = member.name
         self.run_id = secrets.token_hex(8)
         """A random id for this run of the node. It tells this process from a node with a copy of the same data folder."""

@@ -40,6 +40,7 @@ from ariacluster_node.state.commands import (
     Redirect,
     Refusal,
     Register,
+    SetFolder,
     SetRemoving,
     Unregister,
     required_version,
@@ -192,6 +193,9 @@ class NodeRemoval:
             # `Unregister` then finds its successor: the only other member with the name of a lost one.
             renamed = replace(state.members.get(replacement.id, replacement), name=member.name)
             commands = [MarkLost(member.id, self._heard_at(member)), Register(renamed), *commands]
+            if not member.folder_marker:
+                # Its folder's id has gone to a node that could not ask it. With that id, the partial downloads pass on, too.
+                commands.insert(0, SetFolder(member.id, replacement.folder_marker, member.folder_away))
         if removed.id == self.replica.node_id:
             # The others may disconnect a node before it has seen its own removal in the log. It then starts a cluster of its
             # own, in which the proposal must not be repeated.

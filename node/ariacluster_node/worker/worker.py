@@ -143,7 +143,7 @@ class Worker:
                 attempt=self._aria2.attempts[gid],
                 completed=download.completed,
                 total=download.total,
-                checked=download.checked,
+                checked=self._checks.hashed_bytes(gid) or download.checked,
                 speed=download.speed,
                 connections=download.connections,
                 active=download.status == "active" and not download.seeding,
