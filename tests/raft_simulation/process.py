@@ -204,8 +204,8 @@ class Process:
             on_connected=lambda peer: self._on_connected(peer),
             on_disconnected=lambda peer: self._on_disconnected(peer),
             on_messages=self._on_messages,
-            summarize_log=lambda: self.core.summarize_log(),
         )
+        self.links.summarize_log = lambda: self.core.summarize_log()
         for node, address in machine.known.items():
             self.links.set_address(node, address)
         self.core = Core(

@@ -21,7 +21,7 @@ Entry = tuple[bytes, int, int]
 
 
 class Mark(NamedTuple):
-    """What identifies one log entry."""
+    """The values that identify one log entry."""
 
     position: int
     """The entry's index."""

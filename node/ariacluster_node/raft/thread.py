@@ -303,7 +303,6 @@ class RaftThread:
             on_disconnected=lambda peer: self.core.disconnected(peer),
             on_messages=self._receive,
             is_member=config.tls.is_member,
-            summarize_log=lambda: self.core.summarize_log(),
         )
         sockets.attach(self.links)
         for node, address in config.addresses.items():
@@ -320,6 +319,7 @@ class RaftThread:
             compact_entries=config.compact_entries,
             keep_entries=config.compact_entries // 4,
         )
+        self.links.summarize_log = self.core.summarize_log
         self._timer = self._loop.call_later(config.timing.tick_s, self._tick)
         await sockets.start(config.listen)
         try:

@@ -184,6 +184,7 @@ async def test_two_lists_are_noticed_and_a_recovery_unites_them(tmp_path: Path, 
         for node in (leader, other):
             [problem] = await wait_for_problem(node, "cluster.diverged")
             assert "`ariacluster cluster recover`" in problem
+            assert {member["offline_reason"] for member in await ask(node, "GET", "/nodes")} <= {"", "unreachable"}
             await add_paused(node, node.name)
         await recover(leader if recovers == "rolled back" else other)
         for node in (leader, other):

@@ -92,6 +92,8 @@ class Reachability:
         """Return all members as people should see them: one that is known to run is not called offline or asleep."""
         leader = self._unreached_leader()
         unreachable = {leader, *(node for path in self._suspected_paths() for node in path.nodes)}
+        if status := self._replica.status:
+            unreachable.update(filter(self._replica.consensus.is_connected, status.diverged))
         views = []
         for view in self._node_status.views():
             node = view.member.id

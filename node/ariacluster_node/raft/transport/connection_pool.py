@@ -139,7 +139,6 @@ class PeerConnections(Owner):
         on_disconnected: Callable[[str], None],
         on_messages: Callable[[str, list[Message]], None],
         is_member: Callable[[str], bool] = lambda node: True,
-        summarize_log: Callable[[], LogSummary | None] = lambda: None,
     ) -> None:
         """Start without connections.
 
@@ -148,11 +147,12 @@ class PeerConnections(Owner):
             clock: Returns monotonic seconds.
             entropy: Returns that many random bytes, for the jitter of retries.
             is_member: Returns whether a node may be dialed. Addresses may also be known for removed members and strangers.
-            summarize_log: Returns the summary for this node's hello.
         """
         self.me = me
         self.addresses: dict[str, str] = {}
-        self._hello = lambda: Hello(VERSION, cluster_id, port, summarize_log())
+        self.summarize_log: Callable[[], LogSummary | None] = lambda: None
+        """Returns the summary for this node's hello. It is set later, because it comes from the core, which needs this pool."""
+        self._hello = lambda: Hello(VERSION, cluster_id, port, self.summarize_log())
         self._wire = wire
         self._clock = clock
         self._entropy = entropy
