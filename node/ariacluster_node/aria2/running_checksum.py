@@ -152,8 +152,10 @@ class JobChecksums:
 
     def judge(self, download: Download, paths: Sequence[str], announced: Mapping[str, str]) -> Download:
         """Return the state of a download whose files aria2 has completed. It is complete only once they all have passed."""
+        if self._own:
+            paths = paths[:1]
         checks = []
-        for path in paths[:1] if self._own else paths:
+        for path in paths:
             if check := self._check_of(path, announced):
                 # The size of one among several files is unknown, so it is hashed until it ends.
                 size = download.total if self._own or len(paths) == 1 else sys.maxsize

@@ -113,7 +113,7 @@ class Mirror:
     redirects: int = 0
     """The number of redirects that the link had last."""
     by_redirects: Announced = field(default_factory=Announced)
-    """What those redirects have said about the file."""
+    """The facts that those redirects have given about the file."""
     personal_targets: tuple[str, ...] = ()
     """The targets of the link's redirects that have a token or signature, and that a relay therefore must not use."""
     latency_s: float = 0.0

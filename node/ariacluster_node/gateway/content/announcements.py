@@ -52,7 +52,8 @@ class Announced(NamedTuple):
 
     def without_checksums_of(self, body: bytes) -> Announced:
         """Return the facts of a redirect without the checksums of its own body, which some servers add to every response."""
-        return self._replace(checksums=tuple(one for one in self.checksums if not _has_checksum(body, one)))
+        others = tuple(checksum for checksum in self.checksums if not _has_checksum(body, checksum))
+        return self._replace(checksums=others)
 
 
 def announced_by_redirect(headers: Mapping[str, str]) -> Announced:

@@ -68,7 +68,7 @@ class Response:
         """The target of each redirect on the way to `url`."""
         self.redirects = len(targets)
         self.by_redirects = by_redirects
-        """What the redirects on the way to `url` have said about the file."""
+        """The facts that the redirects on the way to `url` have given about the file."""
         self.status, self.headers = raw.status, raw.headers
         self.head = b""
         """The first bytes of the file, once `read_head` has been called."""
@@ -89,7 +89,7 @@ class Response:
 
     @property
     def announced(self) -> Announced:
-        """What the redirects and this response say about the file."""
+        """The facts that the redirects and this response give about the file."""
         is_whole = self.status != 206 and "Content-Range" not in self.headers
         return self.by_redirects.then(announced_with_body(self.headers, is_whole=is_whole))
 
