@@ -167,7 +167,7 @@ def _judge_file(group: Task, number: int, entry: Entry, evidence: _PageEvidence)
     if entry.is_dropped and entry.is_moved_away:
         return file._replace(is_moved_away=True, validator=entry.version)
     row = evidence.tidied.get(number)
-    if row and row.file.is_for(file.entry) and cause_of(row.fault) is Cause.FILE_MISSING:
+    if row and row.file.is_for(file.entry) and _was_taken(row):
         return file._replace(is_moved_away=True, validator=row.file.validator)
     return file
 
@@ -212,13 +212,21 @@ def _file_not_found(group: Task, entry: Entry, found: list[FileRow], unasked: li
     may_exist = bool(unasked)
     # A row for an older version doesn't mean that the file is lost: it only waits to be replaced.
     is_lost = any(row.file.error or row.file.is_for(entry) for row in found)
-    faults = [row.fault for row in found if row.file.is_for(entry)]
-    is_missing_everywhere = bool(faults) and all(cause_of(fault) is Cause.FILE_MISSING for fault in faults)
+    current = [row for row in found if row.file.is_for(entry)]
+    is_missing_everywhere = bool(current) and all(map(_was_taken, current))
     is_taken_away = is_missing_everywhere and not (may_exist or entry.is_dropped)
     # A keeper that can't be asked is assumed to have the file if its copy was completed after the entry last changed.
     is_downloaded = not entry.is_dropped and any(copy.arrived_at > entry.changed_at for copy in unasked)
     needs_retry = is_lost or group.state in FINAL
     return KnownFile(entry, is_downloaded, may_exist, needs_retry, entry.size, is_taken_away=is_taken_away)
+
+
+def _was_taken(row: FileRow) -> bool:
+    """Return whether a user has moved or deleted the file.
+
+    A row is written before its file is published, so after a crash, one that has never seen its file may never have had it.
+    """
+    return cause_of(row.fault) is Cause.FILE_MISSING and bool(row.file.fingerprint or row.file.mismatch)
 
 
 def _is_older(row: FileRow, entry: Entry) -> bool:

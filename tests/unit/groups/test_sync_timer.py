@@ -76,7 +76,7 @@ class Home(FakeSite):
         for number, entry in enumerate(entries, 1):
             path = f"{name}/{entry.path}"
             file = ManifestFile(name=path, path=path, size=entry.size or 0, modified=0, changed_at=entry.changed_at)
-            self.rows[number] = FileRow(file)
+            self.rows[number] = FileRow(replace(file, fingerprint="published"))
         result = Result(total_bytes=1, file_count=len(entries), manifest=group.id, attempt=attempt)
         await self.commit(
             Assign(group.id, attempt, self.node.me.id, ""),
@@ -437,6 +437,16 @@ async def test_sync_fails_while_a_quantization_is_gone(home: Home) -> None:
     await home.add("hf://o/d:Q8_0", hub=HUB, replace=True)
     await home.node.groups.sync("d", SyncRequest(exclude=[":Q4_K_M"]))
     assert "m-Q8_0.gguf" in await home.files()
+
+
+async def test_file_that_a_crash_has_kept_from_being_published_is_not_taken_for_a_moved_one(home: Home) -> None:
+    home.serve(x=1, y=1)
+    await home.add()
+    await home.download()
+    home.rows[1] = FileRow(replace(home.rows[1].file, fingerprint=""))
+    home.move_away(1)
+    await home.wait(DAY)
+    assert (await home.files(), home.group.state) == ({"x", "y"}, TaskState.PENDING)
 
 
 async def test_check_fails_if_the_patterns_match_nothing_in_the_new_commit(home: Home) -> None:
