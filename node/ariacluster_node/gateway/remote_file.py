@@ -471,7 +471,9 @@ class RemoteFile:
         has_other_size = announced.size and response.extent.size not in (None, announced.size)
         # The size and the checksums of an encoded body may each describe either of its forms.
         if (has_other_size or announced.is_contradictory) and not seen.encoding:
-            raise GatewayError(retry.WRONG_CHECKSUM, message("failure.other_file", host=name_of_server(response.url)))
+            raise GatewayError(
+                retry.WRONG_CHECKSUM, message("failure.not_as_announced", host=name_of_server(response.url))
+            )
 
     async def _check_response(self, mirror: Mirror, response: Response) -> None:
         """Raise `GatewayError` unless the response has the file, in the version of the bytes that aria2 has."""

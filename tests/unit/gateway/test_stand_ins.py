@@ -123,11 +123,11 @@ def test_page_is_no_table_whatever_its_server_says() -> None:
     [
         ("/get.php?id=1", page("Quota exceeded").encode(), {}, "web_page.*Quota exceeded"),
         ("/get.php?id=1", page("Acme", PASSWORD).encode(), {}, "login_page"),
-        ("/model.zip", b'{"error": 7}', {}, "web_page"),
+        ("/model.zip", b"Quota exceeded", {}, "web_page"),
         ("/model.zip", LFS, {}, "pointer"),
         ("/model.zip", LFS, {"size": len(LFS)}, "pointer"),
     ],
-    ids=["quota", "login", "API", "pointer", "listed pointer"],
+    ids=["quota", "login", "message", "pointer", "listed pointer"],
 )
 async def test_small_file_of_a_folder_is_judged_alike(
     network: OriginNetwork, path: str, body: bytes, fields: dict[str, Any], reason: str

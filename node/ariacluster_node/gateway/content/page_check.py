@@ -95,10 +95,8 @@ class PageCheck:
             return False
         has_html = seen.media_type in error_pages.HTML and (is_page or error_pages.begins_with_tag(head))
         if spec.listed:
-            # A stored file may have any content, but a file server labels it as HTML only if its name says so.
-            is_stored = bool(seen.last_modified)
-            is_replaced = has_html and error_pages.replaces_listed(link, response.url, has_date=is_stored)
-            is_page = is_replaced or (is_page and not is_stored)
+            # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
+            is_page = has_html and error_pages.replaces_listed(link, response.url, has_date=bool(seen.last_modified))
         elif spec.in_metalink:
             is_page |= has_html and not error_pages.names_page(name)
         if error_pages.is_playlist(name, head):
