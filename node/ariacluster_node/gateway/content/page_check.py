@@ -65,8 +65,9 @@ class PageCheck:
                 # In a Metalink, an error page fails this mirror, because another mirror may have the real file.
                 raise self._error(name, response, seen)
             self.title = error_pages.summary_of(response.head, seen.media_type)
-        # A stored page of a folder is one of its files, whatever it says.
-        is_stored = self._spec.listed and seen.last_modified and not split(link).query
+        # A folder's page is one of its files, whatever it says, unless the server has made it for this request.
+        is_generated = seen.media_type in error_pages.HTML and (split(link).query or not seen.last_modified)
+        is_stored = self._spec.listed and not is_generated
         is_known_file = is_named or is_stored or self._spec.can_verify(seen.size)
         if not is_known_file and error_pages.is_html(seen.media_type, response.head):
             self._html_link, self._html_address = link, response.url
@@ -101,7 +102,7 @@ class PageCheck:
             is_page |= has_html and not error_pages.names_page(name)
         if error_pages.is_playlist(name, head):
             self.obstacle = Obstacle.STREAM
-        elif not has_html:
+        elif not (has_html or error_pages.begins_with_tag(head)):
             self.obstacle = stand_ins.find_note(link, name, seen.size, head)
         return is_page or self.obstacle is not None
 
