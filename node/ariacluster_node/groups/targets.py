@@ -100,7 +100,8 @@ class Targets:
     def check_sole_owner(self, plan: Plan) -> None:
         """Raise `Duplicate` if another group keeps the plan's folder on a node that is to keep this group."""
         folders, old_keepers = self.folders, self._old_keepers(plan)
-        for keeper in folders if plan.spec.copies == ALL else self.keepers(plan):
+        keepers = list(folders) if plan.spec.copies == ALL else self.keepers(plan)
+        for keeper in keepers:
             node = folders[keeper].members[0]
             if refusal := refuse_taken_folder(self.replica.state, replace(plan.spec, deliver_to=node.id), [plan.id]):
                 shared = message("group.folder_shared", node=node.name, folder=plan.spec.path, id=refusal.task)
