@@ -37,9 +37,12 @@ class GroupChecks:
         self._moved_from: dict[tuple[str, str], Folder] = {}
         """By group and path, the only keeper of a folder with a schedule, from which the user has taken that file."""
 
-    def on_changed(self, group: Task) -> None:
+    def on_commit(self) -> None:
+        """Note the members' folder ids. A late request may name one that no member has any more."""
         for member in self._cluster.truth.members.values():
             self._markers[member.folder] = self._cluster.machines[member.name].folder
+
+    def on_changed(self, group: Task) -> None:
         for copy in group.copies:
             self._disks.visitors[self._markers[copy.folder]].add(group.id)
         entries = self._origin.entries(group)
@@ -187,7 +190,8 @@ class GroupChecks:
             if group.spec.group and group.is_model and not self._has_latest_commit(group.spec.group):
                 yield f"a model is not at the latest commit: {group}"
             yield from self._incomplete(group, keepers, "is finished, but")
-            copies = [copy for copy in group.copies if self._markers[copy.folder] in self._running()]
+            listed = (copy for copy in group.copies if copy.folder in folders_of(self._cluster.truth.members))
+            copies = [copy for copy in listed if self._markers[copy.folder] in self._running()]
             for copy in copies:
                 folder = self._markers[copy.folder]
                 entries = self._origin.entries(group).items()

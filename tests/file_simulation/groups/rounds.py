@@ -54,6 +54,7 @@ class GroupRound(Round):
         return bool(task.result) or task.state in (*FINAL, TaskState.PAUSED) or must_wait
 
     def _judge_commit(self, proposal: Proposal, applied: ApplyResult) -> None:
+        self._checks.on_commit()
         for before, after in applied.changes:
             if before and not after:  # The user has removed it, or a sync has folded it into its twin.
                 self._disks.removed.add(before.id)
