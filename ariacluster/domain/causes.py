@@ -273,6 +273,16 @@ OLDER_FILES_CODES = ("copy.kept_older", "storage.no_room_beside_older")
 BITTORRENT_CODES = ("released.bittorrent", "placement.bittorrent")
 """The codes of the reasons that only a download which needs BitTorrent gets."""
 
+STAND_IN_CODES = (
+    "failure.confirmation_page",
+    "failure.login_page",
+    "failure.pointer",
+    "failure.share_page",
+    "failure.stream",
+    "failure.web_page",
+)
+"""The codes of the messages that a server has sent a page, a message or a pointer in place of a file."""
+
 
 def cause_of(message: str) -> Cause | None:
     """Return the cause that a message or its bare code reports; None if it has none. Quoted errors don't count."""
@@ -282,6 +292,11 @@ def cause_of(message: str) -> Cause | None:
 def causes_in(message: str) -> set[Cause]:
     """Return the causes of a message and of the errors that it quotes."""
     return {_CAUSE_BY_CODE[code] for code, _ in _quoted_errors(message) if code in _CAUSE_BY_CODE}
+
+
+def reports_stand_in(message: str) -> bool:
+    """Return whether a message, or an error that it quotes, says that a server has sent something else than a file."""
+    return any(code in STAND_IN_CODES for code, _ in _quoted_errors(message))
 
 
 def quoted_cause(value: object) -> Cause | None:
