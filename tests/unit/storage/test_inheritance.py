@@ -20,6 +20,7 @@ from .test_manifests import forget
 Fates = dict[str, Fate]
 
 OLD = Manifest(id=A, task=A, source=1, naming=Naming(renames=False, group_depth=0, added_at=10))
+UPDATING = replace(OLD, naming=replace(OLD.naming, replace_asked_at=1))
 HEIR = replace(OLD, id=B, task=B, naming=replace(OLD.naming, added_at=20))
 REPLACING = replace(HEIR, naming=replace(HEIR.naming, replace_asked_at=20))
 STRANGER = replace(REPLACING, source=2)
@@ -190,7 +191,7 @@ async def test_file_is_replaced_after_its_edit_was_undone(
     path.write_bytes(b"one")
     os.utime(path, (1, 1))
     assert (await folders.files.check_page(OLD, range(1, 3), {})).kept == []
-    await publish_as(folders, OLD, SECOND, changed_at=1)
+    await publish_as(folders, UPDATING, SECOND, changed_at=1)
     assert below(folders.root) == on_disk(SECOND)
 
 
@@ -201,7 +202,7 @@ async def test_heir_replaces_a_file_although_a_crash_has_interrupted_its_replace
     for cut in power_cuts(tmp_path):
         await publish_as(folders := nodes.start(cut.root), OLD, FIRST)
         with cut.armed():
-            await publish_as(folders, OLD, SECOND, changed_at=1)
+            await publish_as(folders, UPDATING, SECOND, changed_at=1)
         folders = nodes.start(cut.root)
         folders.files.look_up_tasks_with({A: Fate.GONE, B: Fate.LISTED}.__getitem__)
         assert await publish_as(folders, REPLACING, SECOND) == {}
