@@ -193,7 +193,7 @@ class Publisher:
             # Prepare each destination only once, because most files go to the same folder.
             prepare = functools.cache(functools.partial(self.prepare, changed))
             with self.folders_lock, closing(WriteGuard()) as guard:
-                results = [attempt("storage.cannot_publish", self._run, one, prepare, guard) for one in planned]
+                results = [attempt("storage.cannot_publish", self._run, plan, prepare, guard) for plan in planned]
             for folder in changed:
                 with suppress(FileNotFoundError):  # Somebody has already moved the folder away.
                     sync_path(folder)
