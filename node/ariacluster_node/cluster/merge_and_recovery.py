@@ -41,6 +41,7 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
 )
 from ariacluster.domain.member import Member
+from ariacluster.domain.settings import settings_hash
 from ariacluster.messages import message, to_text
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.bootstrap import Bootstrap
@@ -56,7 +57,7 @@ from ariacluster_node.peers.node_info import Membership, NodeInfo
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Refusal
+from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Refusal, UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.merge_rules import (
     after_removal,
@@ -710,12 +711,21 @@ class ClusterMerge:
         if lock and not (created_target or has_same_lock):
             shared_until = own.created_at if own and replaces_source else 0
             state = await asyncio.to_thread(restrict_import, state, self.replica.committed.tasks, shared_until)
+        if replaces_source and not created_target:
+            await self._import_torrent_nodes(state.settings.torrent_nodes, source)
         commands = export_commands(state, source, replaces_source=replaces_source, recovers=created_target)
         names = ImportedNames(state.members.values(), self.replica.committed.members.values())
         while batch := list(map(names.adapt, islice(commands, CHUNK_SIZE))):
             await self._import_commands(batch)
         if replaces_source and created_target and (marks := resume_notifications(state, self.replica.committed)):
             await self._import_commands([*marks])
+
+    async def _import_torrent_nodes(self, nodes: str, source: str) -> None:
+        """Add this setting if the node that has recovered the cluster has missed it. Torrents would run anywhere otherwise."""
+        committed = self.replica.committed
+        if nodes and source in committed.merged_clusters and not committed.settings.torrent_nodes:
+            settings = msgspec.structs.replace(committed.settings, torrent_nodes=nodes)
+            await self._import_commands([UpdateSettings(settings, settings_hash(committed.settings))])
 
     async def _import_commands(self, commands: list[Command]) -> None:
         """Propose these commands until the cluster has taken them. A single task that is too large is logged and skipped."""

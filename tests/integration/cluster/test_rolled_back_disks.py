@@ -174,6 +174,7 @@ async def test_two_lists_are_noticed_and_a_recovery_unites_them(tmp_path: Path, 
         await add_paused(leader, "forgotten")
         await wait_for_list(other, "forgotten")
         await ask(leader, "POST", "/tokens", {"name": "forgotten", "scope": "read"})
+        await ask(leader, "PATCH", "/settings", {"torrent_nodes": "vpn=yes"})
         await kill(other)
         await roll_back(leader)
         await leader.ready()
@@ -189,6 +190,7 @@ async def test_two_lists_are_noticed_and_a_recovery_unites_them(tmp_path: Path, 
         await recover(leader if recovers == "rolled back" else other)
         for node in (leader, other):
             await wait_for_list(node, "forgotten", *new, leader.name, other.name)
+            assert (await ask(node, "GET", "/settings"))["torrent_nodes"] == "vpn=yes"
         await cluster.whole()
 
 
