@@ -506,13 +506,13 @@ class Submissions:
         return stored
 
     def _check_magnet(self, spec: TaskSpec) -> None:
-        """Raise `InvalidInput` for a private magnet link that each suitable node would refuse; see `BitTorrentGate`."""
+        """Raise `InvalidInput` for a private magnet link that a suitable node would refuse; see `BitTorrentGate`."""
         if spec.urls[0] == PLACEHOLDER or not is_private_magnet(spec.urls[0], spec.options):
             return
         state = self.replica.state
         suitable = (member for member in state.members.values() if member.may_run(spec.node, spec.tags.items()))
         nodes = [member.id for member in suitable if state.settings.is_torrent_node(member)]
-        if nodes and all(map(self.has_dht, nodes)):
+        if any(map(self.has_dht, nodes)):
             raise InvalidInput("input.private_magnet", field="url")
 
     def _encrypt(self, spec: TaskSpec, source: Task | None, entered: TaskSpec = EMPTY_SPEC) -> TaskSpec:

@@ -12,7 +12,7 @@ import pytest
 from tests.integration.files.steps import add, ask, completed, task_when
 from tests.support import cli, ports
 from tests.support.folders import content_of
-from tests.support.nodes import Node
+from tests.support.nodes import Cluster, Node
 from tests.support.servers import torrent
 from tests.support.servers.libtorrent_peer import libtorrent_peer
 from tests.support.servers.origin import serving
@@ -131,3 +131,11 @@ async def test_magnet_link_with_a_passkey_is_refused_while_the_dht_is_on(tmp_pat
         task = await add(node, web.url("/bytes/1/indexer", redirect=private), options=options)
         task = await task_when(node, task, lambda found: found["status"] == "failed", "the node refuses it")
         assert "Add its .torrent file" in task["reason"]
+
+        other = Node("other", tmp_path, node.cluster)
+        await other.start("--no-mdns", "--join", node.address)
+        stack.push_async_callback(other.stop)
+        await Cluster([node, other]).whole()
+        assert (await node.post("/tasks", {"url": private, "options": options}))[0] == 400
+        task = await add(other, private, options=options)
+        await task_when(node, task, lambda found: found["status"] == "downloading", "the node without the DHT runs it")
