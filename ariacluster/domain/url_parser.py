@@ -31,7 +31,7 @@ _TORRENT_PATH = re.compile(r"/(?:torrents?|rss|announce)(?:\.php)?(?:/|\Z)|/down
 
 _KEY_PATH = re.compile(
     r"/(?:torrents?|(?:torrent)?rss|feeds?|atom|announce)(?:\.php|\.xml)?(?:/|\Z)"
-    r"|/(?:download|dl)(?:\.php)?/[0-9]+/"
+    r"|(?<!/releases)/(?:download|dl)(?:\.php)?/[0-9]+/"
     r"|\.(?:torrent|torrent\.gz|rss|atom)\Z",
     re.IGNORECASE | re.ASCII,
 )
@@ -47,8 +47,16 @@ _PATH_WORD = re.compile(rf"{_ENCRYPTED_KEY.pattern}|[A-Za-z0-9_-]+")
 _KEY_CHARS = 20
 """The length from which a part of a path may be a passkey, although it has no run of letters and digits that shows it."""
 
-_TORRENT_SCRIPT = re.compile(r"\.torrent(?:&|\Z)|[?&](?:torrent_pass|passkey)=|/torrents?/download/|/torrents\.php\?")
+_TITLE = re.compile(r"(?:(?:[A-Z][a-z])?[A-Z][a-z]{2,}+){3,}+(?:[0-9]++[a-z]{0,3}+){0,2}+(?:[_-][a-z]++)?")
+"""Matches three or more words that are written together, such as `BigBuckBunny1080p`."""
+
+_TORRENT_SCRIPT = re.compile(
+    r"\.torrent(?:&|\Z)|[?&](?:torrent_pass|passkey)=|/torrents\.php\?|/torrents?/(?:[^/?]++/)?download[/?]"
+)
 """Matches the path and query, in lower case, at which a site's script sends a .torrent file, as in Gazelle and UNIT3D."""
+
+_KEYED_TORRENT = re.compile(r"/torrents?/|/rss/download/|/download\.php/[0-9]+/")
+"""Matches the paths, in lower case, that lead to a .torrent file if they have a passkey or an info hash."""
 
 _OTHER_FILE = re.compile(r"\.(?!torrent\Z|php\Z)[A-Za-z0-9]{1,7}\Z")
 """Matches the extension of a file that is no torrent."""
@@ -110,13 +118,16 @@ def has_token(text: str) -> bool:
 def is_torrent_link(link: str) -> bool:
     """Return whether the link itself shows that it leads to a .torrent file. Any other link may turn out to do so, too."""
     text = lower(decoded(link))
-    if "torrent" not in text and "passkey" not in text:
+    if "torrent" not in text and "passkey" not in text and "/download" not in text:
         return False  # This is the fast path for long lists.
     url = split(link)
     path, query = lower(decoded(url.path)), lower(decoded(url.query))
     if path.endswith((".torrent", ".torrent.gz")):
         return True
-    return not _OTHER_FILE.search(path) and _TORRENT_SCRIPT.search(f"{path}?{query}") is not None
+    if _OTHER_FILE.search(path):
+        return False
+    has_key = _KEYED_TORRENT.search(path) and any(map(_is_key, _PATH_WORD.finditer(url.path)))
+    return bool(has_key or _TORRENT_SCRIPT.search(f"{path}?{query}"))
 
 
 def map_path_keys(link: str, change: Callable[[str], str]) -> str:
@@ -138,6 +149,8 @@ def map_path_keys(link: str, change: Callable[[str], str]) -> str:
 def _is_key(word: re.Match[str]) -> bool:
     """Return whether a word of a path looks random."""
     text, path = word[0], word.string
+    if _TITLE.fullmatch(text):
+        return False
     if has_token(text) or is_encrypted_key(text):
         return True
     if len(text) < _KEY_CHARS or text.isdecimal():

@@ -14,7 +14,9 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import TorrentUse
 from ariacluster.domain.task import use_of_peers
+from ariacluster.domain.url_parser import is_torrent_link
 from ariacluster_node.aria2.download_options import Aria2Job
+from ariacluster_node.gateway.errors import Redirected
 from ariacluster_node.state.replica import Replica
 
 
@@ -62,6 +64,8 @@ class BitTorrentGate:
         for a magnet link that would reveal a private torrent.
         """
         if job.document is None and not job.is_magnet:
+            if self._bars(job, job.urls):
+                raise InvalidInput("released.bittorrent")
             return job
         files = metalink.read_metalink(job.document.data).files if job.document and job.is_metalink else ()
         refusal = self._refusal(job, [*job.urls, *(link for file in files for link in file.documents)])
@@ -71,6 +75,15 @@ class BitTorrentGate:
         if job.document and files and all(file.urls or not file.documents for file in files):
             return replace(job, document=replace(job.document, data=metalink.without_torrents(job.document.data)))
         raise InvalidInput(refusal)
+
+    def check_redirect(self, job: Aria2Job, target: str) -> None:
+        """Raise `Redirected` if the job's link leads to a .torrent file that this node must not fetch. `admit` refuses it."""
+        if job.document is None and self._bars(job, [target]):
+            raise Redirected(target)
+
+    def _bars(self, job: Aria2Job, links: Iterable[str]) -> bool:
+        """Return whether a link leads to a .torrent file that this node must not fetch. One in a folder is a mere file."""
+        return not job.group_id and any(map(is_torrent_link, links)) and not self._is_allowed(TorrentUse.FILE)
 
     def _refusal(self, job: Aria2Job, links: Iterable[str]) -> str:
         """Return the message that says why the job must not use BitTorrent here; empty if it may."""

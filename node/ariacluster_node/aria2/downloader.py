@@ -268,6 +268,7 @@ class Aria2Downloader(Downloader):
         )
         if job.folder_spec:
             session.cookies = self._network.group_cookies.of(job.folder_spec)
+        session.check_redirect = partial(self._gate.check_redirect, job)
         self._known_gids.add(job.gid)
         throttles = (Throttle(lambda: running.speed_limit), self._throttle)
         uplinks = DownloadUplinks(

@@ -46,6 +46,10 @@ async def test_passkey_is_stored_encrypted_and_never_shown(path: str, key: str) 
     [
         f"https://site/torrents/{KEY}/film.mkv",
         f"https://site/blobs/{KEY}",
+        f"https://site/owner/project/releases/download/2024/tool-{KEY}",
+        "https://site/feeds/WeeklyGardeningPodcast.xml",
+        "https://site/download/NightOfTheLivingDead/NightOfTheLivingDead_archive.torrent",
+        "https://site/torrents/BigBuckBunny1080p60fps.torrent",
         "https://site/~christopher-johnson/debian-13.1.0-amd64-netinst.iso.torrent",
         f"https://site/download/{'1' * 20}/file",
     ],
