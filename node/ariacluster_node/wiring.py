@@ -123,6 +123,7 @@ from ariacluster_node.tasks.localhost_permits import LocalhostPermits
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.sort_and_search_index import TaskIndex
 from ariacluster_node.tasks.submit import Submissions
+from ariacluster_node.tasks.tagged_sources import TaggedSources
 from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks, DecryptingOriginProbe
 from ariacluster_node.worker.completion import Completion
@@ -333,7 +334,13 @@ class Wiring:
         metrics_api.add_routes(app, self.counters, self.event_hub)
         files_api.add_routes(app, self.task_files, self.share_links)
         peers_api.add_routes(
-            app, self.documents, self.transfer_server, self.task_files, self.relay_server, self.content_lookup
+            app,
+            self.documents,
+            self.transfer_server,
+            self.task_files,
+            self.relay_server,
+            self.content_lookup,
+            self.tagged_sources,
         )
         for add_routes in self.hooks.routes:
             add_routes(app)
@@ -694,14 +701,21 @@ class Wiring:
     def _create_groups(self) -> None:
         """Create the services that add and synchronize folders, models and named lists."""
         targets = Targets(self.replica, self.local_node, self.node_status, self.downloaded_files)
+        self.tagged_sources = TaggedSources(
+            replica=self.replica,
+            node_status=self.node_status,
+            peers=self._peers,
+            lister=self.engine.lister,
+            origin_probe=self.engine.origin_probe,
+        )
         planner = Planner(
             replica=self.replica,
             credentials=self.credentials,
             targets=targets,
             lister=self.engine.lister,
+            origin_probe=self.engine.origin_probe,
             listings=self.listings,
             downloaded=self.downloaded_files,
-            origin_probe=self.engine.origin_probe,
             localhost_permits=self.required_permits,
             list_stored=self.hooks.first_stored_listing,
         )

@@ -31,6 +31,7 @@ from ariacluster_node.peers.node_info import JoinRequest, NodeInfo
 from ariacluster_node.storage.interface import BatchRequest, ContentRequest, RowsRequest
 from ariacluster_node.system.concurrency import race
 from ariacluster_node.tasks.document_replication import Documents
+from ariacluster_node.tasks.tagged_sources import SourceQuery, TaggedSources
 from ariacluster_node.worker.relays import RelayServer, Write
 from ariacluster_node.worker.status_reporting import LeaderStream
 
@@ -53,6 +54,7 @@ PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-F
 CONTENT = web.AppKey("content", ContentLookup)
 DOCUMENTS = web.AppKey("documents", Documents)
 RELAY = web.AppKey("relay", RelayServer)
+SOURCES = web.AppKey("sources", TaggedSources)
 TASK_FILES = web.AppKey("checked_files", TaskFiles)
 TRANSFERS = web.AppKey("transfers", TransferServer)
 
@@ -64,10 +66,11 @@ def add_routes(
     task_files: TaskFiles,
     relay: RelayServer,
     content: ContentLookup,
+    sources: TaggedSources,
 ) -> None:
     """Add the routes for requests between nodes to `app`, backed by these services."""
     app[DOCUMENTS], app[TRANSFERS], app[TASK_FILES], app[RELAY] = documents, transfers, task_files, relay
-    app[CONTENT] = content
+    app[CONTENT], app[SOURCES] = content, sources
     app.add_routes(routes)
 
 
@@ -261,6 +264,14 @@ async def find_content(request: web.Request) -> web.Response:
     require_member(request)
     answer = await request.app[CONTENT].answer(await parse_body(request, ContentRequest))
     return web.Response(body=msgspec.msgpack.encode(answer), content_type="application/msgpack")
+
+
+@routes.post(paths.PEER_SOURCE)
+async def query_source(request: web.Request) -> web.Response:
+    """List or probe a link for a member that lacks the tags which its download requires."""
+    require_member(request)
+    query = await parse_body(request, SourceQuery)
+    return web.Response(body=await request.app[SOURCES].answer(query), content_type="application/msgpack")
 
 
 @routes.post(paths.PEER_RELAY)

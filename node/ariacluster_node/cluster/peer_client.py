@@ -108,6 +108,7 @@ MAX_NODES = 1000
 
 MAX_JSON_BYTES = 16 * 1024 * 1024
 MAX_ERROR_BYTES = 64 * 1024
+MAX_LISTING = 1024 * 1024 * 1024
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 
@@ -262,6 +263,9 @@ class PeerClient(Protocol):
 
     async def fetch_content(self, member: Member, request: ContentRequest) -> ContentAnswer:
         """Ask which of these checksums the node has, or is downloading; see `ContentLookup.answer`."""
+
+    async def query_source(self, member: Member, query: msgspec.Struct) -> bytes:
+        """Let that node list or probe a link; see `TaggedSources.answer`."""
 
     async def check_copy(self, member: Member, task_id: str) -> None:
         """Return once that node has checked its copy of the task, and reported what is wrong with it."""
@@ -572,6 +576,20 @@ class HttpPeerClient(PeerClient):
 
     async def fetch_content(self, member: Member, request: ContentRequest) -> ContentAnswer:
         return await self._query(member, routes.PEER_CONTENT, request, ContentAnswer, BLOCK_TIMEOUT, MAX_INVENTORY)
+
+    async def query_source(self, member: Member, query: msgspec.Struct) -> bytes:
+        reply = await self._request(
+            "POST",
+            member,
+            routes.PEER_SOURCE,
+            data=msgspec.json.encode(query),
+            content_type="application/json",
+            timeout=DESCRIBE_TIMEOUT,
+            max_bytes=MAX_LISTING,
+        )
+        if len(reply.body) > MAX_LISTING:
+            raise Unavailable("peer.large_document", address=member.name, most=MAX_LISTING)
+        return reply.body
 
     async def _query[T](
         self,

@@ -4,6 +4,7 @@ A listing numbers such files without knowing the previous one. If it gave them e
 """
 
 import re
+from typing import Self
 
 from msgspec.structs import replace
 
@@ -24,6 +25,18 @@ class Namesakes:
         self._entries = entries
         self._database: TemporaryDatabase | None = None
         """The links and paths of these files. It is created for the first one, because most listings have none."""
+
+    @classmethod
+    def load(cls, entries: EntryTable, data: bytes) -> Self:
+        """Return the namesakes in a result of `dump`."""
+        namesakes = cls(entries)
+        namesakes._database = TemporaryDatabase()
+        namesakes._database.load(data)
+        return namesakes
+
+    def dump(self) -> bytes:
+        """Return the links and paths, for `load` on another node; empty if there are none."""
+        return self._database.dump() if self._database else b""
 
     @property
     def has_files(self) -> bool:

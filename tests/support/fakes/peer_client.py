@@ -130,6 +130,9 @@ class FakePeerClient:
     async def open_relay(self, member: Member, task_id: str, request: bytes) -> PeerResponse:
         raise NotImplementedError("only the real gateway asks relays")
 
+    async def query_source(self, member: Member, query: object) -> bytes:
+        raise NotImplementedError("only real nodes list folders for each other")
+
     async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
         return await (await self._call("fetch_rows", member.api_address)).task_files.own_rows(request)
 
