@@ -7,7 +7,7 @@ from ariacluster.domain.causes import details_of, http_status_in
 from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.path_patterns import group_selector
-from ariacluster.domain.task import CopyRole, CopyState, Task, TaskState
+from ariacluster.domain.task import Copy, CopyRole, CopyState, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster_node.state.file_locations import folders_of, keepers_of
 from ariacluster_node.storage.interface import ORIGINALS
@@ -190,8 +190,7 @@ class GroupChecks:
             if group.spec.group and group.is_model and not self._has_latest_commit(group.spec.group):
                 yield f"a model is not at the latest commit: {group}"
             yield from self._incomplete(group, keepers, "is finished, but")
-            listed = (copy for copy in group.copies if copy.folder in folders_of(self._cluster.truth.members))
-            copies = [copy for copy in listed if self._markers[copy.folder] in self._running()]
+            copies = [copy for copy in self._copies(group) if self._markers[copy.folder] in self._running()]
             for copy in copies:
                 folder = self._markers[copy.folder]
                 entries = self._origin.entries(group).items()
@@ -242,10 +241,14 @@ class GroupChecks:
         are_lost = not any(self._markers[copy.folder] in self._running() for copy in keepers)
         return group.state is TaskState.PENDING and are_lost and any(copy.arrived_at for copy in keepers)
 
+    def _copies(self, group: Task) -> list[Copy]:
+        """Return the copies in the members' folders. A dead node has none once another has taken over its folder's id."""
+        markers = {member.folder_marker for member in self._cluster.truth.members.values()}
+        return [copy for copy in group.copies if copy.folder in markers]
+
     def _keepers(self, group: Task) -> set[Folder]:
         """Return those that the user has asked for, and those that the table claims."""
-        members = {member.folder for member in self._cluster.truth.members.values()}
-        copies = [copy for copy in group.copies if copy.folder in members and copy.state is not CopyState.WANTED]
+        copies = [copy for copy in self._copies(group) if copy.state is not CopyState.WANTED]
         claimed = [copy for copy in copies if copy.is_keeper] or copies
         return self._disks.keepers(group.id) | {self._markers[copy.folder] for copy in claimed}
 
