@@ -19,7 +19,7 @@ from ariacluster.messages import shorten
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 from ariacluster.timing import loop_time
 from ariacluster_node.gateway import versions
-from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER, OriginProbe
+from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER
 from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
 from ariacluster_node.groups.model_commits import at_commit
 from ariacluster_node.groups.model_weights import Weights
@@ -30,6 +30,7 @@ from ariacluster_node.sources.paths import MAX_SHOWN_CHARS, shown
 from ariacluster_node.sources.walk import MAX_REASON_CHARS
 from ariacluster_node.system.concurrency import in_turns, run_all
 from ariacluster_node.tasks.listings import file_spec
+from ariacluster_node.tasks.tagged_sources import TaggedSources
 
 
 class FolderPlanner:
@@ -45,11 +46,11 @@ class FolderPlanner:
         listing: Listing,
         requested: GroupSpec,
         quantizations: Quantizations,
-        origin_probe: OriginProbe,
+        sources: TaggedSources,
     ) -> None:
         self._plan = plan
         self._listing = listing
-        self._origin_probe = origin_probe
+        self._sources = sources
         self._is_requested = quantizations.selector(requested)
         self._is_selected = quantizations.selector(plan.group)
         self._may_be_selected = path_patterns.folder_selector(plan.group)
@@ -208,7 +209,7 @@ class FolderPlanner:
         async def ask_server(files: Iterator[tuple[KnownFile, Entry]]) -> None:
             async for file, listed in in_turns(files):
                 request = file_spec(self._plan.request, listed)
-                found = await self._origin_probe.probe(request, local_servers=self._plan.local_servers)
+                found = await self._sources.probe(request, local_servers=self._plan.local_servers)
                 if found and found.validator:
                     differences[listed.path] = not versions.match(file.validator, found.validator)
 

@@ -15,7 +15,6 @@ from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.folder_sync_planning import FolderPlanner
 from ariacluster_node.groups.list_planning import ListPlanner
@@ -23,13 +22,14 @@ from ariacluster_node.groups.model_commits import files_of_commit
 from ariacluster_node.groups.plan import Plan, group_of, has_same_selection, source_of
 from ariacluster_node.groups.targets import Targets
 from ariacluster_node.sources import gguf
-from ariacluster_node.sources.interface import Lister, Listing
+from ariacluster_node.sources.interface import Listing
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.handlers.file_handlers import request_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.localhost_permits import LocalhostPermits
+from ariacluster_node.tasks.tagged_sources import TaggedSources
 
 KEPT_LISTINGS = 4
 """Number of listings from previews that are kept for the request that follows. Each takes 2 MB of memory, and some disk."""
@@ -55,10 +55,9 @@ class Planner:
     replica: Replica
     credentials: CredentialStore
     targets: Targets
-    lister: Lister
+    sources: TaggedSources
     listings: Listings
     downloaded: DownloadedFiles
-    origin_probe: OriginProbe
     localhost_permits: LocalhostPermits | None
     """The permissions for links to this machine; None if such links need no permission."""
     list_stored: Callable[[TaskSpec, Task | None], Awaitable[Listing | None]]
@@ -88,7 +87,7 @@ class Planner:
         path_patterns.check(plan.group)
         task_validation.check_before_download(group.id, plan.spec)
         plan.local_servers = self.localhost_permits.servers_of(group) if self.localhost_permits else ()
-        listing = await self.lister.list_files(plan.request, local_servers=plan.local_servers)
+        listing = await self.sources.list_files(plan.request, local_servers=plan.local_servers)
         quantizations = await _quantizations_in(listing, plan.group)
         # The model must not move on to a commit in which it has no weights.
         if quantizations.missing:
@@ -117,7 +116,7 @@ class Planner:
             return kept[1]
         detect = request.detect and not plan.known
         try:
-            listing = await self.lister.list_files(plan.request, local_servers=plan.local_servers, detect=detect)
+            listing = await self.sources.list_files(plan.request, local_servers=plan.local_servers, detect=detect)
         except ListingFailed as error:
             is_hub_absent = plan.group.source == SOURCE and _HUB_REFUSALS.isdisjoint(causes_in(error.message))
             if not (is_hub_absent and (stored := await self.list_stored(plan.spec, plan.known))):
@@ -147,7 +146,7 @@ class Planner:
         if listing.revision != plan.group.revision:
             plan.group = replace(plan.group, revision=listing.revision, revision_at=plan.draft.listed_at)
         self._check_group(plan)
-        await FolderPlanner(plan, listing, requested, quantizations, self.origin_probe).run(self.downloaded)
+        await FolderPlanner(plan, listing, requested, quantizations, self.sources).run(self.downloaded)
         if plan.newer_commit:  # The planner has compared the files with the model's own commit.
             plan.unchanged_count = max(0, plan.unchanged_count - plan.outdated_count)
 

@@ -1,0 +1,51 @@
+"""A server that is reserved for the nodes with a tag gets no request from any other node."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.integration.files.steps import ask, completed, task_when
+from tests.support import nodes
+from tests.support.folders import files_in
+from tests.support.servers.origin import serving
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+VPN = {"vpn": "yes"}
+KEY = "4f1c9a7e2b6d48c0a3e5f7190b2d4c68"
+
+
+async def test_folder_is_listed_and_synced_by_a_node_with_its_tags(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, names=["nas", "pi"]) as cluster, serving() as web:
+        nas, pi = cluster.nodes
+        await ask(nas, "PATCH", "/nodes/pi", {"tags": VPN})
+        await nas.stop()
+        nas.allow_local = False  # Now nas can't connect to the server.
+        await nas.start("--no-mdns")
+        await cluster.whole()
+        files = {"a.txt": b"a", "sub/b.txt": b"bb"}
+        request = {"url": web.put_folder("/photos/", files), "defaults": {"tags": VPN, "deliver_to": "pi"}}
+        await ask(nas, "POST", "/groups/preview", request | {"detect": True})
+        folder = await completed(nas, (await ask(nas, "POST", "/groups", request))["task"])
+        assert files_in(pi.downloads / "photos") == files
+
+        files |= {"a.txt": b"newer", "c.txt": b"c"}
+        web.put_folder("/photos/", files)
+        await ask(nas, "POST", f"/groups/{folder['id']}/sync", {"replace": True})
+        await completed(nas, folder)
+        assert files_in(pi.downloads / "photos") == files
+
+        await pi.stop()
+        status, problem = await nas.post(f"/groups/{folder['id']}/sync", {})
+        assert (status, problem["detail_code"]) == (422, "listing.no_tagged_node")
+
+
+async def test_only_a_torrent_node_fetches_a_torrent_file(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 1) as cluster, serving() as web, serving() as site:
+        [node] = cluster.nodes
+        await ask(node, "PATCH", "/settings", {"torrent_nodes": "vpn=yes"})
+        paths = [f"/download.php/1/{KEY}", f"/rss/download/1/{KEY}", "/torrent/5/download", f"/torrent/{KEY.upper()}"]
+        for link in [*map(site.url, paths), web.url("/bytes/1/indexer", redirect=site.url("/film.torrent"))]:
+            task = await ask(node, "POST", "/tasks", {"url": link})
+            await task_when(node, task, lambda found: found["reason_code"] == "waiting.no_torrent_node", "it waits")
+        assert not site.requests
