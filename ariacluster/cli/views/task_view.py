@@ -331,6 +331,7 @@ def next_steps(task: TaskResource) -> list[str]:
         return [
             f"see why: ariacluster show {task.id} --files failed",
             f"try these files again: ariacluster retry {task.id}",
+            *([f"or keep them anyway: ariacluster retry --keep {task.id}"] if task.can_keep else []),
         ]
     if task.login_host:
         return [f"if you trust this host: ariacluster login {_login_arguments(task)} --user NAME"]

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from ariacluster import credential_detection
-from ariacluster.domain.causes import details_of
+from ariacluster.domain.causes import details_of, reports_stand_in
 from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.member import UNKNOWN_FREE, Member
@@ -194,7 +194,10 @@ def can_keep(task: Task) -> bool:
 
     An error page that came instead of the rest of a file doesn't count, because keeping it would replace the partial data.
     """
-    return (last := final_failure(task)) is not None and last.code == WHOLE_PAGE
+    if (last := final_failure(task)) is None:
+        return False
+    # A group never has the code of such a file, but its error quotes that of the file.
+    return reports_stand_in(last.message) if task.is_group else last.code == WHOLE_PAGE
 
 
 _HTTPS_URL = re.compile(r"https://([\w.-]{1,253}|\[[0-9a-f:]{2,39}\]):\d{1,5}", re.ASCII)

@@ -63,7 +63,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.attention_index import AttentionIndex
-from ariacluster_node.tasks.submit import Submissions, refuse_group
+from ariacluster_node.tasks.submit import Submissions
 from ariacluster_node.tasks.task_descriptions import TaskResources, keeping_nodes, spared_keepers
 
 DROP_TIMEOUT_S = 5.0
@@ -227,17 +227,16 @@ class TaskActions:
     async def keep(self, task_id: str) -> TaskResource:
         """Accept the file of a task that has failed because the file looks like an error page.
 
-        The node that has the file publishes it. If the file is gone, it is downloaded again.
+        The node that has the file publishes it. If the file is gone, it is downloaded again. So are a group's refused files.
         """
         task = self.find(task_id)
-        refuse_group(task)
 
         def command() -> Retry:
             current = self.find(task.id)
             if not can_keep(current):
                 raise InvalidTransition("refused.no_page", id=task.id, name=name_of(task))
             spec = msgspec.structs.replace(current.spec, options=keeping_page(current.spec.options))
-            return Retry(task.id, spec, spec_hash(current.spec), KEEP_DELAY_MS)
+            return Retry(task.id, spec, spec_hash(current.spec), 0 if task.is_group else KEEP_DELAY_MS)
 
         await self.replica.change_current(command)
         return self.show(task.id)

@@ -81,6 +81,18 @@ async def test_kept_page_is_downloaded_again_if_it_is_gone(cluster: Cluster, ori
     assert (await result_after(cluster, failed["id"], "keep")).read_bytes() == PAGE
 
 
+@pytest.mark.slow
+async def test_page_in_a_list_is_kept(cluster: Cluster, origin: Origin) -> None:
+    links = [origin.put("/listed.zip", PAGE, "text/html"), origin.put("/real.zip", bytes(99))]
+    _, added = await cluster.nodes[0].post("/groups", {"text": "\n".join(links), "name": "kept"})
+    [failed] = await cluster.finished([added["task"]["id"]])
+    assert f"ariacluster retry --keep {failed['id']}" in (await cli(cluster, "show", failed["id"])).out
+    assert (await cli(cluster, "retry", "--keep", failed["id"])).code == 0
+    [done] = await cluster.finished([failed["id"]])
+    assert done["status"] == "completed", done
+    assert (cluster.node(done["node_name"]).downloads / "kept/listed.zip").read_bytes() == PAGE
+
+
 @pytest.mark.parametrize("action", ["retry", "relink"])
 async def test_file_replaces_the_page(cluster: Cluster, origin: Origin, action: str) -> None:
     failed = await taken_for_page(cluster, origin.put(f"/{action}.zip", PAGE, "text/html"))

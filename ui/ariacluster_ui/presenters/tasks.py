@@ -478,6 +478,8 @@ def _group_advice(task: TaskResource) -> dict[str, Any] | None:
     if task.status != "failed":
         return None
     actions = [action for action in allowed_actions(task) if action in ("retry", "exclude_failed")]
+    if task.can_keep:
+        actions.append("keep")
     if "accept_skipped" in allowed_actions(task):
         return {"text": "task.advice.skipped", "actions": ["sync", "accept_skipped"]}
     if task.needs_login:
