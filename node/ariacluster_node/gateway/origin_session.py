@@ -71,6 +71,9 @@ TRY_GET = frozenset({400, 403, 404, 405, 501})
 _BUSY = frozenset({429, 502, 503, 504, 511})
 """Statuses that say nothing about the login that a server wants."""
 
+_CRASHED = frozenset({500, 502})
+"""Statuses of a script that can't handle HEAD, or a request without its query."""
+
 MAX_REDIRECT_BYTES = 16 * 1024
 """The most bytes that are read of a redirect's own body, which is a sentence or two."""
 
@@ -484,12 +487,14 @@ class OriginSession:
     async def _ask_for_scheme(self, send: _Send, method: str, link: str, url: str, extra: Mapping[str, str]) -> None:
         """Request `url` without its password, so that its server says how it wants that. Raises `GatewayError`.
 
-        The link may work only once, so its query is left out, and HEAD comes first. Redirects within the server are followed.
+        The link may work only once, so HEAD comes first, and the query is left out unless the server fails without it.
+        Redirects within the server are followed.
         """
         method, extra = (method, extra) if method == "PROPFIND" else ("HEAD", {})
+        needs_query = False
         for _ in range(MAX_REDIRECTS):
             try:
-                raw = await send(method, url.partition("?")[0], extra, b"")
+                raw = await send(method, url if needs_query else url.partition("?")[0], extra, b"")
             except GatewayError as error:
                 # Some small servers answer HEAD by closing the connection.
                 if method != "HEAD" or error.code not in (retry.UNKNOWN_ERROR, retry.BAD_RESPONSE):
@@ -497,9 +502,11 @@ class OriginSession:
                 method, extra = _FIRST_BYTE
                 continue
             raw.release()
-            if raw.status in _BUSY:
+            if raw.status in _CRASHED and "?" in url and not needs_query:
+                needs_query = True
+            elif raw.status in _BUSY:
                 raise self._refusal(link, url, raw, is_logged_in=False)
-            if method != "GET" and raw.status in TRY_GET:
+            elif method != "GET" and (raw.status in TRY_GET or raw.status in _CRASHED):
                 method, extra = _FIRST_BYTE
             elif raw.status in REDIRECTS and (target := _target_on_same_server(url, raw)):
                 url = target

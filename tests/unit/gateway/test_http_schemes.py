@@ -26,11 +26,20 @@ def has_got_password(server: Server) -> bool:
 
 
 @pytest.mark.parametrize("path", ["/file", "/start"])
-@pytest.mark.parametrize("to_head", [None, Response(501), Response(head=b"\0\0\0\0")], ids=["401", "501", "garbage"])
+@pytest.mark.parametrize(
+    "to_head", [None, Response(500), Response(501), Response(head=b"\0\0\0\0")], ids=["401", "500", "501", "garbage"]
+)
 async def test_first_request_has_no_password(network: OriginNetwork, path: str, to_head: Response | None) -> None:
     async with scripted(lambda request: (request.method == "HEAD" and to_head) or with_digest(request)) as server:
         assert await fetch(network, server.url + path, **LOGIN) == b"file"
         assert await fetch(network, f"{server.url}/public", **LOGIN) == b"file"
+    assert not has_got_password(server)
+
+
+@pytest.mark.parametrize("status", [500, 502])
+async def test_script_that_needs_its_query_is_asked_with_it(network: OriginNetwork, status: int) -> None:
+    async with scripted(lambda request: with_digest(request) if request.query else Response(status)) as server:
+        assert await fetch(network, f"{server.url}/get?file=a", **LOGIN) == b"file"
     assert not has_got_password(server)
 
 
