@@ -15,8 +15,9 @@ _REMAINING = re.compile(r"\b(?:r|remaining)=([0-9]{1,18})")
 _RESET = re.compile(r"\b(?:t|reset)=([0-9]{1,18})")
 
 _NO_CODING = re.compile(
-    r"|identity|none|null|binary|[78]bit|(?:aws-)?chunked|(?:charset=)?(?:utf-?\d+|(?:us-)?ascii|iso-8859-\d+|windows-\d+)"
-    r"|[a-z]+/.+"
+    r"|identity|none|null|binary|[78]bit|(?:aws-)?chunked|(?:charset=)?"
+    r"(?:(?:utf|iso|latin|windows|cp|gb|big|koi)[_-]?\d[\w-]*|(?:us-)?ascii|ansi.*|shift.jis|euc-\w+|gbk)"
+    r"|text|plain|[a-z]+/.+"
 )
 """Matches values of Content-Encoding that leave a body as it is. Uploaders often put a character set or a media type there,
 and S3 keeps the label of the upload's framing."""

@@ -59,7 +59,7 @@ def encoded(coding: str, body: bytes) -> Response:
         ("aws-chunked,gzip", GZIP),
         ("gzip, gzip", gzip.compress(GZIP)),
         ("br\r\nContent-Encoding: zstd", zstd.compress(BROTLI)),
-        *((label, TEXT) for label in ("zstd", "UTF-8", "none", "text/csv")),
+        *((label, TEXT) for label in ("zstd", "UTF-8", "utf-8-sig", "latin1", "Shift_JIS", "none", "text/csv")),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
