@@ -32,6 +32,12 @@ LFS = b"version https://git-lfs.github.com/spec/v1\noid sha256:%b\nsize 12345678
         ("/get.php?f=model.zip", page("Acme", "Kontingent aufgebraucht"), MESSAGE),
         ("/x7Kq2", page("Acme", "You have reached your daily download limit."), MESSAGE),
         ("/v/1", page("File not found | Acme", ARTICLE), MESSAGE),
+        ("/v/2", page("Sorry, this link has expired", ARTICLE), MESSAGE),
+        ("/get.php?f=model.zip", page("Acme", ARTICLE), MESSAGE),
+        ("/export?format=csv", page("Acme", ARTICLE), MESSAGE),
+        ("/records/7/files/model.zip/content", page("Acme", ARTICLE), MESSAGE),
+        ("/download?id=1xHTMLq9", page("Acme", ARTICLE), MESSAGE),
+        ("/uc?id=1AbCdEfGhIjKlMnOpQrStUv", page("割り当て超過", "ダウンロードできません。"), MESSAGE),
         ("/c/titanic/data", page("Titanic", SCRIPT), SHARE),
         ("/t/1", page("Transfer", f"<noscript>{ARTICLE}</noscript>Loading…{SCRIPT}"), SHARE),
         ("/open?id=1", page("report.pdf - Drive", "Sign in"), SHARE),
@@ -55,6 +61,10 @@ LFS = b"version https://git-lfs.github.com/spec/v1\noid sha256:%b\nsize 12345678
         ("/news/9", page("News - Example.pt", "Short."), None),
         ("/document/d/1AbC/export?format=html", page("Notes", ARTICLE), None),
         ("/sharing/economics", page("Economics", ARTICLE), None),
+        ("/a/b/issues/123", page("Module not found · Issue #123", ARTICLE), None),
+        ("/title/tt0049223/", page("Forbidden Planet (1956)", ARTICLE), None),
+        ("/a/b/issues/124", page("Crash when reading data.csv", f'{ARTICLE}<a href="/x">Download</a>'), None),
+        ("/downloads", page("Downloads", '<a href="a.zip">a.zip</a>'), None),
         ("/s/sports", page("Sports", ARTICLE), None),
     ],
     ids=lambda value: str(value)[:40],
@@ -105,6 +115,15 @@ def test_pointer_is_wanted_only_under_a_fitting_name(name: str, text: bytes, exp
         ("/a.zip", b"Bandwidth limit exceeded", MESSAGE),
         ("/download?id=1", b'{"error": {"code": 7}}', MESSAGE),
         ("/files/7", b"Too many requests", MESSAGE),
+        ("/table.csv", b'{"error": 7}', MESSAGE),
+        ("/table.csv", b"<Error><Code>AccessDenied</Code></Error>", MESSAGE),
+        ("/table.csv", b"Rate limit exceeded, try again later.\n", MESSAGE),
+        ("/scan.nc", b"Quota exceeded", MESSAGE),
+        ("/data.json", b'{"error": "Quota exceeded"}', MESSAGE),
+        ("/api/items", b'{"message": "API rate limit exceeded"}', MESSAGE),
+        ("/data.json", b'{"state": "expired"}', None),
+        ("/table.csv", b"id,state\n1,not found\n", None),
+        ("/table.csv", b"first name,expired\n", None),
         ("/files/error.txt", b"Not found", None),
         ("/latest", b"https://cdn.example/7\n", None),
         ("/a.bin", b"Hello", None),
@@ -112,6 +131,12 @@ def test_pointer_is_wanted_only_under_a_fitting_name(name: str, text: bytes, exp
 )
 def test_short_text_is_judged_by_what_the_link_promises(path: str, text: bytes, expected: Obstacle | None) -> None:
     assert find_note(SITE + path, path.partition("?")[0].rpartition("/")[2], len(text), text) is expected
+
+
+@pytest.mark.parametrize(("name", "expected"), [("a.zip", MESSAGE), ("a.pth", None), ("a.csv", None)])
+def test_text_in_any_language_is_no_archive(name: str, expected: Obstacle | None) -> None:
+    text = "ダウンロード制限".encode()
+    assert find_note(f"{SITE}/{name}", name, len(text), text, "text/plain") is expected
 
 
 def test_page_is_no_table_whatever_its_server_says() -> None:
@@ -124,10 +149,11 @@ def test_page_is_no_table_whatever_its_server_says() -> None:
         ("/get.php?id=1", page("Quota exceeded").encode(), {}, "web_page.*Quota exceeded"),
         ("/get.php?id=1", page("Acme", PASSWORD).encode(), {}, "login_page"),
         ("/model.zip", b"Quota exceeded", {}, "web_page"),
+        ("/download?id=1", b" <h1>Quota exceeded</h1>", {}, "web_page"),
         ("/model.zip", LFS, {}, "pointer"),
         ("/model.zip", LFS, {"size": len(LFS)}, "pointer"),
     ],
-    ids=["quota", "login", "message", "pointer", "listed pointer"],
+    ids=["quota", "login", "message", "page labeled as text", "pointer", "listed pointer"],
 )
 async def test_small_file_of_a_folder_is_judged_alike(
     network: OriginNetwork, path: str, body: bytes, fields: dict[str, Any], reason: str

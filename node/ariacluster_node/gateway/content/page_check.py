@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
-from ariacluster.domain.file_types import is_binary
+from ariacluster.domain.file_types import extension_of, is_binary
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.content import stand_ins
@@ -102,8 +102,8 @@ class PageCheck:
             is_page |= has_html and not error_pages.names_page(name)
         if error_pages.is_playlist(name, head):
             self.obstacle = Obstacle.STREAM
-        elif not (has_html or error_pages.begins_with_tag(head)):
-            self.obstacle = stand_ins.find_note(link, name, seen.size, head)
+        elif not (has_html or (extension_of(name) and error_pages.begins_with_tag(head))):
+            self.obstacle = stand_ins.find_note(link, name, seen.size, head, seen.media_type)
         return is_page or self.obstacle is not None
 
     def _error(self, name: str, response: Response, seen: Version) -> GatewayError:

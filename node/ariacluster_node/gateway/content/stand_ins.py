@@ -6,12 +6,13 @@ certainty: the node keeps what it has refused, and the user can still ask for it
 
 import re
 
-from ariacluster.domain.file_types import SCRIPTS, extension_of, is_binary, type_of
+from ariacluster.domain.file_types import BINARY, SCRIPTS, extension_of, is_binary, type_of
 from ariacluster.domain.url_parser import Url, decoded, has_token, split
 from ariacluster_node.gateway.error_pages import (
     MAX_FORM_TEXT_CHARS,
     MAX_FORWARD_TEXT_CHARS,
     MESSAGE_BYTES,
+    OTHER_TEXT,
     Obstacle,
     forward_in,
     is_api_error,
@@ -38,6 +39,18 @@ _FILE_ADDRESS = re.compile(
 )
 """Matches the path and query of a link that asks for one certain file, such as `/download?id=7`."""
 
+_NAMED_FILE = re.compile(
+    r"[?&](?:f|file|filename)=[^&]{1,300}\.(\w++)(?:&|$)|[?&](?:format|output)=(\w++)(?:&|$)|\.(\w++)/(?:content|download)\?",
+    re.I,
+)
+"""Matches the path and query of a link that has a file's extension elsewhere than at its end, such as `/export?format=csv`."""
+
+_MAY_BE_TEXT = frozenset({"bin", "br", "doc", "img", "pkg", "pkl", "pt", "pth", "xls"})
+"""The binary extensions that text files have, too, or whose format has no signature."""
+
+_NEVER_TEXT = BINARY - _MAY_BE_TEXT
+_TABLES = frozenset({"csv", "tsv"})
+
 _SHARE_PATH = re.compile(
     r"""/(?:file|document|spreadsheets|presentation)/(?:u/\d/)?d/[\w-]++(?:/(?:view|edit|preview))?/?$  # Google
     | ^/drive/(?:u/\d/)?folders/
@@ -52,19 +65,27 @@ _SHARE_PATH = re.compile(
 """The paths of share pages, on any host. Their viewers show the file's text, so their content can't tell them from articles."""
 
 _FILE_WORD = re.compile(r"/(?:downloads?|dl|get|fetch|files?|raw|export|attachments?)(?:\.\w{2,4})?(?:/|$)", re.I)
+_LIST_OF_FILES = re.compile(r"/(?:downloads|files|attachments)/?$", re.I)
+_ASKS_FOR_HTML = re.compile(r"[=.]x?html?(?:&|$)", re.I)
+_ID_FIELD = re.compile(r"(?:^|&)id=([^&]*)")
 _PLAIN_PATH = re.compile(r"/?(?:[a-z_-]*+(?:\.[a-z]{1,5})?|[\d.]++)/?", re.I)
 
 
 def _asks_for_file(url: Url) -> bool:
     """Return whether a link clearly asks for a file, so that no web page can be the right answer."""
-    return bool(_FILE_ADDRESS.search(f"{url.path}?{url.query}")) and "html" not in url.query.lower()
+    address = f"{url.path}?{url.query}"
+    extensions = {"".join(found).lower() for found in _NAMED_FILE.findall(address)}
+    names_file = bool(extensions & (_NEVER_TEXT | _TABLES))
+    return (names_file or bool(_FILE_ADDRESS.search(address))) and not _ASKS_FOR_HTML.search(url.query)
 
 
 def _hints_at_file(url: Url) -> bool:
     """Return whether a link has a word such as `download`, or a file's name. Links to real pages may have them, too."""
     parts = re.split(r"[/&=]", decoded(f"{url.path}/{url.query}"))
     has_file_name = any("." in part and is_binary(part.removesuffix(".html")) for part in parts)
-    return has_file_name or bool(_FILE_WORD.search(url.path)) or _asks_for_file(url)
+    is_list = _LIST_OF_FILES.search(url.path) and not url.query
+    has_file_word = bool(_FILE_WORD.search(url.path)) and not is_list
+    return has_file_name or has_file_word or _asks_for_file(url)
 
 
 def _may_lead_to_file(url: Url) -> bool:
@@ -83,6 +104,13 @@ _TROUBLE = re.compile(
     r"|abgelaufen|nicht (?:gefunden|mehr verfügbar)|überschritten|zugriff verweigert|introuvable|expiré|dépassé|no encontrado)",
     re.I,
 )
+
+_WORD_OF_ERRORS = re.compile(
+    r"error|sorry|oops|[45]\d\d|file|folder|link|url|page|download|transfer|share|item|content|resource|service|server|site"
+    r"|session|account|access|daily|rate|requested|temporarily|currently|please|the|this|your|you|is|has|have|was|does"
+    r"|fehler|datei|seite|der|die|ist|wurde|erreur|fichier|lien|le|archivo|enlace"
+)
+"""The words that the heading of an error has besides `_TROUBLE`. "Forbidden Planet" has another one."""
 
 _HEADING = re.compile(
     r"""<(?:title|h1)\b[^<>]{0,200}>([^<]{1,300})|["']og:title["']\s{1,9}content=["']([^"<>]{1,300})["']""", re.I
@@ -111,16 +139,22 @@ def find_stand_in(link: str, address: str, page: str) -> Obstacle | None:
     text = text_of(_NOT_CONTENT.sub(" ", page))
     has_little_text = len(text) <= MAX_FORM_TEXT_CHARS
     headings = [part.strip() for found in _HEADING.findall(page)[:5] for part in _HEADING_BREAK.split("".join(found))]
-    if _may_lead_to_file(asked) and _reports_trouble(link, headings, text):
+    # The title of an article may have the words of an error, or end in a file's name.
+    may_be_article = not (has_little_text or _hints_at_file(asked))
+    errors = [heading for heading in headings if not may_be_article or _is_only_error(link, heading)]
+    if _may_lead_to_file(asked) and _reports_trouble(link, errors, text):
         return Obstacle.MESSAGE
     if _VIDEO.search(page) and _PLAYER.search(page):
         return Obstacle.STREAM
     offers_file = has_little_text or bool(_DOWNLOAD_BUTTON.search(page))
-    if is_share_link or (offers_file and any(_is_file_name(heading, reached) for heading in headings)):
+    names = [heading for heading in headings if not may_be_article or is_binary(heading) or " " not in heading]
+    if is_share_link or (offers_file and any(_is_file_name(name, reached) for name in names)):
         return Obstacle.SHARE_PAGE
     if _is_only_script(page, text) or _forwards_to_file(page, has_little_text):
         return Obstacle.SHARE_PAGE
-    if asks_for_file or (has_little_text and _hints_at_file(asked)):
+    # In any language, a sentence or two is not what a link with a secret id is for.
+    is_curt = len(text) <= MAX_MESSAGE_CHARS and any(map(has_token, _ID_FIELD.findall(asked.query)))
+    if asks_for_file or is_curt or (has_little_text and _hints_at_file(asked)):
         return Obstacle.MESSAGE
     return None
 
@@ -131,6 +165,12 @@ def _reports_trouble(link: str, headings: list[str], text: str) -> bool:
     said = "\n".join([*short, text if len(text) <= MAX_MESSAGE_CHARS else ""])
     own_words = re.sub(r"[\W_]", "", decoded(link).lower())
     return any(re.sub(r"\W", "", words.lower()) not in own_words for words in _TROUBLE.findall(said))
+
+
+def _is_only_error(link: str, heading: str) -> bool:
+    """Return whether a heading has no other words than those of errors and of its link, such as the site's name."""
+    words = re.findall(r"\w+", _TROUBLE.sub(" ", heading).lower())
+    return all(_WORD_OF_ERRORS.fullmatch(word) or word in link.lower() for word in words)
 
 
 def _is_file_name(heading: str, url: Url) -> bool:
@@ -169,25 +209,38 @@ _LINK_TARGET = re.compile(rb"(?:\[InternetShortcut\]\s++URL=)?(?:\.\.?/|https?:/
 _FILE_NAME = re.compile(rb"[\w.+-][\w./+-]*+")
 
 
+_SENTENCE = re.compile(r"\s*+(?:[^\n\t,;]|, )++\s*+")
+"""Matches one line that is no row of a table."""
+
+_PROSE = frozenset({"log", "md", "out", "rst", "text", "txt"})
+"""The extensions of files that may say anything."""
+
+
 def is_pointer(name: str, size: int, head: bytes) -> bool:
     """Return whether a response of `size` bytes clearly is a repository's pointer, although `name` is not that of one."""
     is_wanted = "pointer" in name.lower() or extension_of(name) in ("lfs", "ptr")
     return 0 < size <= MESSAGE_BYTES and not is_wanted and _POINTER.match(head) is not None
 
 
-def find_note(link: str, name: str, size: int, head: bytes) -> Obstacle | None:
+def find_note(link: str, name: str, size: int, head: bytes, media_type: str = "") -> Obstacle | None:
     """Return what a short text without HTML is, if it stands in for the file `name`; else None. `size` is in bytes."""
     if not (0 < size <= MESSAGE_BYTES and may_be_page(size, head)):
         return None
     if is_binary(name) and _refers_to_other_file(name, head):
         return Obstacle.POINTER
-    url = split(link)
-    has_no_type = extension_of(name) in ("", *SCRIPTS)
-    if has_no_type and _asks_for_file(url) and is_api_error(head):
+    url, extension, text = split(link), extension_of(name), head.decode(errors="replace")
+    has_no_type = extension in ("", *SCRIPTS)
+    # The words don't matter if the format can't be text, and the server itself calls the response a text.
+    if extension in _NEVER_TEXT and media_type in OTHER_TEXT and head and "\N{REPLACEMENT CHARACTER}" not in text:
         return Obstacle.MESSAGE
-    expects_file = is_binary(name) or (has_no_type and _hints_at_file(url))
-    text = head.decode(errors="replace")
-    return Obstacle.MESSAGE if expects_file and _reports_trouble(link, [], text) else None
+    if is_api_error(head) and (extension in _TABLES or (has_no_type and _asks_for_file(url))):
+        return Obstacle.MESSAGE
+    if has_no_type:
+        may_be_message = _hints_at_file(url) or is_api_error(head)
+    else:
+        is_sentence = " " in text and _SENTENCE.fullmatch(text) and not text.lstrip().startswith(("{", "[", "<"))
+        may_be_message = is_binary(name) or (extension not in _PROSE and bool(is_sentence or is_api_error(head)))
+    return Obstacle.MESSAGE if may_be_message and _reports_trouble(link, [], text) else None
 
 
 def _refers_to_other_file(name: str, text: bytes) -> bool:
