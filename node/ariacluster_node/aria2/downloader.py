@@ -646,7 +646,8 @@ class Aria2Downloader(Downloader):
             needs_paths = job.is_metalink or job.checksum
             members = await member_files(self._supervisor.rpc, found[job.gid], job) if needs_paths else {}
             addresses = {file.name: file.address for file in running.gateway.files}
-            jobs.append(Ended(job, members.keys(), running.plain_file, addresses))
+            is_listed_encoded = any(file.is_listed_encoded for file in running.gateway.files)
+            jobs.append(Ended(job, members.keys(), running.plain_file, addresses, is_listed_encoded))
         for running, verdict in zip(ended, await asyncio.to_thread(check_completed, jobs), strict=True):
             gid = running.job.gid
             downloads[gid] = await self._apply_verdict(running, verdict, downloads[gid], found[gid])

@@ -65,6 +65,8 @@ class Ended(NamedTuple):
     """For a plain link, the file as the gateway has named it."""
     addresses: Mapping[str, str] = {}
     """The URL that each file has come from after redirects, by the file's name."""
+    is_listed_encoded: bool = False
+    """See `RemoteFile.is_listed_encoded`."""
 
 
 Verdict = Fault | Aria2Job | FetchedDocument | tuple[StagedFile, ...]
@@ -81,14 +83,15 @@ def check_completed(jobs: Sequence[Ended]) -> list[Verdict]:
     results: list[Verdict] = []
     for ended in jobs:
         try:
-            results.append(_check(*ended))
+            results.append(_check(ended))
         except Exception as error:
             log.exception("download not checked", task=ended.job.gid)
             results.append(Fault(IO_ERROR, explain(error)))
     return results
 
 
-def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None, addresses: Mapping[str, str]) -> Verdict:
+def _check(ended: Ended) -> Verdict:
+    job, members, plain, addresses, is_listed_encoded = ended
     if job.is_set("dry-run"):
         return ()
     try:
@@ -113,7 +116,7 @@ def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None, ad
             (job.folder / VERSIONS).unlink()
         if not (files := complete_files(job, members, plain)):
             return fault_of_empty(job)
-        if fault := _compare_with_listing(job, job.folder / files[0].path):
+        if not is_listed_encoded and (fault := _compare_with_listing(job, job.folder / files[0].path)):
             return fault
         return files + _save_metadata(job, job.document) if job.document else files
     except FileNotFoundError, NotADirectoryError:

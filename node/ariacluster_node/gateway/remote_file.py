@@ -183,6 +183,8 @@ class RemoteFile:
         """Whether the file may have been replaced. The download goes on, because its checksum will tell."""
         self.is_chunked = False
         """Whether aria2 has got a response without a length for this file."""
+        self.is_listed_encoded = False
+        """Whether the file is saved decoded, whereas its folder lists the size of the encoded form, as S3 does."""
         self.omitted_length = 0
         """The file's size in bytes if the gateway has withheld it from aria2 (see `_omit_length`); else 0."""
         self._session = session
@@ -557,7 +559,9 @@ class RemoteFile:
         codings, checksum = codings_of(response.headers), self._announced(response).checksum
         if not response.extent.start:
             kept = codings[: self._count_kept_codings(response, codings)]
+            has_listed_size = bool(response.extent.size) and response.extent.size == self._spec.listed_size
             await response.decode(codings[len(kept) :], checksum)
+            self.is_listed_encoded = has_listed_size and response.is_decoded
             # A file that is saved as sent may still be a compressed error page, so its first bytes are decoded for the check.
             may_be_page = media_type_of(response.headers) in error_pages.HTML and ".htm" not in self.name.lower()
             await response.read_head(coding=kept[-1] if kept and may_be_page else "")
@@ -570,12 +574,13 @@ class RemoteFile:
     def _count_kept_codings(self, response: Response, codings: tuple[str, ...]) -> int:
         """Return how many of a response's codings, from the innermost on, belong to the file and are not undone.
 
-        Servers label a .tar.gz as encoded. Others store files encoded, and give the size and checksum of that form.
+        Servers label a .tar.gz as encoded. Others store files encoded, and a checksum or a Metalink describes that form.
         """
         size = response.extent.size
-        if not codings or (size and size in (self._spec.listed_size, self._spec.metalink_size)):
+        verified_size = self._spec.listed_size if self._spec.has_checksum else None
+        if not codings or (size and size in (verified_size, self._spec.metalink_size)):
             return len(codings)
-        has_decoded_size = bool(size) and self._spec.listed_size is not None
+        has_decoded_size = bool(size) and self._spec.listed_size not in (None, size)
         links = [response.url, *(mirror.link for mirror in self.mirrors)]
         names, media_type = [self.name, self.final_name, *map(name_of_url, links)], media_type_of(response.headers)
         if any(names_coding(name, media_type, codings[0]) for name in names):

@@ -120,7 +120,7 @@ async def fetch_file(session: OriginSession, entry: Entry, admit: Admit) -> Smal
     if remote.page_check.needs_whole_page:
         await asyncio.to_thread(remote.page_check.check_whole_page, data[:PAGE_BYTES])
         _refuse_page(name, remote.page_check)
-    await _check(data, entry)
+    await _check(data, msgspec.structs.replace(entry, size=None) if remote.is_listed_encoded else entry)
     if remote.announced_checksum:
         await _check_sum(data, remote.announced_checksum, "failure.announced_checksum")
     keeps_time = session.options.get("remote-time") == "true"

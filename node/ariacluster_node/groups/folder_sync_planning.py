@@ -326,7 +326,9 @@ def _without_login(listed: Entry) -> Entry:
 def has_changed(file: KnownFile, listed: Entry) -> bool | None:
     """Return whether the source has another file than the group has or expects; None if the listing doesn't tell."""
     old = file.entry
-    if file.size is not None and listed.size not in (None, file.size):
+    # The listed sizes are compared if possible, because a file that is stored compressed has another size on the disk.
+    size = file.size if old.size is None else old.size
+    if size is not None and listed.size not in (None, size):
         return True
     if old.checksum and listed.checksum and old.checksum.partition("=")[0] == listed.checksum.partition("=")[0]:
         return old.checksum != listed.checksum

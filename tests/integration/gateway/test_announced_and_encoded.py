@@ -13,6 +13,7 @@ from typing import Any
 import brotli
 import pytest
 
+from tests.integration.files.steps import ask, completed, read
 from tests.integration.gateway.downloading import LARGE, MARKS, SMALL, Task, add, check_all, content, ended, wait_for
 from tests.integration.gateway.test_redirects import LOGIN, has_digest
 from tests.support.folders import files_in
@@ -163,3 +164,26 @@ async def test_server_with_digest_never_gets_the_password(node: Node) -> None:
         assert schemes == {"", "Digest"}
 
     await check_all(check, {f"{way}, {len(body)}": (way, body) for way in ("link", "list") for body in (SMALL, BIG)})
+
+
+@pytest.mark.parametrize("body", [SMALL, BIG, bytes(9_000_000)], ids=["small", "large", "small until decoded"])
+async def test_object_that_a_bucket_stores_compressed_is_decoded_and_stays_in_sync(node: Node, body: bytes) -> None:
+    stored, name = zstd.compress(body), random.randbytes(8).hex()
+    contents = f"<Contents><Key>f.csv</Key><Size>{len(stored)}</Size><ETag>1</ETag></Contents>"
+    listing = f"<ListBucketResult><Name>d</Name><IsTruncated>false</IsTruncated>{contents}</ListBucketResult>"
+
+    def answer(request: Request) -> Response:
+        if request.path.endswith("f.csv"):
+            return file(request, stored, {"Content-Encoding": "zstd", "ETag": '"1"'})
+        return Response(200, {"Content-Type": "application/xml"}, listing.encode())
+
+    async with scripted(answer) as server:
+        added = await ask(node, "POST", "/groups", {"url": f"{server.url}/", "name": name})
+        assert (added["changes"]["new"]["total_bytes"], added["task"]["group"]["source"]) == (len(stored), "s3")
+        task = await completed(node, added["task"])
+        assert files_in(node.downloads / name) == {"f.csv": body}
+        assert await read(node, f"/tasks/{task['id']}/files/1") == (200, body)
+        [shown] = (await ask(node, "GET", f"/tasks/{task['id']}/files"))["files"]
+        assert shown["length"] == len(body)
+        changes = (await ask(node, "POST", f"/groups/{task['id']}/sync", {}))["changes"]
+        assert (changes["changed"]["count"], changes["unchanged_count"]) == (0, 1)

@@ -81,7 +81,7 @@ async def fetch_many(client: SmallFileClient, url: str, count: int) -> list[Smal
         (Response(headers=DIGEST, body=BODY), {}, BODY),
         (chunked(BODY), {"size": len(BODY)}, BODY),
         (Response(headers=GZIP, body=PACKED), {"size": len(BODY)}, BODY),
-        (Response(headers=GZIP, body=PACKED), {"size": len(PACKED)}, PACKED),
+        (Response(headers=GZIP, body=PACKED), {"size": len(PACKED)}, BODY),
         (Response(headers=GZIP | {"Content-Disposition": "attachment; filename=a.tgz"}, body=PACKED), {}, PACKED),
         (PAGE, {"size": len(PAGE.body)}, PAGE.body),
     ],

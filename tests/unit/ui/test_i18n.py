@@ -88,7 +88,7 @@ INTERNAL_WORDS = {
     r"amtszeit|mehrheit|stimmen?|stimm(be)?recht\w*|log-eintrag": (),
     r"gid|control file|staging|scheduler|released from": (),
     r"aria2c?": ("connect.", "token_list.", "account.rpc_options", "input.unknown_option"),
-    f"(?-i:{KEYS_AND_OPTIONS})": ("option_refused.", "failure.login_host"),
+    f"(?-i:{KEYS_AND_OPTIONS})": ("option_refused.", "failure.login_host", "failure.announced_checksum"),
 }
 """Words of the implementation, each with the texts that may have them: the map, which shows who votes, those about
 aria2's clients, and those that say which option to type."""
