@@ -11,6 +11,7 @@ import msgspec
 from ariacluster.domain.errors import ListingFailed, NotAFolder, Unavailable
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.domain.url_parser import is_torrent_link
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.gateway.origin_probe import OriginProbe, Probe
@@ -56,6 +57,8 @@ class TaggedSources:
 
     async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
         """See `Lister.list_files`."""
+        if detect and any(map(is_torrent_link, spec.urls)):
+            raise NotAFolder("listing.no_folder")  # Only a node in `torrent_nodes` may ask that server.
         if self._has_tags_of(spec):
             return await self.lister.list_files(spec, local_servers=local_servers, detect=detect)
         if answer := await self._ask(SourceQuery("detect" if detect else "list", spec)):

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster.domain.errors import NotAFolder
 from tests.integration.files.steps import ask, completed, task_when
 from tests.support import nodes
 from tests.support.folders import files_in
@@ -48,4 +49,6 @@ async def test_only_a_torrent_node_fetches_a_torrent_file(tmp_path: Path) -> Non
         for link in [*map(site.url, paths), web.url("/bytes/1/indexer", redirect=site.url("/film.torrent"))]:
             task = await ask(node, "POST", "/tasks", {"url": link})
             await task_when(node, task, lambda found: found["reason_code"] == "waiting.no_torrent_node", "it waits")
+        for link in map(site.url, paths):  # The command line and the web app ask whether a link leads to a folder.
+            assert (await node.post("/groups/preview", {"url": link, "detect": True}))[1]["code"] == NotAFolder.code
         assert not site.requests

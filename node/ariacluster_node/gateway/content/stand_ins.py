@@ -248,4 +248,5 @@ def _refers_to_other_file(name: str, text: bytes) -> bool:
     if _DESCRIPTION.match(text) or _LINK_TARGET.fullmatch(text):
         return True
     other = text.decode() if _FILE_NAME.fullmatch(text) else name
-    return not other.endswith(name) and extension_of(other) == extension_of(name)
+    extension = extension_of(name)
+    return bool(extension) and extension_of(other) == extension and not other.endswith(name)
