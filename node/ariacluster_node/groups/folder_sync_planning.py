@@ -18,11 +18,11 @@ from ariacluster.domain.url_parser import split
 from ariacluster.messages import shorten
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 from ariacluster.timing import loop_time
+from ariacluster_node.files.group_folder import Weights
 from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER
 from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
 from ariacluster_node.groups.model_commits import at_commit
-from ariacluster_node.groups.model_weights import Weights
 from ariacluster_node.groups.plan import Plan
 from ariacluster_node.sources.gguf import Quantizations, is_gguf
 from ariacluster_node.sources.interface import Listing
@@ -81,7 +81,7 @@ class FolderPlanner:
         unusable_count = 0
         async for number, listed in in_turns(self._listing.entries):
             if not self._is_selected(listed.path):
-                self._weights.leave_out(listed.path)
+                self._weights.leave_out(listed.path, listed.size)
             elif not self._is_known[number]:
                 if problem := self._problem_of(listed):
                     self._skip(SkippedEntry(shown(listed.path), problem, is_blocking=True))
@@ -96,7 +96,7 @@ class FolderPlanner:
 
     def _count_new(self, entry: Entry) -> None:
         self._plan.count_new(entry)
-        self._weights.gain(entry.path)
+        self._weights.gain(entry.path, entry.size)
 
     def _skip(self, entry: SkippedEntry) -> None:
         """Count an entry of the source that can't be read or saved, unless the group's patterns exclude it anyway."""
@@ -121,6 +121,8 @@ class FolderPlanner:
                 entry = self._plan_listed_file(file, listed, differences.get(listed.path))
             else:
                 entry = self._plan_unlisted_file(file)
+            if not (entry.is_dropped or file.entry.is_dropped):
+                self._weights.keep(entry.path, entry.size)
             self._plan.draft.append(entry, is_changed=file.is_restored or entry != file.entry)
 
     def _at_commit(self, entry: Entry) -> Entry:
@@ -152,7 +154,7 @@ class FolderPlanner:
         is_unwanted = (old.is_dropped and not old.is_superseded) or self._is_given_up(file)
         is_wanted = self._is_selected(old.path) and (self._is_requested(old.path) or not is_unwanted)
         if updated.is_superseded and is_wanted and not old.is_dropped:
-            self._weights.lose(old.path)
+            self._weights.lose(old.path, old.size)
         if updated.is_superseded or not is_wanted:
             if not old.is_dropped:
                 (plan.gone if updated.is_superseded and plan.replaces else plan.dropped).add(old)

@@ -10,7 +10,7 @@ from tests.support.nodes import Cluster, Node
 from tests.support.servers.hub import Hub
 
 from .test_delivery import Source, source
-from .test_keepers import MODEL, add, cluster, completed, model, request_for, stored
+from .test_keepers import CONFIG, MODEL, add, cluster, completed, model, request_for, stored
 from .test_ownership import SHARDED, delete_everywhere
 
 __all__ = ["cluster", "model", "source"]
@@ -130,3 +130,21 @@ async def test_two_downloads_of_one_commit_share_a_folder_until_both_are_deleted
     await completed(nas, f"/groups/{second['id']}/sync", {"replace": True})
     assert [stored(nas, model), stored(laptop, model)] == [SHARDED, SHARDED]
     await delete_everywhere(cluster, model, second["id"])
+
+
+@pytest.mark.parametrize("wants_new", [False, True])
+async def test_weights_of_a_removed_download_stay_if_the_patterns_miss_the_new_ones(
+    cluster: Cluster, model: Hub, wants_new: bool
+) -> None:
+    nas, patterns = cluster.nodes[0], ["*.bin", "*.json"]
+    model.commit(old := CONFIG | {"m.bin": b"1"})
+    await ask(nas, "DELETE", f"/tasks/{(await add(nas, model, include=patterns))['task']['id']}")
+    model.commit(new := CONFIG | {"m.safetensors": b"2"})
+    group = (await ask(nas, "POST", "/groups", request_for(model, include=patterns, replace=True)))["task"]
+    [failed] = await cluster.finished([group["id"]])
+    assert ("leave out m.safetensors" in failed["reason"], stored(nas, model)) == (True, old)
+    if wants_new:
+        await add(nas, model, include=["*.safetensors"], replace=True)
+    else:
+        await completed(nas, f"/groups/{group['id']}/sync", {"replace": True, "exclude": ["m.bin"]})
+    assert stored(nas, model) == (new if wants_new else CONFIG)

@@ -485,6 +485,36 @@ async def test_update_that_would_leave_a_model_without_weights_is_refused(
     assert await home.files() == files
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "is_refused"),
+    [
+        ({"m.bin": 900}, {"args.bin": 1}, True),
+        ({"m.gguf": 900, "mmproj.gguf": 200}, {"mmproj-2.gguf": 200}, True),
+        ({"m.msgpack": 900}, {}, True),
+        ({"m.bin": 900}, {"half.bin": 450}, False),
+        ({"m.bin": 900}, {"moved/m.bin": 900}, False),
+        ({"m.bin": 900, "args.bin": 1}, {"m.bin": 900}, False),
+        ({"m.bin": 900, "m.safetensors": 900}, {"m.safetensors": 900}, False),
+    ],
+)
+async def test_sizes_tell_whether_lost_weights_have_a_successor(
+    home: Home, before: dict[str, int], after: dict[str, int], is_refused: bool
+) -> None:
+    def serve(commit: str, sizes: dict[str, int]) -> None:
+        entries = [
+            Entry(path=path, url=f"{HUB}/o/d/resolve/{commit}/{path}", size=size << 15, version="1")
+            for path, size in (sizes | {"config.json": 1, "m.nemo": 900}).items()
+        ]
+        home.listings[f"{HUB}/o/d/tree/main"] = FakeListing("huggingface", "d", entries, commit)
+
+    serve("first", before)
+    await home.add("hf://o/d", hub=HUB, replace=True, exclude=["*.nemo"])
+    await home.download()
+    serve("second", after)
+    await home.wait(DAY)
+    assert await home.files() == {"config.json", *(before if is_refused else after)}
+
+
 @pytest.mark.parametrize("wants_new", [False, True])
 async def test_advice_for_renamed_weights_updates_the_model(home: Home, wants_new: bool) -> None:
     home.serve_model("first", "config.json", "m.bin")
