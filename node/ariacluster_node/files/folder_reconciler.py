@@ -135,7 +135,7 @@ class FolderReconciler:
         self._wake = WakeEvent()
         self._arrivals = self.fetcher.deletion.arrivals
         self._delays = RetryDelays(self.enqueue)
-        sharing = FolderSharing(replica, files, peers, self.enqueue)
+        sharing = FolderSharing(replica, files, peers, read_page, self.enqueue)
         self.mount = MountWatch(replica, files, sharing, schedule, node_timeout, self._on_folder_back)
         self._hasher = BackgroundHasher(replica, files, bandwidth)
         self.removals = Removals(replica, files, self.fetcher, self.mount, self._delays, self.enqueue)

@@ -8,13 +8,13 @@ from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import ASSIGNED, Task, TaskState
+from ariacluster.domain.task import ASSIGNED, CopyState, Task, TaskState
 from ariacluster.timing import loop_time
 from ariacluster_node.files import group_folder
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.file_locations import folders_of, senders_of
-from ariacluster_node.storage.check_results import Findings
+from ariacluster_node.storage.check_results import Depth, Findings
 from ariacluster_node.storage.group_parts import as_removed, with_error, with_version
 from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_BATCH_FILES, FileRow, ManifestFile, RowsRequest
 from ariacluster_node.storage.transfer import follow_delay
@@ -141,7 +141,7 @@ class GroupCopy:
         group, result = self._group, self._group.result
         assert result is not None
         if not (members := self._senders(group)):
-            return False
+            return await self._is_last_whole_copy()
         await group_folder.check_updatable(self._context, group)
         await self.transfer.space.reserve(self._read_page)
         senders = Senders(group.id, members, self._upstream)
@@ -179,6 +179,30 @@ class GroupCopy:
             await group_folder.move_superseded(self._context, group)
             # These files have left the group, and stay on the disk as the user's.
             await self._files.change_rows(self.transfer.head, extra, as_removed)
+        return True
+
+    async def _is_last_whole_copy(self) -> bool:
+        """Return whether this folder has exactly the result's files, and no copy is left to compare them with.
+
+        That happens if the copy was listed under another folder's id, which has turned out to lack the files.
+        """
+        group, result = self._group, self._group.result
+        assert result is not None
+        if any(copy.state is not CopyState.PARTIAL for copy in group.copies):
+            return False
+        count = total_bytes = 0
+        for numbers in await self._files.pages(group.id):
+            sizes = [row.size for row in (await self._files.look(group.id, numbers)).files.values() if row.path]
+            count, total_bytes = count + len(sizes), total_bytes + sum(sizes)
+        if (count, total_bytes) != (result.file_count, result.total_bytes):
+            return False
+        if await group_folder.is_outdated(self._files, self._context.read_page, group):
+            return False
+        if (await self._files.survey(group.id, Depth.SURE)).losses:
+            return False
+        await group_folder.check_updatable(self._context, group)
+        await self._check_result()
+        await group_folder.move_superseded(self._context, group)
         return True
 
     async def _match_page(

@@ -15,6 +15,7 @@ from enum import Enum
 from math import inf
 
 import structlog
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, NotReady, Unavailable
 from ariacluster.domain.member import Member
@@ -22,8 +23,11 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster.messages import message
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.state.commands import SetFolder, WantCopy
-from ariacluster_node.state.file_locations import folders_of, is_present, target_folders
+from ariacluster_node.files.group_folder import is_outdated
+from ariacluster_node.files.group_space import ReadPage
+from ariacluster_node.files.proven_deletion import unchanged_report
+from ariacluster_node.state.commands import CancelCopy, Command, SetFolder, WantCopy
+from ariacluster_node.state.file_locations import INCOMPLETE, folders_of, is_present, target_folders
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.checked_files import read_in_thread
@@ -59,19 +63,25 @@ class FolderSharing:
     """
 
     def __init__(
-        self, replica: Replica, files: StoredFiles, peers: PeerClient, enqueue: Callable[[Iterable[str]], None]
+        self,
+        replica: Replica,
+        files: StoredFiles,
+        peers: PeerClient,
+        read_page: ReadPage,
+        enqueue: Callable[[Iterable[str]], None],
     ) -> None:
         self._replica = replica
         self._files = files
         self._folder = files.download_folder
         self._peers = peers
+        self._read_page = read_page
         self._enqueue = enqueue
         self._fingerprint = ""
         """The fingerprint of the marker file for which the next two sets hold."""
         self._seen_now: set[str] = set()
         """The ids of the nodes that have been seen to share the folder since this node has started."""
         self._seen_ever: set[str] = set()
-        """Those that have been seen to share it at any time. They count as sharing while they can't be asked."""
+        """The ids of those that have been seen to share it at any time. They count as sharing while they can't be asked."""
         self._askers: set[str] = set()
         """The ids of the nodes that have asked this one during its own question, and may give their folders a new id."""
         self._is_renewing = False
@@ -85,7 +95,7 @@ class FolderSharing:
         members = self._replica.state.members
         me = members.get(self._replica.node_id)
         ignored = (me.id, *me.aliases) if me else members
-        return [one for one in members.values() if one.folder == self._files.folder and one.id not in ignored]
+        return [node for node in members.values() if node.folder == self._files.folder and node.id not in ignored]
 
     def unconfirmed(self) -> list[Member]:
         """Return those of `others` that have to be asked for a trace, or to lose the folder's id."""
@@ -145,11 +155,19 @@ class FolderSharing:
             lacking, folders = await self._lacking(folder), folders_of(self._replica.state.members)
             # Deliveries from before this node joined were not meant for it, even if they name all nodes.
             recent = (task for task in lacking if (copy := task.copy_in(folder)) and copy.arrived_at >= joined_at)
+            if folder == own:
+                await self._withdraw_groups(lacking)
             if missed := [task for task in recent if own in target_folders(task, folders)]:
                 await self._replica.propose([WantCopy(task.id, own, CopyJob.USER) for task in missed])
             self._enqueue(task.id for task in lacking)
         self._former_ids.clear()
         self._known_relatives |= relatives
+
+    async def _withdraw_groups(self, lacking: list[Task]) -> None:
+        """Take this folder's copies of these groups off the list. Earlier versions of their files would pass a check."""
+        for task in lacking:
+            if task.is_group and (copy := task.copy_in(self._files.folder)):
+                await self._replica.propose([replace(unchanged_report(task, copy), state=CopyState.WANTED)])
 
     async def _ask(self, member: Member) -> _Answer:
         try:
@@ -192,8 +210,28 @@ class FolderSharing:
                 return member
             if member.id not in self._seen_ever:  # It may have asked this node meanwhile.
                 log.info("download folder not known to be shared", node=member.name)
-                await self._replica.change(SetFolder(member.id, "", member.folder_away))
+                await self._take_id_from(member)
         return None
+
+    async def _take_id_from(self, member: Member) -> None:
+        """Make a silent member a folder of its own. The files that were on their way to it go on waiting for it."""
+        await self._replica.change(SetFolder(member.id, "", member.folder_away))
+        own, me = self._files.folder, self._replica.state.members.get(self._replica.node_id)
+        # A node with the member's name is the same machine, whose data folder was emptied.
+        if me is None or me.name == member.name or self.others():
+            return
+        # Requests since this node has had the id may be meant for it.
+        until = me.joined_at if me.folder == own else inf
+        commands: list[Command] = []
+        for task, copy in await _awaited_copies(self._replica, own):
+            if copy.changed_at >= until:
+                continue
+            if copy.job is CopyJob.USER:
+                commands += _pass_on(task, copy, member.id)
+            elif copy.job is CopyJob.DELIVERY and task.spec.deliver_to in member.references:
+                commands.append(CancelCopy(task.id, own, copy.job))  # The leader requests it again for the target.
+        if commands:
+            await self._replica.propose_to_cluster(commands)
 
     async def _renew(self, other: Member) -> None:
         former_id, self._is_renewing = self._files.folder, True
@@ -205,16 +243,22 @@ class FolderSharing:
         log.info("download folder is a copy, and has got its own marker", other=other.name)
 
     async def _lacking(self, folder: str) -> list[Task]:
-        """Return the tasks that list an intact copy under this folder id, of which this node's folder has no manifest."""
+        """Return the tasks that list an intact copy under this folder id, but whose files this node's folder has never had."""
         listed = [
             (task, task.result.manifest)
             async for task in in_turns(list(self._replica.state.tasks.values()))
             if task.result and task.result.file_count and _is_stored_in(task, folder)
         ]
         known = {manifest_id for _, manifest_id in await self._files.from_manifests(Manifests.tasks)}
-        lacking = [task for task, manifest_id in listed if manifest_id not in known]
+        lacking = [task for task, manifest_id in listed if manifest_id not in known or await self._is_outdated(task)]
         # A copy may have been deleted meanwhile.
         return [task for task in lacking if _is_stored_in(self._replica.state.tasks.get(task.id), folder)]
+
+    async def _is_outdated(self, task: Task) -> bool:
+        """Return whether the task is a group that is known to have been synced since this folder had its files."""
+        with suppress(Unavailable):
+            return task.is_group and await is_outdated(self._files, self._read_page, task)
+        return False
 
     async def _load(self) -> None:
         """Read which nodes share the folder, at the start and if another folder with the same id has taken its place."""
@@ -235,6 +279,20 @@ class FolderSharing:
 def _is_stored_in(task: Task | None, folder: str) -> bool:
     copy = task.copy_in(folder) if task else None
     return copy is not None and copy.state is CopyState.STORED
+
+
+async def _awaited_copies(replica: Replica, folder: str) -> list[tuple[Task, Copy]]:
+    """Return the copies in this folder whose files have yet to arrive there for the first time, each with its task."""
+    return [
+        (task, copy)
+        async for task in in_turns(list(replica.state.tasks.values()))
+        if (copy := task.copy_in(folder)) and copy.job and copy.state in INCOMPLETE and not copy.arrived_at
+    ]
+
+
+def _pass_on(task: Task, copy: Copy, folder: str) -> list[Command]:
+    """Return the commands that let a user's copy or move follow its node to another folder id."""
+    return [WantCopy(task.id, folder, copy.job, copy.replaces), CancelCopy(task.id, copy.folder, copy.job)]
 
 
 class MountWatch:
@@ -325,7 +383,11 @@ class MountWatch:
             marker = ""  # The node then counts as a folder of its own.
         is_lost = self._is_lost(me)
         if (me.folder_marker, me.folder_away) != (marker, is_lost):
-            await self._replica.change(SetFolder(me.id, marker, is_lost))
+            commands: list[Command] = [SetFolder(me.id, marker, is_lost)]
+            if marker and not me.folder_marker:
+                for task, copy in await _awaited_copies(self._replica, me.folder):
+                    commands += _pass_on(task, copy, marker) if copy.job is CopyJob.USER else []
+            await self._replica.propose_to_cluster(commands)
         if is_there and not folder.doubt:
             await self.sharing.correct_copies()
 
