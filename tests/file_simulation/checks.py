@@ -109,12 +109,10 @@ def _has_content(task: Task, wish: Wish, folder: Folder, paths: list[str]) -> bo
 
 
 def _is_target(task: Task, machine: Machine) -> bool:
-    return task.spec.deliver_to in (
-        None,
-        "all",
-        machine.name,
-        *(f"{key}={value}" for key, value in machine.tags.items()),
-    )
+    target = task.spec.deliver_to
+    is_its_id = (target or "").startswith(machine.id[:7])  # The ids of a machine differ only in their number.
+    tags = (f"{key}={value}" for key, value in machine.tags.items())
+    return is_its_id or target in (None, "all", machine.name, *tags)
 
 
 def _reachable(cluster: Cluster) -> dict[str, Folder]:

@@ -474,9 +474,24 @@ class Steps:
                 await asyncio.sleep(self._rng.uniform(0, 5))
                 with suppress(AriaClusterError, IndexError):
                     await answered(node := self._node(), node.node_removal.remove(node_id, force=True))
+            # A node that joins before its predecessor counts as gone keeps a substitute name, until the user says so.
+            while self._is_awaited(node_id) and not machine.is_lost:
+                await asyncio.sleep(5)
+                with suppress(AriaClusterError, IndexError):
+                    await answered(
+                        node := self._node(), node.node_removal.remove(node_id, force=True, deliver_to=machine.id)
+                    )
 
         if remove:
             self._requests.append(asyncio.create_task(unregister()))
+
+    def _is_awaited(self, node_id: str) -> bool:
+        """Return whether no node has taken the place of this removed one, although one with a substitute for its name runs."""
+        truth = self._cluster.truth
+        removed, names = truth.removed_members.get(node_id), {member.name for member in truth.members.values()}
+        if removed is None or removed.deliver_to is not None or removed.name in names:
+            return False
+        return any(name.startswith(f"{removed.name}-") for name in names)
 
     def _for_a_while(self, what: str, end: Callable[[], object]) -> None:
         seconds = self._rng.choice((0.3, 2, 5, 10, 20, 70))

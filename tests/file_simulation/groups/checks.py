@@ -163,17 +163,19 @@ class GroupChecks:
         yield from self.when_deleted()
         for group in self._groups.values():
             if group.state is TaskState.COMPLETED:
-                keepers = (self._keepers(group) & self._running()) - set(self._waiting_for_replace(group))
+                keepers = (self._keepers(group) & self._running()) - set(self._waiting_for_user(group))
                 yield from self._incomplete(group, keepers, "has settled, but")
 
-    def _waiting_for_replace(self, model: Task) -> Iterator[Folder]:
-        """Yield the late keepers that have a removed download's files of another commit, and report that."""
-        for copy in model.copies:
-            if copy.job and copy.error.startswith("group.earlier_commit"):
-                folder = self._markers[copy.folder]
-                if any(
-                    folder.files[path].task in self._disks.removed for path in self._of_other_commits(model, folder)
-                ):
+    def _waiting_for_user(self, group: Task) -> Iterator[Folder]:
+        """Yield the late keepers whose folders belong to another download, or have a removed one's commit, and report that."""
+        for copy in (copy for copy in group.copies if copy.job):
+            folder = self._markers[copy.folder]
+            others = (self._disks.visitors[folder] & self._groups.keys()) - {group.id}
+            if copy.error.startswith("group.listed_commit") and others:
+                yield folder
+            elif copy.error.startswith("group.earlier_commit"):
+                writers = {folder.files[path].task for path in self._of_other_commits(group, folder)}
+                if writers & self._disks.removed:
                     yield folder
 
     def when_finished(self) -> Iterator[str]:

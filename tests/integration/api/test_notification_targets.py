@@ -113,6 +113,8 @@ async def test_proxy_of_the_node_is_used(node: Node, proxy: Target) -> None:
 
 
 async def test_aria2_gets_no_credentials_from_the_environment(node: Node) -> None:
+    # The node has a proxy, so it runs the torrent that keeps it busy only if it is named.
+    assert (await node.call("PATCH", "/settings", {"torrent_nodes": node.name}))[0] == 200
     async with node.keep_busy():
         environment = await asyncio.to_thread(psutil.Process.environ, await node.aria2c())
     assert environment["HOME"] == "/dev/null"
