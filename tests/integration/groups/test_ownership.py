@@ -102,7 +102,7 @@ async def test_copy_of_an_older_commit_neither_joins_nor_replaces_a_newer_one(cl
     older = (await add(nas, model, replace=True))["task"]
     model.commit(SHARDED)
     await completed(nas, f"/groups/{newer['id']}/sync", {"replace": True})
-    await ask(nas, "POST", f"/tasks/{older['id']}/copy", {"node": laptop.name})
+    await ask(nas, "PATCH", f"/tasks/{older['id']}", {"copies": "all"})
     await task_when(nas, older, lambda task: task["reason_code"] == "group.listed_commit", "the copy is refused")
     await ask(nas, "DELETE", f"/tasks/{newer['id']}")
     await task_when(nas, older, lambda task: task["reason_code"] == "group.earlier_commit", "it is still refused")
