@@ -12,7 +12,7 @@ from aiohttp import web
 from ariacluster.domain.hub_links import HubFolder
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport
+from ariacluster_node.files.groups.group_transfer import BeforeFetch, BeforeReport
 from ariacluster_node.sources.interface import Listing
 
 Service = Callable[[], Coroutine[Any, Any, None]]

@@ -10,7 +10,7 @@ import pytest
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.doctor import this_machine
-from ariacluster_node.files.mount_watch import FolderSharing
+from ariacluster_node.files.folder_sharing import FolderSharing
 
 from .cases.rounds import LINK, CaseRound, User
 from .cases.table import FILE, Case

@@ -18,7 +18,7 @@ from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.files.fetch_and_verify import CopyFetcher
-from ariacluster_node.files.group_transfer import head_of
+from ariacluster_node.files.groups.group_transfer import head_of
 from ariacluster_node.groups.plan import Draft
 from ariacluster_node.storage import checked_files, stored_files
 from ariacluster_node.storage.check_results import Depth, Findings

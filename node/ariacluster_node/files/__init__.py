@@ -2,7 +2,7 @@
 
 Entry point: `task_files.py` finds and reads a task's files. On the leader, `leader_loop.py` runs the plan of
 `copy_placement.py`, which gives folders the job of fetching a copy. On each node, `folder_reconciler.py` makes the download
-folder match the cluster's state: it fetches (`fetch_and_verify.py`, and `group_copy.py` for groups) and deletes.
+folder match the cluster's state: it fetches (`fetch_and_verify.py`, and `groups/` for groups) and deletes.
 `folder_plan.py` decides which of these steps a copy needs.
 `README.md` explains the roles of copies, and how a download gets bytes from other nodes.
 

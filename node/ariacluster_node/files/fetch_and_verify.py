@@ -20,9 +20,9 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import reachable_copies
-from ariacluster_node.files.group_copy import GroupCopy, NeedsRun
-from ariacluster_node.files.group_space import ReadPage
-from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport, TransferContext
+from ariacluster_node.files.groups.group_copy import GroupCopy, NeedsRun
+from ariacluster_node.files.groups.group_space import ReadPage
+from ariacluster_node.files.groups.group_transfer import BeforeFetch, BeforeReport, TransferContext
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.files.proven_deletion import ProvenDeletion, current_task, unchanged_report
 from ariacluster_node.peers.status_report import Progress

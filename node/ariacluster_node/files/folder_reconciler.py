@@ -26,9 +26,10 @@ from ariacluster_node.files.background_hasher import BackgroundHasher
 from ariacluster_node.files.copy_placement import may_fetch
 from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.files.folder_plan import FETCHING, UNCHECKABLE, Lane, Step, plan, plan_review
-from ariacluster_node.files.group_space import ReadPage
-from ariacluster_node.files.group_transfer import BeforeFetch, BeforeReport
-from ariacluster_node.files.mount_watch import FolderSharing, MountWatch
+from ariacluster_node.files.folder_sharing import FolderSharing
+from ariacluster_node.files.groups.group_space import ReadPage
+from ariacluster_node.files.groups.group_transfer import BeforeFetch, BeforeReport
+from ariacluster_node.files.mount_watch import MountWatch
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
 from ariacluster_node.files.proven_deletion import ARRIVAL_S
 from ariacluster_node.files.removals import Removals

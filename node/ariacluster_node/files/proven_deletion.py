@@ -19,8 +19,8 @@ from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Task
 from ariacluster.messages import shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import reachable_copies, stored_folders
-from ariacluster_node.files.group_space import ReadPage
-from ariacluster_node.files.group_transfer import delete_dropped_files, head_of
+from ariacluster_node.files.groups.group_space import ReadPage
+from ariacluster_node.files.groups.group_transfer import delete_dropped_files, head_of
 from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy
 from ariacluster_node.state.file_locations import (
     Folders,

@@ -18,7 +18,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster.messages import shorten
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 from ariacluster.timing import loop_time
-from ariacluster_node.files.group_folder import Weights
+from ariacluster_node.files.groups.model_weights import Weights
 from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER
 from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile

@@ -1,7 +1,7 @@
 """Keep the listing of a model at one commit, and remember the commits of the hub mirror's groups.
 
 Every entry of a model describes its path in the commit `GroupSpec.revision`. That includes dropped entries, so that a keeper
-can tell whether a file that it still has belongs to that commit (`files/group_folder.py`).
+can tell whether a file that it still has belongs to that commit (`files/groups/group_folder.py`).
 """
 
 from collections.abc import Iterable

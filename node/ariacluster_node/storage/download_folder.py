@@ -4,7 +4,7 @@ The mount point of an unmounted disk is an ordinary folder, where downloads woul
 has a marker, `.ariacluster/folder/ID`, and each node that uses it stores this id in its data folder. A further disk below it
 gets a marker as soon as it has one of the folder's files, and the folder records that in `.ariacluster/disks`.
 
-A copy of the folder has the same marker. Once a node knows that its folder is one (`files/mount_watch.py`), it writes
+A copy of the folder has the same marker. Once a node knows that its folder is one (`files/folder_sharing.py`), it writes
 `.ariacluster/successor-ID`, which has the folder's new id. Nodes that share the copy find that file, and follow.
 
 A download runs on the disk that gets its files. Its staging folder on the download folder's own disk then only names that disk,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Downloader, Job
 from ariacluster_node.files.content_lookup import ContentLookup
-from ariacluster_node.files.group_transfer import TransferContext
+from ariacluster_node.files.groups.group_transfer import TransferContext
 from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.groups.hub_access import HubAccess

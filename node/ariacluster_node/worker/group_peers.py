@@ -23,7 +23,7 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.timing import loop_time
 from ariacluster_node.files.content_copies import copy_content
 from ariacluster_node.files.content_lookup import ContentLookup, Found, Holder, Turn
-from ariacluster_node.files.group_transfer import (
+from ariacluster_node.files.groups.group_transfer import (
     MAX_SILENT_FILES,
     GroupTransfer,
     Offer,

@@ -18,9 +18,9 @@ from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page, wa
 from ariacluster.domain.task import MAX_HOME_NOTES, FailureKind, Result
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download, Job
-from ariacluster_node.files import group_folder
 from ariacluster_node.files.content_lookup import POLL_S, ContentLookup
-from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files
+from ariacluster_node.files.groups import group_folder
+from ariacluster_node.files.groups.group_transfer import TransferContext, delete_dropped_files
 from ariacluster_node.files.running_files import MAX_OPEN_FILES
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry

@@ -1,7 +1,7 @@
 """Mutations that each take one safeguard for groups out of the node. The simulation must notice all of them."""
 
-from ariacluster_node.files.group_copy import GroupCopy
-from ariacluster_node.files.group_transfer import GroupTransfer
+from ariacluster_node.files.groups.group_copy import GroupCopy
+from ariacluster_node.files.groups.group_transfer import GroupTransfer
 from ariacluster_node.files.proven_deletion import ProvenDeletion
 from ariacluster_node.groups.folder_sync_planning import FolderPlanner
 from ariacluster_node.state import file_locations, keepers

@@ -26,7 +26,7 @@ pytestmark = [
 ]
 
 BELIEVES_MARKERS = nodes.patched(
-    "from ariacluster_node.files.mount_watch import FolderSharing\nFolderSharing.others = lambda _: []"
+    "from ariacluster_node.files.folder_sharing import FolderSharing\nFolderSharing.others = lambda _: []"
 )
 """A node that takes a copy for a shared folder, as version 0.1.0 does."""
 

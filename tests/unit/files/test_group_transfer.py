@@ -10,8 +10,8 @@ from ariacluster.domain.errors import AriaClusterError, NotFound, NotReady, Unav
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Result
-from ariacluster_node.files.group_copy import GroupCopy
-from ariacluster_node.files.group_transfer import TransferContext
+from ariacluster_node.files.groups.group_copy import GroupCopy
+from ariacluster_node.files.groups.group_transfer import TransferContext
 from ariacluster_node.state.commands import Assign, Complete, SetFolder, Submit, UpdateSettings
 from ariacluster_node.storage.interface import BatchRequest, FileRow, Rows, RowsRequest
 from tests.support.fakes.site import FakeSite

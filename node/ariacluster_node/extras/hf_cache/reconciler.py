@@ -28,7 +28,7 @@ from ariacluster.messages import message
 from ariacluster.node_settings import Settings
 from ariacluster_node.extras.hf_cache.links import CacheLinks, Link, Snapshot
 from ariacluster_node.files.folder_reconciler import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S
-from ariacluster_node.files.group_transfer import source_of
+from ariacluster_node.files.groups.group_transfer import source_of
 from ariacluster_node.groups.model_commits import by_path, oid_of
 from ariacluster_node.groups.model_trust import genuine_repository, is_file_of_commit
 from ariacluster_node.state.replica import Replica

@@ -21,7 +21,7 @@ from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.task import CopyState, Task
 from ariacluster_node.extras.hub_mirror.known_models import records_of
 from ariacluster_node.files.folder_reconciler import FolderReconciler
-from ariacluster_node.files.group_transfer import head_of
+from ariacluster_node.files.groups.group_transfer import head_of
 from ariacluster_node.groups.model_trust import genuine_repository
 from ariacluster_node.groups.plan import Draft
 from ariacluster_node.peers.status_report import disk_for

@@ -10,8 +10,8 @@ from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import ASSIGNED, CopyState, Task, TaskState
 from ariacluster.timing import loop_time
-from ariacluster_node.files import group_folder
-from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
+from ariacluster_node.files.groups import group_folder
+from ariacluster_node.files.groups.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.storage.check_results import Depth, Findings

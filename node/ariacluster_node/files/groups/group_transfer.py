@@ -18,7 +18,7 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import CopyRole, Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.group_space import GroupSpace, ReadPage
+from ariacluster_node.files.groups.group_space import GroupSpace, ReadPage
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource, generation_in
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_locations import short_hash
