@@ -36,6 +36,7 @@ class GroupChecks:
         """By group and `Entry.changed_at`, the time at which the first listing with such a changed entry was committed."""
         self._moved_from: dict[tuple[str, str], Folder] = {}
         """By group and path, the only keeper of a folder with a schedule, from which the user has taken that file."""
+        self.on_commit()
 
     def on_commit(self) -> None:
         """Note the members' folder ids. A late request may name one that no member has any more."""
