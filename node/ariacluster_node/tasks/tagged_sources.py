@@ -9,6 +9,7 @@ from typing import Literal
 import msgspec
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder, Unavailable
+from ariacluster.domain.hub_links import SOURCE
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import is_torrent_link
@@ -57,7 +58,8 @@ class TaggedSources:
 
     async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
         """See `Lister.list_files`."""
-        if detect and any(map(is_torrent_link, spec.urls)):
+        is_on_hub = spec.group is not None and spec.group.source == SOURCE  # The hub lists a file without sending it.
+        if detect and not is_on_hub and any(map(is_torrent_link, spec.urls)):
             raise NotAFolder("listing.no_folder")  # Only a node in `torrent_nodes` may ask that server.
         if self._has_tags_of(spec):
             return await self.lister.list_files(spec, local_servers=local_servers, detect=detect)

@@ -217,7 +217,7 @@ async def test_files_with_a_wrong_checksum_fail_until_the_hub_is_repaired(node: 
 
 
 @pytest.mark.parametrize("has_sizes", [True, False])
-async def test_listed_files_are_saved_as_they_are(node: Node, has_sizes: bool) -> None:
+async def test_listed_files_are_only_decoded(node: Node, has_sizes: bool) -> None:
     packed, encoded = gzip.compress(PAGE), {"Content-Encoding": "gzip"}
     files = {
         "a.torrent": Response(200, {"Content-Type": "application/x-bittorrent"}, TORRENT),
@@ -236,7 +236,8 @@ async def test_listed_files_are_saved_as_they_are(node: Node, has_sizes: bool) -
     async with scripted(folder(files, {name: len(body) for name, body in wanted.items() if has_sizes})) as server:
         options = {"parameterized-uri": "true"}
         await add(node, f"{server.url}/d/", name=f"exact-{has_sizes}", defaults={"options": options})
-    assert unsalted_files_in(node.downloads / f"exact-{has_sizes}") == wanted
+    decoded = {"stored.js": PAGE} if has_sizes else {}  # The listing has the size of its compressed form.
+    assert unsalted_files_in(node.downloads / f"exact-{has_sizes}") == wanted | decoded
     assert len(server.requests) == 1 + len(files)
 
 

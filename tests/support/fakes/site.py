@@ -255,7 +255,9 @@ class FakeSite:
         """Give all nodes a fresh report with plenty of free space from these nodes."""
         for node in self.nodes.values():
             for name in names:
-                report = StatusReport(node=self.nodes[name].me.id, disk_free=ROOM, disk_total=ROOM, problem=problem)
+                report = StatusReport(
+                    node=self.nodes[name].me.id, disk_free=ROOM, disk_total=ROOM, problem=problem, has_dht=False
+                )
                 node.node_status.update(report)
 
     def changing_voters(self) -> contextlib.AbstractAsyncContextManager[None]:

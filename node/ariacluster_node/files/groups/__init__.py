@@ -1,5 +1,8 @@
 """Bring the files of a group into this node's download folder.
 
-Entry points: `group_copy.py` brings a copy up to date, and `group_transfer.py` fetches files from other nodes for it or for a
-download. Before that, `group_folder.py` checks that the folder is the group's, and `group_space.py` reserves the space.
+Entry point: `group_copy.py` brings a copy up to date. It fetches files with `group_transfer.py`, as a download does.
+
+Invariants:
+- No file is fetched before `group_folder.py` has checked that the folder is the group's.
+- The space for the files is reserved before they arrive (`group_space.py`).
 """
