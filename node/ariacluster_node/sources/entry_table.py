@@ -3,8 +3,7 @@
 import sqlite3
 import weakref
 from collections.abc import Iterator
-from contextlib import closing
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -40,17 +39,6 @@ class TemporaryDatabase:
         except sqlite3.OperationalError as error:
             raise LimitReached("listing.no_room", error=str(error)) from None
 
-    def dump(self) -> bytes:
-        """Return the whole database, for `load` on another node."""
-        return self._connection.serialize()
-
-    def load(self, data: bytes) -> None:
-        """Replace the database with a result of `dump`. It is copied, because SQLite would keep all of `data` in memory."""
-        self._connection.commit()
-        with closing(sqlite3.connect(":memory:")) as received:
-            received.deserialize(data)
-            received.backup(self._connection)
-
 
 class EntryTable:
     """The files of a listing by path, with the folders above them and the entries that were skipped.
@@ -68,18 +56,6 @@ class EntryTable:
         )
         self._last_folder = ""
         self.next_number = 0
-
-    @classmethod
-    def load(cls, data: bytes, next_number: int) -> Self:
-        """Return a table with the entries in a result of `dump`."""
-        table = cls()
-        table._database.load(data)
-        table.next_number = next_number
-        return table
-
-    def dump(self) -> bytes:
-        """Return all entries, for `load` on another node."""
-        return self._database.dump()
 
     def add(self, entry: Entry) -> str:
         """Add a file and return an empty string, or return the path that is in its way.

@@ -4,7 +4,9 @@ A listing numbers such files without knowing the previous one. If it gave them e
 """
 
 import re
-from typing import Self
+from collections.abc import Iterator
+from itertools import starmap
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -13,6 +15,16 @@ from ariacluster.domain.file_names import numbered
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.url_parser import split
 from ariacluster_node.sources.entry_table import EntryTable, TemporaryDatabase
+
+
+class Namesake(NamedTuple):
+    """One of the `Namesakes`."""
+
+    link: str
+    """The file's link without its server."""
+    wanted: str
+    """Its path before a number was added."""
+    path: str
 
 
 class Namesakes:
@@ -26,17 +38,9 @@ class Namesakes:
         self._database: TemporaryDatabase | None = None
         """The links and paths of these files. It is created for the first one, because most listings have none."""
 
-    @classmethod
-    def load(cls, entries: EntryTable, data: bytes) -> Self:
-        """Return the namesakes in a result of `dump`."""
-        namesakes = cls(entries)
-        namesakes._database = TemporaryDatabase()
-        namesakes._database.load(data)
-        return namesakes
-
-    def dump(self) -> bytes:
-        """Return the links and paths, for `load` on another node; empty if there are none."""
-        return self._database.dump() if self._database else b""
+    def __iter__(self) -> Iterator[Namesake]:
+        if self._database:
+            yield from starmap(Namesake, self._database.run("SELECT link, wanted, path FROM files"))
 
     @property
     def has_files(self) -> bool:
@@ -45,14 +49,17 @@ class Namesakes:
 
     def note(self, entry: Entry) -> None:
         """Remember a file's link and its own path, before a number may be added to that path. Ordinary files are ignored."""
-        if not (entry.is_renamed or "?" in entry.url):
-            return
+        if entry.is_renamed or "?" in entry.url:
+            self.add(Namesake(_link_of(entry), entry.path, entry.path))
+
+    def add(self, file: Namesake) -> None:
+        """Remember a file."""
         if self._database is None:
             self._database = TemporaryDatabase()
             self._database.run("CREATE TABLE files (link TEXT PRIMARY KEY, public_link, wanted, path) WITHOUT ROWID")
             self._database.run("CREATE INDEX by_public_link ON files (public_link)")
-        link = _link_of(entry)
-        self._database.run("REPLACE INTO files VALUES (?, ?, ?3, ?3)", link, redact_url(link), entry.path)
+        row = file.link, redact_url(file.link), file.wanted, file.path
+        self._database.run("REPLACE INTO files VALUES (?, ?, ?, ?)", *row)
 
     def note_move(self, entry: Entry) -> None:
         """Remember the new path of a file."""

@@ -10,17 +10,15 @@ import msgspec
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder, Unavailable
 from ariacluster.domain.hub_links import SOURCE
-from ariacluster.domain.listing import Entry
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import is_torrent_link
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.gateway.origin_probe import OriginProbe, Probe
-from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.interface import Lister, Listing
-from ariacluster_node.sources.namesakes import Namesakes
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.tasks.listing_transfer import decode_listing, encode_listing
 
 SOURCE_QUERIES_SINCE = 4
 """The command version from which a node answers a `SourceQuery`."""
@@ -31,19 +29,6 @@ class SourceQuery(msgspec.Struct, frozen=True):
 
     action: Literal["list", "detect", "probe"]
     spec: TaskSpec
-
-
-class _PackedListing(msgspec.Struct, frozen=True, kw_only=True):
-    """A `Listing` on its way to another member, with its tables as bytes."""
-
-    source: str
-    name: str
-    entries: bytes
-    next_number: int
-    file_count: int
-    revision: str
-    namesakes: bytes
-    tree: list[Entry]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,7 +49,7 @@ class TaggedSources:
         if self._has_tags_of(spec):
             return await self.lister.list_files(spec, local_servers=local_servers, detect=detect)
         if answer := await self._ask(SourceQuery("detect" if detect else "list", spec)):
-            return await finish_in_thread(_unpack, answer)
+            return await finish_in_thread(decode_listing, answer)
         if detect:
             raise NotAFolder("listing.no_folder")  # The link is then added as a file, and waits for its node.
         raise _no_node(spec)
@@ -86,7 +71,7 @@ class TaggedSources:
             return msgspec.msgpack.encode(await self.origin_probe.probe(query.spec))
         listing = await self.lister.list_files(query.spec, detect=query.action == "detect")
         try:
-            return await finish_in_thread(_pack, listing)
+            return await finish_in_thread(encode_listing, listing)
         finally:
             listing.entries.close()
 
@@ -108,31 +93,3 @@ class TaggedSources:
 
 def _no_node(spec: TaskSpec) -> ListingFailed:
     return ListingFailed("listing.no_tagged_node", tags=[f"{key}={value}" for key, value in sorted(spec.tags.items())])
-
-
-def _pack(listing: Listing) -> bytes:
-    packed = _PackedListing(
-        source=listing.source,
-        name=listing.name,
-        entries=listing.entries.dump(),
-        next_number=listing.entries.next_number,
-        file_count=listing.file_count,
-        revision=listing.revision,
-        namesakes=listing.namesakes.dump() if listing.namesakes else b"",
-        tree=listing.tree,
-    )
-    return msgspec.msgpack.encode(packed)
-
-
-def _unpack(answer: bytes) -> Listing:
-    packed = msgspec.msgpack.decode(answer, type=_PackedListing)
-    entries = EntryTable.load(packed.entries, packed.next_number)
-    return Listing(
-        source=packed.source,
-        name=packed.name,
-        entries=entries,
-        file_count=packed.file_count,
-        revision=packed.revision,
-        namesakes=Namesakes.load(entries, packed.namesakes) if packed.namesakes else None,
-        tree=packed.tree,
-    )
