@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Task
@@ -19,8 +20,16 @@ SHORT_TIMEOUT_S = 0.05
 
 _SEPARATOR = "\0"
 
-_ReadPaths = Callable[[], Awaitable[Iterable[str] | None]]
-"""Reads one part of a task's paths. Returns None if no node can send it now."""
+_ReadPaths = Callable[[float], Awaitable[Iterable[str] | None]]
+"""Reads one part of a task's paths. Returns None if no node sends it within that many seconds."""
+
+
+class Found(NamedTuple):
+    """The result of a search, as sequence numbers of tasks."""
+
+    matches: set[int]
+    unsearched: set[int]
+    """The tasks that may match, too, because no node has sent their list of files."""
 
 
 class FileSearch:
@@ -31,30 +40,27 @@ class FileSearch:
         self._texts: dict[Hashable, str] = {}
         self._chars = 0
         self._one_search = asyncio.Lock()
-        self.has_gaps = False
-        """Whether the last search lacked a list of files, so that its result must not be reused."""
 
-    async def find(self, tasks: Sequence[Task], words: Sequence[str]) -> set[int]:
-        """Return the sequence numbers of the tasks that have a path with all the case-folded words.
+    async def find(self, tasks: Sequence[Task], words: Sequence[str]) -> Found:
+        """Find the tasks that have a path with all the case-folded words.
 
         `tasks` must be all tasks for which `has_unsearched_files` is true, because the paths of any other leave the cache.
         """
         # A search that waits finds the paths cached, instead of holding them in memory a second time.
         async with self._one_search:
-            self.has_gaps, found = False, set()
+            found = Found(set(), set())
             parts = {task.seq: self._parts(task) for task in tasks}
             self._keep_only({key for of_task in parts.values() for key in of_task})
             for seq, of_task in parts.items():
                 for key, read in of_task.items():
                     await asyncio.sleep(0)
-                    if _has_path_with(await self._text(key, read), words):
-                        found.add(seq)
+                    text = await self._text(key, read, SHORT_TIMEOUT_S if found.unsearched else FETCH_TIMEOUT_S)
+                    if text is None:
+                        found.unsearched.add(seq)
+                    elif _has_path_with(text, words):
+                        found.matches.add(seq)
                         break
             return found
-
-    @property
-    def _patience_s(self) -> float:
-        return SHORT_TIMEOUT_S if self.has_gaps else FETCH_TIMEOUT_S
 
     def _parts(self, task: Task) -> dict[Hashable, _ReadPaths]:
         """Return the functions that read the task's paths, each by a key that changes with those paths."""
@@ -64,23 +70,22 @@ class FileSearch:
         version = task.id, task.spec.dir, task.document and task.document.digest, task.result and task.result.manifest
         return {version: partial(self._listed_paths, task)}
 
-    async def _page_paths(self, folder: str, digest: str) -> Iterable[str] | None:
+    async def _page_paths(self, folder: str, digest: str, timeout_s: float) -> Iterable[str] | None:
         listings = self._contents.listings
         with suppress(AriaClusterError, TimeoutError):
-            await listings.fetch_page(digest, self._patience_s)
+            await listings.fetch_page(digest, timeout_s)
             return (f"{folder}/{entry.path}" for entry in await listings.read_page(digest) if not entry.is_dropped)
         return None
 
-    async def _listed_paths(self, task: Task) -> Iterable[str] | None:
-        contents = await self._contents.read(task, loop_time() + self._patience_s)
+    async def _listed_paths(self, task: Task, timeout_s: float) -> Iterable[str] | None:
+        contents = await self._contents.read(task, loop_time() + timeout_s)
         return None if contents is None else (file.path for file in contents.files if file.selected)
 
-    async def _text(self, key: Hashable, read: _ReadPaths) -> str:
+    async def _text(self, key: Hashable, read: _ReadPaths, timeout_s: float) -> str | None:
         if key in self._texts:
             return self._texts[key]
-        if (paths := await read()) is None:
-            self.has_gaps = True
-            return ""
+        if (paths := await read(timeout_s)) is None:
+            return None
         text = await finish_in_thread(lambda: _SEPARATOR.join(paths).casefold())
         if self._chars + len(text) <= MAX_CACHED_CHARS:
             self._texts[key] = text

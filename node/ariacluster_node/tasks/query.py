@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from itertools import chain, filterfalse, islice
 from typing import NamedTuple
 
-from ariacluster.domain.errors import Conflict, InvalidInput
+from ariacluster.domain.errors import Conflict, InvalidInput, Unavailable
 from ariacluster.domain.file_types import FILE_TYPES
-from ariacluster.domain.task import ATTENTION, INTACT, TaskState, Trouble
+from ariacluster.domain.task import ATTENTION, INTACT, TaskState, Trouble, name_of
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.routes import SORTS
 from ariacluster.protocol.task_resources import TaskResource
@@ -27,7 +27,7 @@ from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.contained_files import TaskContents
-from ariacluster_node.tasks.file_search import FileSearch
+from ariacluster_node.tasks.file_search import FileSearch, Found
 from ariacluster_node.tasks.filters import FileSelector, NodeSelector, TaskSelector
 from ariacluster_node.tasks.sort_and_search_index import SCAN_CHUNK_SIZE, TaskIndex, chunks, seqs_of
 
@@ -230,7 +230,7 @@ class TaskQuery:
         if selector.ids and sort == "created":
             tasks = self.replica.state.tasks
             chosen = {task.seq for task_id in selector.ids if (task := tasks.get(task_id))}
-            return array("Q", await self._filter(selector, sorted(chosen)))
+            return array("Q", await self._filter(selector, sorted(chosen), await self._search_files(selector)))
         cache_key, now = (selector, sort), self.clock.monotonic()
         cached = self._cache.get(cache_key)
         is_volatile = sort.removeprefix("-") in ("speed", "progress")
@@ -243,9 +243,10 @@ class TaskQuery:
             seqs = await self.task_index.sorted_by(sort.removeprefix("-"))
         if sort.startswith("-"):
             seqs.reverse()
-        found = array("Q", await self._filter(selector, seqs))
+        in_files = await self._search_files(selector)
+        found = array("Q", await self._filter(selector, seqs, in_files))
         self._cache.pop(cache_key, None)
-        if selector.q and self._file_search.has_gaps:
+        if in_files.unsearched:
             return found
         while len(self._cache) >= CACHE_SIZE:
             del self._cache[next(iter(self._cache))]
@@ -263,27 +264,37 @@ class TaskQuery:
         others = await self._seqs(selector._replace(attention=False, states=frozenset()), sort)
         return array("Q", filter(wanted.__contains__, others))
 
-    async def _filter(self, selector: TaskSelector, seqs: list[int]) -> list[int]:
+    async def _filter(self, selector: TaskSelector, seqs: list[int], in_files: Found) -> list[int]:
         """Return those of the sequence numbers whose tasks match, in the same order.
 
         This works in chunks, because each condition takes about 10 ms for 100,000 tasks, which would block the event loop.
+        Raises `Unavailable` instead of finding nothing if a task whose files can't be searched might match.
         """
         if selector.by_state_only and not selector.states:
             return seqs
         texts = await self.task_index.search_texts() if selector.q else {}
-        with_file = await self._tasks_with_file(selector.q) if selector.q else set()
         found: list[int] = []
         for chunk in chunks(seqs, SCAN_CHUNK_SIZE):
             matches = _search(selector.q, chunk, texts)
-            if with_file:
-                matches = list(filter(with_file.union(matches).__contains__, chunk))
+            if in_files.matches:
+                matches = list(filter(in_files.matches.union(matches).__contains__, chunk))
             found += self._filter_chunk(selector, matches)
             await asyncio.sleep(0)
+        if not found and (unsure := self._filter_chunk(selector, sorted(in_files.unsearched))):
+            self._refuse_search(unsure)
         return found
 
-    async def _tasks_with_file(self, words: str) -> set[int]:
-        """Return the sequence numbers of the groups, torrents and Metalinks with a file whose path has all the words."""
-        return await self._file_search.find(await self.task_index.tasks_with_more_files(), words.split())
+    def _refuse_search(self, unsearched: Sequence[int]) -> None:
+        """Raise `Unavailable` if one of these tasks still exists."""
+        state = self.replica.state
+        if task_id := next(filter(None, map(state.order.get, unsearched)), None):
+            raise Unavailable("request.unsearched", name=name_of(state.tasks[task_id]))
+
+    async def _search_files(self, selector: TaskSelector) -> Found:
+        """Find the groups, torrents and Metalinks with a file whose path has all the words of the search, if there is one."""
+        if not selector.q:
+            return Found(set(), set())
+        return await self._file_search.find(await self.task_index.tasks_with_more_files(), selector.q.split())
 
     def _filter_chunk(self, selector: TaskSelector, chunk: Sequence[int]) -> Sequence[int]:
         state = self.replica.state

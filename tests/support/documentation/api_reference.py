@@ -236,8 +236,11 @@ moved or deleted, and 503 if its node or disk is away, unless another copy is in
 
 ## List tasks
 
-`sort` is one of {", ".join(f"`{sort}`" for sort in SORTS)}; put a `-` in front for descending order. `q` searches names
-and links. `tag` is `KEY=VALUE` or `KEY`. Tasks must match all parameters. Separate several values with commas: a task
+`sort` is one of {
+    ", ".join(f"`{sort}`" for sort in SORTS)
+}; put a `-` in front for descending order. `q` searches names,
+links and the paths of files. If it finds nothing while no node sends the list of a task's files, the answer is 503.
+ `tag` is `KEY=VALUE` or `KEY`. Tasks must match all parameters. Separate several values with commas: a task
 must match one of them, but all tags.
 
 ## Events

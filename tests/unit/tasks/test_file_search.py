@@ -42,6 +42,9 @@ async def test_search_is_repeated_once_a_missing_listing_has_arrived(monkeypatch
 
     site = await site_with_group()
     monkeypatch.setattr(site.leader().documents, "ensure_local", refuse)
-    assert await names(site, q="second") == []
+    with pytest.raises(Unavailable, match="files of set can't be searched"):
+        await names(site, q="second")
+    assert await names(site, q="set") == ["set"]
+    assert await names(site, q="second", status=["failed"]) == []
     monkeypatch.undo()
     assert await names(site, q="second") == ["set"]
