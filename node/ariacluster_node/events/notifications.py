@@ -15,7 +15,7 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
 from ariacluster.messages import message, to_text
 from ariacluster.timing import Backoff
 from ariacluster_node.events.history_query import event_message
-from ariacluster_node.events.webhooks_and_apprise import NotificationSender, SendMessage
+from ariacluster_node.events.webhooks_and_apprise import UNCONFIRMED, NotificationSender, SendMessage
 from ariacluster_node.state.commands import MarkNotified
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.history import Entry
@@ -119,7 +119,7 @@ class Notifications:
         return [entry for entry in newer if entry.kind in kinds][::-1]
 
     async def _send_events(self, send: SendMessage, target: str) -> bool:
-        """Send one target the events that it is missing, and return whether it has accepted them."""
+        """Send one target the events that it is missing, and return False if they must be sent again."""
         await self._record_sent(target)
         # The lead may have moved while the sender started, or while another target answered.
         if not (self._replica.leads_tasks and (entries := self._pending(target))):
@@ -127,7 +127,8 @@ class Notifications:
         sent = MarkNotified(target, self._replica.state.notified[target], entries[-1].seq)
         if reason := await self._send(send, target, _describe(entries)):
             log.warning("notification failed", target=redact_target(target, self._credentials), reason=to_text(reason))
-            return False
+            if reason != UNCONFIRMED:
+                return False
         self._unrecorded[target] = sent
         await self._record_sent(target)
         return True

@@ -53,8 +53,14 @@ WEBHOOK_TIMEOUT = aiohttp.ClientTimeout(total=10.0)
 MAX_RESPONSE_BYTES = 1024 * 1024
 """Maximum bytes of HTTP headers and SMTP replies that Apprise may read for one message."""
 
-DROPPING_REDIRECTS = (301, 302, 303)
-"""The redirects that turn a POST into a GET without a body (RFC 9110, 15.4). Its answer says nothing about the message."""
+UNCONFIRMED = "notify.unconfirmed"
+"""The error for a message that its target may have taken, so that sending it again could repeat it without end."""
+
+DROPPING_REDIRECTS = {301: "notify.redirected", 302: UNCONFIRMED, 303: UNCONFIRMED}
+"""The errors for the redirects that turn a POST into a GET without a body (RFC 9110, 15.4).
+
+The answer to that GET says nothing about the message. Google Apps Script takes a message and answers 302, but so does a login.
+"""
 
 TITLE = "Aria Cluster"
 
@@ -126,7 +132,7 @@ class _RequestGuard:
     def check_status(self, status: int) -> None:
         """Raise `PermissionError` for a redirect that would drop the message. Call this for each response."""
         if status in DROPPING_REDIRECTS:
-            self.refusal = "notify.redirected"
+            self.refusal = DROPPING_REDIRECTS[status]
             raise PermissionError
 
     def check_request(self, host: str, *, is_proxied: bool) -> None:

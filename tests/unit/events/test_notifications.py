@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
+from ariacluster.domain.errors import Unavailable
 from ariacluster.protocol.requests import SettingsPatch
+from ariacluster_node.events.webhooks_and_apprise import UNCONFIRMED
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import MarkLost, Submit
 from tests.support.fakes.site import SPEC, FakeSite
@@ -55,6 +57,19 @@ async def test_next_leader_sends_what_a_dying_one_could_not(site: FakeSite, monk
     await site.settled()
     await n.services.notifications.send_pending()
     assert [url for url, _ in site.notification_sender.sent] == [HOOK, TOPIC]
+
+
+async def test_event_is_not_repeated_to_a_target_that_may_have_it(site: FakeSite, monkeypatch) -> None:
+    got = []
+
+    async def take_and_redirect(url, _text):
+        got.append(url)
+        raise Unavailable(UNCONFIRMED)
+
+    monkeypatch.setattr(site.notification_sender, "_send", take_and_redirect)
+    for _ in range(2):
+        assert await site.leader().services.notifications.send_pending()
+    assert got == [HOOK, TOPIC]
 
 
 async def test_event_is_not_repeated_while_the_log_is_full(site: FakeSite) -> None:
