@@ -5,7 +5,7 @@ import ipaddress
 import os
 import socket
 from collections.abc import Callable, Mapping
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 import msgspec
 import typer
@@ -17,6 +17,7 @@ from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client import local_nodes
 from ariacluster.client.address import locate
 from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import host_port
 from ariacluster.host import terminal
 
@@ -46,8 +47,28 @@ async def ui(invocation: Invocation) -> None:
         return
     output.sentence(Text(plain(url)))
     output.note("This link works once, within five minutes. It gives full access, so keep it to yourself.")
-    if opener is None or not await asyncio.to_thread(opener, url):
+    if opener is None or not await asyncio.to_thread(opener, await _address_to_open(url, node_url)):
         _explain_address(output, url)
+
+
+async def _address_to_open(link: str, node_url: str) -> str:
+    """Return the web app's address without the link's secret if the user's browser gets in without it; else the link.
+
+    Other users of the machine can read a browser's command line, and could use the link first.
+    """
+    parts = urlsplit(link)
+    if not _is_loopback(parts):
+        return link
+    try:
+        async with NodeClient(node_url) as without_token:
+            await without_token.settings()
+    except AriaClusterError:
+        return link
+    return f"{parts.scheme}://{parts.netloc}/"
+
+
+def _is_loopback(url: SplitResult) -> bool:
+    return url.hostname in ("localhost", "::1") or str(url.hostname).startswith("127.")
 
 
 def _bind_address(node_url: str) -> str:
@@ -94,7 +115,7 @@ def find_opener(environ: Mapping[str, str]) -> Callable[[str], bool] | None:
 def _explain_address(output: Output, url: str) -> None:
     """Tell the user how to open the link by hand, such as through an SSH tunnel if it is a loopback address."""
     parts = urlsplit(url)
-    if parts.hostname in ("localhost", "::1") or str(parts.hostname).startswith("127."):
+    if _is_loopback(parts):
         tunnel = f"ssh -L {parts.port}:{parts.netloc} {socket.gethostname()}"
         output.note(f"Open it in a browser on this machine. On another one, first run `{tunnel}` there.")
     else:

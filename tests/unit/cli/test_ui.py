@@ -67,7 +67,16 @@ def own_node(api: ServedApi) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("own_node")
+async def test_local_users_browser_gets_no_secret_on_its_command_line(run: Run, api: ServedApi, opened: Path) -> None:
+    ran = await run("ui")
+    assert (ran.code, opened.read_text()) == (0, "http://127.0.0.1:8080/\n")
+    api.node.services.authenticator.use_link(ran.out.strip().partition("#")[2])
+
+
+@pytest.mark.usefixtures("own_node")
 async def test_owner_gets_a_link_that_is_printed_and_opened(run: Run, api: ServedApi, opened: Path) -> None:
+    (password := opened.with_name("password")).write_text("correct horse battery")
+    assert (await run("cluster", "lock", "--yes", f"--password-file={password}")).code == 0
     ran = await run("ui")
     assert (ran.code, opened.read_text()) == (0, ran.out)
     api.node.services.authenticator.use_link(ran.out.strip().partition("#")[2])
