@@ -275,6 +275,7 @@ BITTORRENT_CODES = ("released.bittorrent", "placement.bittorrent")
 
 STAND_IN_CODES = (
     "failure.confirmation_page",
+    "failure.empty_file",
     "failure.login_page",
     "failure.pointer",
     "failure.share_page",
@@ -295,7 +296,7 @@ def causes_in(message: str) -> set[Cause]:
 
 
 def reports_stand_in(message: str) -> bool:
-    """Return whether a message, or an error that it quotes, says that a server has sent something else than a file."""
+    """Return whether a message, or an error that it quotes, says that a server has sent something other than a file."""
     return any(code in STAND_IN_CODES for code, _ in _quoted_errors(message))
 
 
@@ -315,7 +316,7 @@ def blames_older_files(message: str) -> bool:
 
 
 def shows_torrent(message: str) -> bool:
-    """Return whether a message says that a download has left its node, or has got one, because it needs BitTorrent."""
+    """Return whether a message says that a download has left its node, or has been given one, because it needs BitTorrent."""
     return _code_of(message) in BITTORRENT_CODES
 
 

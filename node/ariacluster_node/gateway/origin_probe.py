@@ -10,12 +10,12 @@ import structlog
 from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
-from ariacluster.domain.url_parser import split
+from ariacluster.domain.url_parser import is_torrent_link, split
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.content.announcements import name_in
 from ariacluster_node.gateway.content.response import Response
-from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.origin_session import TRY_GET, OriginSession, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.state.origin_servers import origins_of
@@ -86,8 +86,11 @@ class HttpOriginProbe(OriginProbe):
         if not link or not is_one_file(spec) or _is_document(spec, spec.out or ""):
             return None
         session = OriginSession.of(self._network, self._clock, spec, local_servers)
+        if not spec.listed:
+            session.check_redirect = _refuse_torrent
         slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
         try:
+            session.check_redirect(link)
             async with asyncio.timeout(ANSWER_TIMEOUT_S), slots:
                 response = await (_request_byte if with_get else _request_headers)(session, link)
                 response.close()
@@ -129,6 +132,12 @@ class HttpOriginProbe(OriginProbe):
 def probed_link(spec: TaskSpec) -> str:
     """Return the link about which `OriginProbe.probe` asks; empty if the task has no HTTP link."""
     return next((url for url in spec.urls if split(url).scheme in ("http", "https")), "")
+
+
+def _refuse_torrent(target: str) -> None:
+    """Raise `GatewayError` for the link of a torrent. Its server may be asked only by the nodes in `torrent_nodes`."""
+    if is_torrent_link(target):
+        raise Redirected(target)
 
 
 def _sha_256_of(response: Response) -> str:

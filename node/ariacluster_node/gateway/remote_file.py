@@ -584,7 +584,9 @@ class RemoteFile:
         links = [response.url, *(mirror.link for mirror in self.mirrors)]
         names, media_type = [self.name, self.final_name, *map(name_of_url, links)], media_type_of(response.headers)
         if any(names_coding(name, media_type, codings[0]) for name in names):
-            return 0 if has_decoded_size and len(codings) == 1 else 1
+            # If the listing has another size than the response, the server has compressed the archive a second time.
+            is_encoded_again = has_decoded_size and len(codings) == 1
+            return 0 if is_encoded_again else 1
         expects_gzip = self._session.options.get("http-accept-gzip") == "true"
         is_as_stored = size and self._spec.has_checksum and not (has_decoded_size or self._spec.metalink_size)
         return len(codings) if is_as_stored and not expects_gzip else 0

@@ -15,12 +15,15 @@ _REMAINING = re.compile(r"\b(?:r|remaining)=([0-9]{1,18})")
 _RESET = re.compile(r"\b(?:t|reset)=([0-9]{1,18})")
 
 _NO_CODING = re.compile(
-    r"|identity|none|null|binary|[78]bit|(?:aws-)?chunked|(?:charset=)?"
-    r"(?:(?:utf|iso|latin|windows|cp|gb|big|koi)[_-]?\d[\w-]*|(?:us-)?ascii|ansi.*|shift.jis|euc-\w+|gbk)"
-    r"|text|plain|[a-z]+/.+|.*[^ -~].*"
+    r"""identity | none | null | binary | [78]bit | text | plain |  # Words for "not encoded", or nothing
+    | (?:aws-)?chunked  # The framing of an upload, whose label S3 keeps
+    | (?:charset=)?(?:utf|iso|latin|windows|cp|gb|big|koi)[_-]?\d[\w-]*  # Character sets with a number
+    | (?:charset=)?(?:(?:us-)?ascii | ansi.* | shift.jis | euc-\w+ | gbk)  # Other character sets
+    | [a-z]+/.+  # A media type
+    | .*[^ -~].*  # The name of a coding has only ASCII""",
+    re.VERBOSE,
 )
-"""Matches values of Content-Encoding that leave a body as it is. Uploaders often put a character set or a media type there,
-and S3 keeps the label of the upload's framing. The name of a coding has only ASCII."""
+"""Matches the values of Content-Encoding that leave a body as it is. Uploaders put all kinds of things there."""
 
 _EPOCH_S = 1_000_000_000
 """The value from which the reset of a rate limit is read as seconds since the epoch, and not as a delay. From a thousand times

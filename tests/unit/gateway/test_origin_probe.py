@@ -37,6 +37,13 @@ async def test_refused_head_falls_back_to_a_one_byte_get(origins: HttpOriginProb
     assert [asked.headers.get("Range") for asked in server.requests[1:]] == ([] if status == 429 else ["bytes=0-0"])
 
 
+@pytest.mark.parametrize("path", ["/get?id=1", "/torrents.php?action=download&id=1"])
+async def test_server_of_a_torrent_is_not_asked(origins: HttpOriginProbe, path: str) -> None:
+    async with scripted(lambda _: redirect("/files/a.torrent")) as server:
+        assert await origins.probe(spec(server.url + path)) is None
+    assert [asked.path for asked in server.requests if "torrent" in asked.path] == []
+
+
 async def test_probe_does_not_wait_for_the_body(origins: HttpOriginProbe) -> None:
     has_left = asyncio.Event()
 

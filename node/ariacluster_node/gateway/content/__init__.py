@@ -5,5 +5,5 @@ give for it, and `page_check.py` notices a page or a pointer in place of the fil
 
 Invariants:
 - A body whose coding can't be undone is refused, unless the user wants the encoded file itself.
-- The first server on a link's way that announces a checksum decides. Only the checksum of a download outranks it.
+- Along a link's redirects, the first server that announces a checksum decides. Only the checksum of a download outranks it.
 """

@@ -1,4 +1,4 @@
-"""Find what the responses on a link's way say about its file: its checksums, its size and its name."""
+"""Find what a link's redirects and its response say about its file: its checksums, its size and its name."""
 
 import base64
 import re

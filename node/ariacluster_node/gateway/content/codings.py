@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Protocol
 
+import brotli
+
 from ariacluster.domain.file_types import extension_of, is_compressed
 from ariacluster.messages import message
 from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES
@@ -26,17 +28,10 @@ _ZSTD = (b"\x28\xb5\x2f\xfd", *(bytes([first]) + b"\x2a\x4d\x18" for first in ra
 _EXTENSIONS = {"bzip2": ("bz2", "tbz2"), "compress": ("z",), "xz": ("xz", "txz"), "zstd": ("zst", "zstd", "tzst")}
 """The file extensions of the codings whose name is not their only extension."""
 
-_DECODABLE = {"deflate", "gzip"}
-_ERRORS: tuple[type[Exception], ...] = (zlib.error,)
+_DECODABLE = {"br", "deflate", "gzip"}
+_ERRORS: tuple[type[Exception], ...] = brotli.error, zlib.error
 
-# Python can be built without Zstandard, and Brotli is a compiled library. A node that can't load one of them refuses that
-# coding like an unknown one.
-with suppress(ImportError):
-    import brotli
-
-    _DECODABLE.add("br")
-    _ERRORS += (brotli.error,)
-
+# Python lacks this module if it was built without libzstd, as often with pyenv. The node then refuses the coding.
 with suppress(ImportError):
     from compression import zstd
 
@@ -196,4 +191,4 @@ def _without_signature(coding: str, start: bytes) -> _Decompressor | None:
         # Some servers leave out the header of zlib. That header names method 8, and is a multiple of 31.
         header = int.from_bytes(start[:2])
         return _Zlib(has_header=header & 0x0F00 == 0x0800 and header % 31 == 0)
-    return _Brotli() if coding == "br" and coding in _DECODABLE else None
+    return _Brotli() if coding == "br" else None
