@@ -55,7 +55,7 @@ class BitTorrentGate:
         self._is_allowed = is_allowed
         self._has_dht = has_dht
         self._may_have_torrents = False
-        """Whether the running aria2c has got a torrent since its start, or a Metalink, which may have some."""
+        """Whether the running aria2c has been given a torrent since its start, or a Metalink, which may have some."""
 
     def admit(self, job: Aria2Job) -> Aria2Job:
         """Return the job as aria2 may run it: a Metalink loses its torrents if they must not run. Blocking.

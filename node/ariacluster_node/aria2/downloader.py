@@ -38,6 +38,7 @@ from ariacluster_node.aria2.linked_documents import Ended, Fault, Verdict, check
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import DOWN, Call, Refused, Rpc
 from ariacluster_node.aria2.running_checksum import JobChecksums
+from ariacluster_node.aria2.running_digests import RunningDigests
 from ariacluster_node.aria2.seeding_layout import lay_out
 from ariacluster_node.aria2.status import (
     Entry,
@@ -99,6 +100,7 @@ class _Running:
     speed_limit: int
     """The job's own limit in bytes per second; 0 for none."""
     checksums: JobChecksums
+    digests: RunningDigests
     job_content_id: str
     trackers: TrackerAnswers
     split: frozenset[str] = frozenset()
@@ -287,9 +289,14 @@ class Aria2Downloader(Downloader):
             options_for=partial(gateway_jobs.order_options, job),
             on_announce=trackers.record,
         )
-        checksums = JobChecksums(job.folder, job.checksum, self._hashing_turn, self._notify)
         running: _Running = _Running(
-            job, gateway, speed_option(job, "max-download-limit"), checksums, content_id_for(job), trackers
+            job,
+            gateway,
+            speed_option(job, "max-download-limit"),
+            JobChecksums(job.folder, job.checksum, self._hashing_turn, self._notify),
+            RunningDigests(job.folder, self._hashing_turn),
+            content_id_for(job),
+            trackers,
         )
         self._running[job.gid] = running
         return running
@@ -365,6 +372,7 @@ class Aria2Downloader(Downloader):
             if running.login_check:
                 running.login_check.cancel()
             running.checksums.close()
+            running.digests.close()
 
     async def change_options(self, gid: str, options: Mapping[str, str]) -> None:
         if (running := self._running.get(gid)) is None:
@@ -722,10 +730,14 @@ def _with_checksum(running: _Running, download: Download, entry: Entry) -> Downl
     files = (file for file in running.gateway.files if file.announced_checksum and not file.page_check.title)
     announced = {file.name: file.announced_checksum for file in files}
     if running.files:
-        return running.checksums.judge(download, [file.path for file in running.files], announced)
+        paths = [file.path for file in running.files]
+        running.digests.close()
+        return running.checksums.judge(replace(download, digests=running.digests.of(paths)), paths, announced)
     # aria2 chooses the name of a file from SFTP, which is therefore hashed only at its end.
     if download.status == "active" and (file := running.plain_file) and file.path:
         running.checksums.follow(file.path, announced, download.total, entry.length_without_gap)
+        if running.job.checksum is None:  # A file with a checksum is published without digests.
+            running.digests.follow(file.path, entry)
     return download
 
 

@@ -83,6 +83,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the download is complete without any file, because its options ask for none, as in a dry run."""
     files: tuple[StagedFile, ...] = ()
     """All files that the download has produced, and no others; empty until it is complete."""
+    digests: dict[int, bytes] = {}
+    """See `PublishRequest.digests`."""
     completed_files: int = 0
     """For a group: the number of its files that are complete."""
     failed_files: int = 0

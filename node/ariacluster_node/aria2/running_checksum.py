@@ -137,7 +137,7 @@ class JobChecksums:
 
     @property
     def is_checking(self) -> bool:
-        """Whether a file has yet to pass its checksum."""
+        """Whether a file must still pass its checksum."""
         return any(not check.has_passed for check in self._checks.values()) if self._checks else bool(self._own)
 
     @property

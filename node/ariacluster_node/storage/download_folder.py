@@ -142,7 +142,7 @@ class Marker:
 
     @property
     def is_copy(self) -> bool:
-        """Whether the folder has got a new id, because it was a copy of another node's."""
+        """Whether the folder has received a new id, because it was a copy of another node's."""
         return self.id != self._name
 
     def renew(self) -> None:

@@ -199,7 +199,7 @@ class FinishedDownloads:
             size, digests = _size_of(data / file.path), bytearray()
             if request.checksum and len(files) == 1 and size > BLOCK_BYTES:
                 return
-            for more in hash_in_steps(data / file.path, size):
+            for more in hash_in_steps(data / file.path, size, request.digests):
                 digests += more
                 if (read_bytes := read_bytes + max(size, _MIN_FILE_COST_BYTES)) >= BLOCK_BYTES:
                     read_bytes = 0

@@ -481,6 +481,8 @@ class PublishRequest(NamedTuple):
     naming: Naming = Naming()
     is_public: bool = False
     """See `ManifestFile.is_public`."""
+    digests: Mapping[int, bytes] = {}
+    """For a single file: the digests of the blocks that were hashed while it arrived, by their numbers."""
 
 
 class DownloadStorage(Protocol):

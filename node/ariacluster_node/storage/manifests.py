@@ -170,7 +170,8 @@ class Owner(NamedTuple):
         if self.belongs_to(group) and self.file.changed_at == changed_at:
             return not group.naming.keeps_older  # This is a later download for the same entry.
         is_newer = self._listed_at(group) < max(group.naming.added_at, changed_at)
-        return is_newer and self.predates_request_of(group) and changed_at <= group.naming.replace_asked_at
+        was_version_asked_for = changed_at <= group.naming.replace_asked_at
+        return is_newer and was_version_asked_for and self.predates_request_of(group)
 
     def predates_request_of(self, group: Manifest) -> bool:
         """Return whether a user has asked the group to replace files after this file's version was listed."""

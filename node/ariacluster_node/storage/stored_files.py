@@ -397,10 +397,10 @@ class StoredFiles(CheckedFiles):
 
         return await read_in_thread(read)
 
-    async def staged_file(self, head: Manifest, row: ManifestFile, path: Path) -> NewFile:
+    async def staged_file(self, head: Manifest, row: ManifestFile, path: Path, digests: Mapping[int, bytes]) -> NewFile:
         """Turn a group's file that aria2 has downloaded to `path` into a `NewFile` for `publish_part`.
 
-        If its destination is on another disk, the file is copied there.
+        If its destination is on another disk, the file is copied there. `digests` is as in `PublishRequest`.
         """
         status = await read_in_thread(path.lstat)
         row = replace(row, size=status.st_size, modified=status.st_mtime_ns)
@@ -413,7 +413,7 @@ class StoredFiles(CheckedFiles):
         if path.is_relative_to(incoming.parents[1]):  # Both are in the same staging folder.
             # Once a file has appeared, nothing but its digests or its checksum can tell an edit from the download.
             if not (row.checksum or row.is_hashed):
-                row = replace(row, digests=await _digests_of(path, row.size))
+                row = replace(row, digests=await _digests_of(path, row.size, digests))
             return NewFile(row, path)
         await read_in_thread(lambda: (incoming / path.name).mkdir(exist_ok=True))
         source = FolderSource(path.parent, Inventory(files=(whole_file(path.name, row.size, row.modified),)))
@@ -606,8 +606,8 @@ class StoredFiles(CheckedFiles):
             await in_thread("storage.cannot_write", save)
 
 
-async def _digests_of(path: Path, size: int) -> bytes:
-    steps, digests = hash_in_steps(path, size), bytearray()
+async def _digests_of(path: Path, size: int, known: Mapping[int, bytes]) -> bytes:
+    steps, digests = hash_in_steps(path, size, known), bytearray()
     with checking():
         while more := await read_in_thread(next, steps, b""):
             digests += more

@@ -123,11 +123,16 @@ def block_digests(descriptor: int, size: int, first: int, count: int) -> bytes:
     return bytes(digests)
 
 
-def hash_in_steps(path: Path, size: int) -> Iterator[bytes]:
-    """Yield the digests of a staged file, a few blocks at a time, so that the caller can stop in between. Blocking."""
-    for first in range(0, -(-size // BLOCK_BYTES), BLOCKS_PER_STEP):
+def hash_in_steps(path: Path, size: int, known: Mapping[int, bytes]) -> Iterator[bytes]:
+    """Yield the digests of a staged file, a few blocks at a time, so that the caller can stop in between. Blocking.
+
+    `known` has the digests of the blocks that needn't be read, by their numbers.
+    """
+    blocks = range(-(-size // BLOCK_BYTES))
+    for first in blocks[::BLOCKS_PER_STEP]:
         with open(open_no_link(path, os.O_RDONLY), "rb", 0) as file:
-            digests = block_digests(file.fileno(), size, first, BLOCKS_PER_STEP)
+            step = blocks[first : first + BLOCKS_PER_STEP]
+            digests = b"".join(known.get(block) or block_digests(file.fileno(), size, block, 1) for block in step)
         count_checked(min(BLOCKS_PER_STEP * BLOCK_BYTES, size - first * BLOCK_BYTES))
         yield digests
 

@@ -159,6 +159,7 @@ class Completion:
             self._naming(task),
             # A file that aria2 has not downloaded may be a copy of a private one.
             is_public=bool(download and task.spec.checksum) and self._is_public(task),
+            digests=download.digests if download else {},
         )
 
     def _is_public(self, task: Task) -> bool:

@@ -101,6 +101,8 @@ class Downloaded(NamedTuple):
     """The modification time for a small file, as in `SmallFile.modified`."""
     content_id: str = ""
     """See `ManifestFile.content_id`."""
+    digests: Mapping[int, bytes] = {}
+    """See `PublishRequest.digests`."""
 
 
 @dataclass(frozen=True)
@@ -493,7 +495,7 @@ class GroupOrigin:
         if not download.files or not (kept := await storage.finish_file(task.id, name, download.files[0].path)):
             raise GatewayError(retry.BAD_OPTION, "storage.no_file")
         self.unpublished_bytes += (await in_thread("storage.cannot_prepare", kept.stat)).st_size
-        return Downloaded(kept, download.validator, content_id=download.files[0].content_id)
+        return Downloaded(kept, download.validator, content_id=download.files[0].content_id, digests=download.digests)
 
     def _job_for(self, task: Task, folder: Path, origin: str) -> Job:
         spec, mirror = task.spec, retry.mirror_to_try(task)

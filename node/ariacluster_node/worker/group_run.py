@@ -437,7 +437,7 @@ class GroupRun:
             if isinstance(file.content, bytes):
                 new = NewFile(replace(row, size=len(file.content)), file.content)
             else:
-                new = await self._files.staged_file(self._transfer.head, row, file.content)
+                new = await self._files.staged_file(self._transfer.head, row, file.content, file.digests)
         except Held as held:
             if number not in self._edited:
                 self._postpone(held.error)

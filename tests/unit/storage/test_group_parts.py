@@ -322,7 +322,7 @@ async def test_names_that_differ_in_case_both_arrive(
 
 async def test_small_download_takes_its_space_only_once(folders: LocalDownloadStorage, tmp_path: Path) -> None:
     (staged := tmp_path / "complete").write_bytes(b"one")
-    file = await folders.files.staged_file(head_of(A), ManifestFile(name="set/a", size=0, modified=0), staged)
+    file = await folders.files.staged_file(head_of(A), ManifestFile(name="set/a", size=0, modified=0), staged, {})
     assert await folders.files.publish_part(head_of(A), {1: file}) == {}
     assert (folders.root / "set/a").read_bytes() == b"one" and not staged.exists()
 
