@@ -250,6 +250,10 @@ class GroupContent:
         serves_strangers = self._group.is_for_hub_mirror and state.settings.public_mirror
         if not (serves_strangers or (state.lock and state.lock.guards_users_files)):
             return True
+        # A required tag may be all that keeps the hub from seeing this node's address.
+        me = state.members.get(self._context.replica.node_id)
+        if not (me and me.may_run(None, self._group.spec.tags.items())):
+            return False
         return bool(self._repository()) and await self._hub_access.would_send(file_spec(self._group.spec, entry))
 
     async def borrow(self, lacking: dict[int, Entry]) -> None:
