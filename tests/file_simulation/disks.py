@@ -127,11 +127,7 @@ class Disks:
         def watched(name: str, call: Callable[..., Any], *args: Any, **options: Any) -> Any:
             if (process := PROCESS.get()) is None:
                 return call(*args, **options)
-            try:
-                process.before_change()
-            except BaseException:
-                self._on_interrupted()
-                raise
+            process.before_change()
             path = _path_of(args[0], options.get("dir_fd")) if name == "unlink" else None
             result = None if name == "fsync" else call(*args, **options)
             if path:
@@ -173,9 +169,6 @@ class Disks:
     def _place_of(self, path: Path) -> tuple[Folder, str] | None:
         folder = None if STAGING in path.parts else next((f for f in self.folders if f.root in path.parents), None)
         return (folder, str(path.relative_to(folder.root))) if folder else None
-
-    def _on_interrupted(self) -> None:
-        """Note that a node has died, or met an error, between two changes to its disk. That excuses nothing here."""
 
     def _on_moved(self, source: str, target: Path) -> None:
         for path in _visible_files(target) if self._place_of(target) else ():

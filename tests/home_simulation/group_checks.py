@@ -93,8 +93,6 @@ class GroupChecks:
 
     def _lacks(self, group: Task, machine: Machine) -> list[str]:
         files, entries = self.files(machine), self._origin.entries(group)
-        if not self._is_alone(group):
-            return sorted(entries.keys() - files.keys())
         return [path for path, entry in entries.items() if not self._origin.is_right(path, entry, files.get(path))]
 
     def _lacks_at_completion(self, group: Task, machine: Machine) -> list[str]:

@@ -88,9 +88,6 @@ class ChecksumDisks(Disks):
     def _on_deleted(self, path: Path) -> None:
         """Do nothing."""
 
-    def _on_interrupted(self) -> None:
-        """Do nothing, because the user edits no files here."""
-
 
 class ChecksumSteps(file_steps.Steps):
     weights = {"add": 4, "add_list": 2, "remove": 2, "rest": 4, "event": 2, "kill": 1, "crash": 1, "cut": 1, "lag": 1}  # noqa: RUF012

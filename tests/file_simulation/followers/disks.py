@@ -70,9 +70,6 @@ class FollowerDisks(Disks):
                 self._held.remove(descriptor)
                 os.close(descriptor)
 
-    def _on_interrupted(self) -> None:
-        """Do nothing, because the user edits no files here."""
-
     def _on_moved(self, source: str, target: Path) -> None:
         if place := self._place_of(target):
             (folder, path), content = place, target.read_bytes()

@@ -156,7 +156,7 @@ class GroupChecks:
         machine = self._cluster.machines[(group.node or "")[0]]
         lacking = self._lacks(group, machine.folder)
         failed = int(details_of(group.reason).get("failed", 1))
-        if len(lacking) > failed and not self._is_shared(machine.folder):
+        if len(lacking) > failed:
             yield f"a bad file has kept others away: {lacking} of {group.id}"
 
     def when_settled(self) -> Iterator[str]:
@@ -277,7 +277,7 @@ class GroupChecks:
         is_reported = any(kept and path in kept.paths for kept in reports)
         is_temporary = folder not in self._keepers(group)  # Only keepers report the files that they have kept.
         visible, displaced = folder.files.get(path), f"{ORIGINALS}/{group.id}/{path}"
-        must_stay = visible is not None and (visible.may_stay or not group.is_model)
+        must_stay = visible is not None and not group.is_model
         waits = (is_reported or is_temporary) and must_stay and displaced in folder.files
         return _content(folder, displaced if waits else path)
 
@@ -310,7 +310,7 @@ class GroupChecks:
         assert spec is not None
         commit, is_selected, foreign = self._origin.models[spec.revision], group_selector(spec), []
         for path, file in folder.files.items():
-            if not path.startswith(f"{MODEL}/") or file.may_stay:
+            if not path.startswith(f"{MODEL}/"):
                 continue
             if file.content == commit.get(path):
                 if not file.task and path in self._listed[model.id]:

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.file_simulation.disks import BLOCK_BYTES, CHECK_S, TASK_ID, Disks, File, Folder, Wish
+from tests.file_simulation.disks import CHECK_S, TASK_ID, Disks, File, Folder, Wish
 from tests.file_simulation.origin import MODEL, Origin
 
 SUPERSEDED = f"{MODEL}.superseded/"
@@ -50,10 +50,6 @@ class GroupDisks(Disks):
     def take(self, folder: Folder, path: str) -> File:
         self.touched_at[folder, path] = time.time()
         return super().take(folder, path)
-
-    def _on_interrupted(self) -> None:
-        for file in (file for folder in self.folders for file in folder.files.values()):
-            file.may_stay |= file.arrived_at == time.time() and len(file.content) > BLOCK_BYTES
 
     def _on_moved(self, source: str, target: Path) -> None:
         if (place := self._place_of(target)) is None:

@@ -56,7 +56,7 @@ class GroupRound(Round):
     def _judge_commit(self, proposal: Proposal, applied: ApplyResult) -> None:
         self._checks.on_commit()
         for before, after in applied.changes:
-            if before and not after:  # The user has removed it, or a sync has folded it into its twin.
+            if before and not after:
                 self._disks.removed.add(before.id)
             if after:
                 copies = [f"{one.folder[:4]} {one.state} {one.job.name} {one.role}" for one in after.copies]

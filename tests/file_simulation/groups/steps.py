@@ -11,7 +11,7 @@ from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.units import DAY
 from tests.file_simulation.cluster import Cluster, Node, answered
-from tests.file_simulation.disks import BLOCK_BYTES, Folder
+from tests.file_simulation.disks import BLOCK_BYTES
 from tests.file_simulation.origin import INDEX, MODEL, SIZES, link_of
 from tests.file_simulation.steps import FAULTS, WAITS, Steps
 
@@ -222,10 +222,6 @@ class GroupSteps(Steps):
         """Repair the source. The user's files and those of removed groups stay, because they must not block anything."""
         self._note("the user clears the way")
         self._origin.set_bad(set())
-        for folder in self._disks.folders:
-            for path, file in list(folder.files.items()):
-                if file.may_stay:
-                    self._delete(folder, path)
 
     async def finish_all(self) -> None:
         """Ask for all files of each group, as a user would who wants to get it completed."""
@@ -273,11 +269,6 @@ class GroupSteps(Steps):
     async def delete_all(self) -> None:
         for group_id in list(self._cluster.truth.tasks):
             await answered(node := self._node(), node.task_actions.remove(group_id, data=True))
-
-    def _delete(self, folder: Folder, path: str) -> None:
-        self._disks.touched_at[folder, path] = time.time()
-        del folder.files[path]
-        (folder.root / path).unlink()
 
     def _sync(self, request: SyncRequest) -> None:
         group = self._task()
