@@ -21,7 +21,7 @@ class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     added_at: int = 0
     """When the task was added, in ms since the epoch. A late copy doesn't replace the files of a newer task.
 
-    A model counts as added anew with each request to update it, because that compares all its files with the hub's.
+    A model counts as added again with each request to update it, because that compares all its files with the hub's.
     """
     group_depth: int | None = None
     """For a group: the number of folders above the group's own. Deleting the group removes empty folders only below them."""

@@ -90,7 +90,7 @@ class RememberedLogin(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TorrentUse(IntEnum):
-    """How far a task takes part in BitTorrent, which decides the nodes that may run it."""
+    """A task's use of BitTorrent, which decides the nodes that may run it."""
 
     NONE = 0
     FILE = 1

@@ -296,7 +296,7 @@ def _has_attribute(entry: dict[bytes, Value], letter: bytes) -> bool:
 
 
 def _is_link(entry: dict[bytes, Value]) -> bool:
-    """Return whether the entry is a symbolic link. One that has bytes in the torrent's pieces is a file all the same."""
+    """Return whether the entry is a symbolic link. One that has bytes in the torrent's pieces is still a file."""
     return _has_attribute(entry, b"l") and entry.get(b"length") == 0
 
 

@@ -47,7 +47,12 @@ _PATH_WORD = re.compile(rf"{_ENCRYPTED_KEY.pattern}|[A-Za-z0-9_-]+")
 _KEY_CHARS = 20
 """The length from which a part of a path may be a passkey, although it has no run of letters and digits that shows it."""
 
-_TITLE = re.compile(r"(?:(?:[A-Z][a-z])?[A-Z][a-z]{2,}+){3,}+(?:[0-9]++[a-z]{0,3}+){0,2}+(?:[_-][a-z]++)?")
+_TITLE = re.compile(
+    r"""(?:(?:[A-Z][a-z])?[A-Z][a-z]{2,}+){3,}+  # Capitalized words, each perhaps after a short one such as `Of`
+    (?:[0-9]++[a-z]{0,3}+){0,2}+  # A year or a resolution
+    (?:[_-][a-z]++)?  # A suffix""",
+    re.VERBOSE,
+)
 """Matches three or more words that are written together, such as `BigBuckBunny1080p`."""
 
 _TORRENT_SCRIPT = re.compile(

@@ -47,7 +47,7 @@ BEHIND_AFTER_S = 10.0
 """Seconds for which a running node may lack a committed entry before that is a problem. A busy disk takes less."""
 
 OUT_OF_FILES_S = 10.0
-"""Seconds for which a node still counts as out of files after it last was. At the limit, single files are free now and then."""
+"""Seconds for which a node still counts as out of file descriptors. At the limit, one is free now and then."""
 
 OUT_OF_FILES = "health.out_of_files"
 
@@ -180,7 +180,7 @@ class NodeStatuses:
         """Update `is_out_of_files`, and tell the leader. Call this about once a second."""
         if lifecycle.is_out_of_files():
             if not self.is_out_of_files:
-                log.error("node is out of files", reason=to_text(OUT_OF_FILES))
+                log.error("node is out of file descriptors", reason=to_text(OUT_OF_FILES))
             self._out_of_files_at = self._clock.monotonic()
         self._replica.consensus.set_out_of_files(self.is_out_of_files)
 

@@ -164,7 +164,7 @@ class DownloadFolder(msgspec.Struct, frozen=True, kw_only=True):
     abandoned: tuple[str, ...] = ()
     """The ids of the nodes whose partial downloads have not changed for `ABANDONED_DAYS`."""
     is_copy: bool = False
-    """Whether the folder has got its own id, because it was a copy of another node's."""
+    """Whether the folder has received its own id, because it was a copy of another node's."""
     used_by: frozenset[str] = frozenset()
     """The ids of the nodes that have a staging folder in it. A copy has those of the original, too."""
     shared_with: frozenset[str] = frozenset()

@@ -236,7 +236,7 @@ class FolderSharing:
         finally:
             self._is_renewing = False
         self._former_ids.add(former_id)
-        log.info("download folder is a copy, and has got its own marker", other=other.name)
+        log.info("download folder is a copy, and now has its own marker", other=other.name)
 
     async def _lacking(self, folder: str) -> list[Task]:
         """Return the tasks that list an intact copy under this folder id, but whose files this node's folder has never had."""

@@ -176,7 +176,7 @@ class Redirection:
     def command(self, task: Task) -> Redirect | None:
         """Return the command that rewrites the task; None if it needs none.
 
-        A task that version 0.1.0 would rob of a required tag gets none until all members are upgraded.
+        If version 0.1.0 would drop a required tag of a task, that task gets none until all members are upgraded.
         """
         if not self.changes(task):
             return None

@@ -220,7 +220,7 @@ class OwnReport:
             try:
                 self._stats = await self.machine.stats()
             except OSError:
-                # A node that is out of files must go on reporting, and as the leader receiving reports, to name its fault.
+                # A node that is out of file descriptors must go on sending and receiving reports, to name its fault.
                 if self._stats is None:
                     raise
         return self._stats

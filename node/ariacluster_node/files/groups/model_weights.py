@@ -10,7 +10,7 @@ LARGE_BYTES = 16 << 20
 """From this size on, a file counts as weights whatever its extension is."""
 
 MIN_SUCCESSOR_SHARE = 0.4
-"""How large other weights must be to stand in for lost ones. Half the precision takes half the bytes."""
+"""How large other weights must be to stand in for lost ones. A model in 16 bits is half as large as in 32."""
 
 MAX_TRIVIAL_SHARE = 0.01
 """Up to this share of the weights that stay, a lost file is a part of the training, such as `training_args.bin`."""
@@ -19,7 +19,7 @@ MAX_TRIVIAL_SHARE = 0.01
 class Weights:
     """Collects what a new commit does to the files with a model's weights, or with the rows of a data set.
 
-    It counts bytes by subfolder, because weights may be split anew, and a pipeline has a model in each subfolder.
+    It counts bytes by subfolder, because weights may be split differently, and a pipeline has a model in each subfolder.
     """
 
     def __init__(self) -> None:
