@@ -171,6 +171,26 @@ class SharedWithSleeper(Clone):
         assert list(original.on_disk()) == ["first/x", "to-sleeper/x"]
 
 
+class ReinstalledBeforeItsCopy(Clone):
+    """`c` is to get a copy, but loses its data folder first. The user then says that the new node replaces the old one."""
+
+    async def _tell(self, original: Folder, other: Folder) -> None:
+        await self._join("c", other)
+        asked, machine = self._machines["a"].node, self._machines["c"]
+        old = self._cluster.truth.members[machine.id]
+        machine.kill()
+        self._cluster.voters.remove(old.id)
+        await answered(asked, asked.task_actions.copy(self._first, old))
+        await asyncio.sleep(2)
+        machine.install()
+        machine.start()
+        await asyncio.sleep(6)
+        assert self._task(self._first).copy_in(old.id)
+        await answered(asked, asked.node_removal.remove(old.id, force=True))
+        await self._wait_until_quiet(3)
+        assert "first/x" in other.on_disk()
+
+
 def test_copied_folder_gets_its_own_id() -> None:
     JoinsBesideOriginal().play()
 
@@ -189,3 +209,8 @@ def test_copied_folder_gets_its_own_id() -> None:
 )
 def test_nodes_share_a_folder_only_if_one_has_seen_what_the_other_wrote(story: type[Clone]) -> None:
     story().play()
+
+
+@pytest.mark.slow
+def test_pending_copy_reaches_the_node_that_replaces_its_target() -> None:
+    ReinstalledBeforeItsCopy().play()

@@ -40,7 +40,6 @@ from ariacluster_node.state.commands import (
     Redirect,
     Refusal,
     Register,
-    SetFolder,
     SetRemoving,
     Unregister,
     required_version,
@@ -49,6 +48,7 @@ from ariacluster_node.state.delivery_rules import Redirection, can_redirect
 from ariacluster_node.state.file_locations import folders_with_files, occupied_folders, size_of
 from ariacluster_node.state.handlers.member_handlers import successor_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
+from ariacluster_node.state.keepers import set_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
@@ -195,7 +195,7 @@ class NodeRemoval:
             commands = [MarkLost(member.id, self._heard_at(member)), Register(renamed), *commands]
             if not member.folder_marker:
                 # Its folder's id has gone to a node that could not ask it. With that id, the partial downloads pass on, too.
-                commands.insert(0, SetFolder(member.id, replacement.folder_marker, member.folder_away))
+                commands[:0] = set_folder(state, member, replacement.folder_marker, is_away=member.folder_away)
         if removed.id == self.replica.node_id:
             # The others may disconnect a node before it has seen its own removal in the log. It then starts a cluster of its
             # own, in which the proposal must not be repeated.

@@ -25,7 +25,8 @@ from ariacluster_node.files.groups.group_folder import is_outdated
 from ariacluster_node.files.groups.group_space import ReadPage
 from ariacluster_node.files.proven_deletion import unchanged_report
 from ariacluster_node.state.commands import CancelCopy, Command, SetFolder, WantCopy
-from ariacluster_node.state.file_locations import INCOMPLETE, folders_of, is_present, target_folders
+from ariacluster_node.state.file_locations import folders_of, is_present, target_folders
+from ariacluster_node.state.keepers import awaited_copies, pass_on
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.checked_files import read_in_thread
 from ariacluster_node.storage.download_folder import are_related, in_thread
@@ -219,7 +220,7 @@ class FolderSharing:
         # Requests since this node has had the id may be meant for it.
         until = me.joined_at if me.folder == own else inf
         commands: list[Command] = []
-        for task, copy in await awaited_copies(self._replica, own):
+        for task, copy in awaited_copies(self._replica.state, own):
             if copy.changed_at >= until:
                 continue
             if copy.job is CopyJob.USER:
@@ -275,17 +276,3 @@ class FolderSharing:
 def _is_stored_in(task: Task | None, folder: str) -> bool:
     copy = task.copy_in(folder) if task else None
     return copy is not None and copy.state is CopyState.STORED
-
-
-async def awaited_copies(replica: Replica, folder: str) -> list[tuple[Task, Copy]]:
-    """Return the copies in this folder whose files have yet to arrive there for the first time, each with its task."""
-    return [
-        (task, copy)
-        async for task in in_turns(list(replica.state.tasks.values()))
-        if (copy := task.copy_in(folder)) and copy.job and copy.state in INCOMPLETE and not copy.arrived_at
-    ]
-
-
-def pass_on(task: Task, copy: Copy, folder: str) -> list[Command]:
-    """Return the commands that let a user's copy or move follow its node to another folder id."""
-    return [WantCopy(task.id, folder, copy.job, copy.replaces), CancelCopy(task.id, copy.folder, copy.job)]

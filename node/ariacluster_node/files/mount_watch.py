@@ -8,11 +8,10 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import CopyJob
 from ariacluster.messages import message
 from ariacluster.timing import loop_time
-from ariacluster_node.files.folder_sharing import FolderSharing, awaited_copies, pass_on
-from ariacluster_node.state.commands import Command, SetFolder
+from ariacluster_node.files.folder_sharing import FolderSharing
+from ariacluster_node.state.keepers import set_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.stored_files import StoredFiles
@@ -110,11 +109,7 @@ class MountWatch:
             marker = ""  # The node then counts as a folder of its own.
         is_lost = self._is_lost(me)
         if (me.folder_marker, me.folder_away) != (marker, is_lost):
-            commands: list[Command] = [SetFolder(me.id, marker, is_lost)]
-            if marker and not me.folder_marker:
-                for task, copy in await awaited_copies(self._replica, me.folder):
-                    commands += pass_on(task, copy, marker) if copy.job is CopyJob.USER else []
-            await self._replica.propose_to_cluster(commands)
+            await self._replica.propose_to_cluster(set_folder(self._replica.state, me, marker, is_away=is_lost))
         if is_there and not folder.doubt:
             await self.sharing.correct_copies()
 

@@ -8,11 +8,12 @@ from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Task, TaskState
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Outcome, Refusal
+from ariacluster_node.state.commands import CancelCopy, Command, Outcome, Refusal, SetFolder, WantCopy
 from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.state.file_locations import (
     INCOMPLETE,
@@ -319,3 +320,30 @@ def _dismissed(copy: Copy) -> Copy:
     """Return the copy as a temporary one, whose files are deleted once a keeper has proved that it has them."""
     role = CopyRole.LEAVING if copy.arrived_at else CopyRole.TRANSIT
     return replace(_with_job_ended(copy), role=role, kept=None, awaits_successor=False)
+
+
+def set_folder(state: ClusterState, member: Member, marker: str, *, is_away: bool) -> list[Command]:
+    """Return the commands that give a member's folder this marker.
+
+    While it has had none, a user's copies and moves have waited under the member's own id. They follow it.
+    """
+    commands: list[Command] = [SetFolder(member.id, marker, is_away)]
+    if marker and not member.folder_marker:
+        for task, copy in awaited_copies(state, member.folder):
+            if copy.job is CopyJob.USER:
+                commands += pass_on(task, copy, marker)
+    return commands
+
+
+def awaited_copies(state: ClusterState, folder: str) -> list[tuple[Task, Copy]]:
+    """Return the copies in this folder whose files have never arrived there, each with its task."""
+    return [
+        (task, copy)
+        for task in map(state.tasks.__getitem__, state.watched)
+        if (copy := task.copy_in(folder)) and copy.job and copy.state in INCOMPLETE and not copy.arrived_at
+    ]
+
+
+def pass_on(task: Task, copy: Copy, folder: str) -> list[Command]:
+    """Return the commands that let a user's copy or move follow its node to another folder id."""
+    return [WantCopy(task.id, folder, copy.job, copy.replaces), CancelCopy(task.id, copy.folder, copy.job)]
