@@ -64,7 +64,7 @@ class PageCheck:
             if self._spec.in_metalink:
                 # In a Metalink, an error page fails this mirror, because another mirror may have the real file.
                 raise self._error(name, response, seen)
-            self.title = error_pages.summary_of(response.head, seen.media_type)
+            self.title = self._quote(response, seen)
         # A folder's page is one of its files, whatever it says, unless the server has made it for this request.
         is_generated = seen.media_type in error_pages.HTML and (split(link).query or not seen.last_modified)
         is_stored = self._spec.listed and not is_generated
@@ -112,5 +112,9 @@ class PageCheck:
         return is_page or self.obstacle is not None
 
     def _error(self, name: str, response: Response, seen: Version) -> GatewayError:
-        text = error_pages.summary_of(response.head, seen.media_type)
-        return GatewayError(retry.WEB_PAGE, page_reason(name, text, self.obstacle))
+        return GatewayError(retry.WEB_PAGE, page_reason(name, self._quote(response, seen), self.obstacle))
+
+    def _quote(self, response: Response, seen: Version) -> str:
+        """Return the words of a response that a message quotes. After its first line, a pointer has only a hash and a size."""
+        head = response.head.partition(b"\n")[0] if self.obstacle is Obstacle.POINTER else response.head
+        return error_pages.summary_of(head, seen.media_type)
