@@ -21,6 +21,7 @@ from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import reachable_copies
 from ariacluster_node.files.groups.group_copy import GroupCopy, NeedsRun
+from ariacluster_node.files.groups.group_folder import first_outdated
 from ariacluster_node.files.groups.group_space import ReadPage
 from ariacluster_node.files.groups.group_transfer import BeforeFetch, BeforeReport, TransferContext
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
@@ -105,6 +106,8 @@ class CopyFetcher:
         """The bytes that each running transfer had at the last call of `clear_solved_errors`, by task id."""
         self._run_for: set[tuple[str, str, int]] = set()
         """Group id, file name and attempt of each file for which `_run_again` has started a sync."""
+        self.matched_listings: dict[str, tuple[str, ...]] = {}
+        """By group id, the pages of the last listing for which this folder was seen to have all versions."""
         self._unpublished: dict[str, _Fetched] = {}
         """Files that have arrived but could not be published, by task id. Without this, the next try would hash them again."""
 
@@ -149,10 +152,29 @@ class CopyFetcher:
         assert task.result is not None
         reread = depth is Depth.FULL
         with self._measuring(task.id) if reread else nullcontext(), checking():
-            findings = await self._files.survey(task.result.manifest, depth)
+            findings = await self._survey(task, depth)
             if reread:
                 await self._files.hash(task.result.manifest)
             await self._report(task, findings, verified=reread, **report)
+        return findings
+
+    async def _survey(self, task: Task, depth: Depth = Depth.QUICK) -> Findings:
+        """Check the files of a downloaded task against this folder's manifest, and that of a group against its listing.
+
+        A disk that was rolled back has old files together with the manifest that fits them.
+        """
+        assert task.result is not None
+        findings = await self._files.survey(task.result.manifest, depth)
+        if task.listing is None or not findings.files or findings.losses:
+            return findings
+        if depth is Depth.FULL or self.matched_listings.get(task.id) != task.listing.pages:
+            self.matched_listings.pop(task.id, None)
+            if outdated := await first_outdated(self._files, self.context.read_page, task):
+                number, entry = outdated
+                node = self._replica.state.name_of(self._replica.node_id)
+                findings.faults[number] = NotFound("file_error.older", name=entry.path, node=node)
+            else:
+                self.matched_listings[task.id] = task.listing.pages
         return findings
 
     async def _keep_copy(self, task: Task) -> None:
@@ -333,7 +355,7 @@ class CopyFetcher:
         if copy.state not in INCOMPLETE:
             # Read the bytes: another copy may be deleted in favor of this one, and a disk can corrupt files silently.
             depth = Depth.FULL if copy.job is CopyJob.USER else Depth.SURE
-            findings = await self._files.survey(task.id)
+            findings = await self._survey(task)
             if findings.files and not findings.losses:
                 findings = await self._files.survey(task.id, depth)
             is_whole = bool(findings.files) and not findings.losses

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
+from math import inf
 from typing import NamedTuple
 
 from ariacluster.domain.errors import (
@@ -111,6 +112,7 @@ class FolderReconciler:
         """When `run` began, in ms since the epoch. None while it is not running."""
         self._needs_scan = False
         """Whether changes of the state may have been missed, so that all manifests must be compared with it."""
+        self._scanned = WakeEvent()
         self._members_changed = False
         self._member_ids = set(replica.state.members)
         """The members as of the last change, to tell one that joins or leaves from one that only sleeps or wakes."""
@@ -153,6 +155,7 @@ class FolderReconciler:
                     self._watch_folder,
                     self.mount.watch_members,
                     self._audit,
+                    self._find_lacking,
                     self.removals.run,
                     self.removals.run_slow,
                     self._hasher.run,
@@ -417,12 +420,28 @@ class FolderReconciler:
         self._members_changed = True
         self._enqueued |= dict.fromkeys(incoming)
         self._hasher.wake()
+        self._scanned()
         for count, (task_id, manifest_id) in enumerate(manifests, 1):
             task = self._replica.state.tasks.get(task_id)
             if not (task and task.result and task.result.manifest == manifest_id and task.copy_in(self._files.folder)):
                 self._enqueued[task_id] = None
             if count % TASKS_PER_STEP == 0:
                 await asyncio.sleep(0)
+
+    async def _find_lacking(self) -> None:
+        """After each scan, enqueue the copies that are listed for this folder, but that it has never had. Run until cancelled.
+
+        The folder may have been rolled back to a snapshot, or restored from a backup.
+        """
+        is_due = False
+        while True:
+            await self._scanned.wait(INTERVAL_S if is_due else inf)
+            is_due = True
+            if self._replica.ready and self.mount.may_work:
+                with suppress(AriaClusterError):
+                    self.fetcher.matched_listings.clear()
+                    self.enqueue(task.id for task in await self.mount.sharing.lacking(self._files.folder))
+                    is_due = False
 
     # -- work -----------------------------------------------------------------------------------------------------
 

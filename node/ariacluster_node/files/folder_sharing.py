@@ -21,7 +21,7 @@ from ariacluster.domain.errors import AriaClusterError, NotReady, Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.files.groups.group_folder import is_outdated
+from ariacluster_node.files.groups.group_folder import first_outdated
 from ariacluster_node.files.groups.group_space import ReadPage
 from ariacluster_node.files.proven_deletion import unchanged_report
 from ariacluster_node.state.commands import CancelCopy, Command, SetFolder, WantCopy
@@ -149,7 +149,7 @@ class FolderSharing:
         me = self._replica.state.members.get(self._replica.node_id)
         joined_at = me.joined_at if me else inf
         for folder in sorted({own, *self._former_ids}):
-            lacking, folders = await self._lacking(folder), folders_of(self._replica.state.members)
+            lacking, folders = await self.lacking(folder), folders_of(self._replica.state.members)
             # Deliveries from before this node joined were not meant for it, even if they name all nodes.
             recent = (task for task in lacking if (copy := task.copy_in(folder)) and copy.arrived_at >= joined_at)
             if folder == own:
@@ -161,7 +161,7 @@ class FolderSharing:
         self._known_relatives |= relatives
 
     async def _withdraw_groups(self, lacking: list[Task]) -> None:
-        """Take this folder's copies of these groups off the list. Earlier versions of their files would pass a check."""
+        """Take this folder's copies of these groups off the list, because they were those of the related folder."""
         for task in lacking:
             if task.is_group and (copy := task.copy_in(self._files.folder)):
                 await self._replica.propose([replace(unchanged_report(task, copy), state=CopyState.WANTED)])
@@ -198,7 +198,7 @@ class FolderSharing:
         members = [member for member in self.others() if member.id in silent]
         established = [member for member in members if not member.joining]
         is_alone = len(members) == len(self.others())
-        if established and is_alone and await self._lacking(self._files.folder):
+        if established and is_alone and await self.lacking(self._files.folder):
             await self._renew(established[0])
             return None
         for member in members:
@@ -239,7 +239,7 @@ class FolderSharing:
         self._former_ids.add(former_id)
         log.info("download folder is a copy, and now has its own marker", other=other.name)
 
-    async def _lacking(self, folder: str) -> list[Task]:
+    async def lacking(self, folder: str) -> list[Task]:
         """Return the tasks that list an intact copy under this folder id, but whose files this node's folder has never had."""
         listed = [
             (task, task.result.manifest)
@@ -254,7 +254,7 @@ class FolderSharing:
     async def _is_outdated(self, task: Task) -> bool:
         """Return whether the task is a group that is known to have been synced since this folder had its files."""
         with suppress(Unavailable):
-            return task.is_group and await is_outdated(self._files, self._read_page, task)
+            return task.is_group and await first_outdated(self._files, self._read_page, task) is not None
         return False
 
     async def _load(self) -> None:

@@ -103,8 +103,8 @@ async def move_superseded(context: TransferContext, group: Task) -> None:
     await context.files.move_aside(head, list(await _other_commits(context, group, head)))
 
 
-async def is_outdated(files: StoredFiles, read_page: ReadPage, group: Task) -> bool:
-    """Return whether this folder has never had one of the group's files, or only an earlier version. No file is read."""
+async def first_outdated(files: StoredFiles, read_page: ReadPage, group: Task) -> tuple[int, Entry] | None:
+    """Return the number and entry of a file that this folder has never had, or only in an earlier version. No file is read."""
     listing = group.listing
     assert listing is not None
     for index in range(len(listing.pages)):
@@ -112,8 +112,8 @@ async def is_outdated(files: StoredFiles, read_page: ReadPage, group: Task) -> b
         rows = await files.from_manifests(partial(Manifests.files_of, manifest_id=group.id, numbers=entries))
         async for number, entry in in_turns(entries.items()):
             if not entry.is_dropped and (number not in rows or rows[number].changed_at < entry.changed_at):
-                return True
-    return False
+                return number, entry
+    return None
 
 
 async def _recognize_users_files(context: TransferContext, group: Task, head: Manifest) -> None:
