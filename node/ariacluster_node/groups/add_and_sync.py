@@ -357,6 +357,10 @@ class Groups:
         current = self.task_actions.find(plan.id)
         if current.spec.group != plan.known.spec.group or request_of(current.spec) != request_of(plan.known.spec):
             raise Conflict("group.changed")
+        # A new keeper may have the files that the plan drops because a user has taken them from the former one.
+        folders = self.targets.folders
+        if plan.dropped.count and keeping_folders(current, folders) != keeping_folders(plan.known, folders):
+            raise Conflict("group.changed")
         spec = self.credentials.decrypt(self.submissions.patched(current, plan.patch, plan.login))
         if must_run and not spec.urls:  # The headers and the other options of a named list have moved into its entries.
             spec = replace(spec, headers=(), options=shared_options(spec.options))

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Conflict
-from ariacluster.domain.listing import Entry, numbers_of_page
+from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
 from ariacluster.domain.task import FINAL, Copy, CopyState, Task, TaskState
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.state.cluster_state import INACTIVE
@@ -113,6 +113,13 @@ class DownloadedFiles:
             page = await self.listings.page(group.listing, index)
             async for _, entry in in_turns(page.items()):
                 yield entry
+
+    async def repository_paths(self, model: Task | None) -> set[str]:
+        """Return the paths of all files of a model's commit, selected or not; none if they are unknown."""
+        if not (model and model.spec.group and model.spec.group.tree):
+            return set()
+        tree = await self.listings.page(StoredListing(pages=(model.spec.group.tree,)), 0)
+        return {entry.path for entry in tree.values()}
 
     async def bytes_below(self, group_id: str, path: str, node: str) -> int:
         """Return the disk space in bytes that the files below `path` take on `node`; 0 if the node doesn't answer.

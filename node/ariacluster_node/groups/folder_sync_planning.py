@@ -78,10 +78,11 @@ class FolderPlanner:
             await self._add_page(page)
         async for skipped in in_turns(self._listing.entries.skipped()):
             self._skip(skipped)
-        unusable_count = 0
+        unusable_count, earlier_paths = 0, await downloaded.repository_paths(plan.known)
         async for number, listed in in_turns(self._listing.entries):
             if not self._is_selected(listed.path):
-                self._weights.leave_out(listed.path, listed.size)
+                is_new = bool(earlier_paths) and listed.path not in earlier_paths
+                self._weights.leave_out(listed.path, listed.size, is_new=is_new)
             elif not self._is_known[number]:
                 if problem := self._problem_of(listed):
                     self._skip(SkippedEntry(shown(listed.path), problem, is_blocking=True))

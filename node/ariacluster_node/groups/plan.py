@@ -317,7 +317,9 @@ class Plan:
         """
         if self.known is None:
             return False
-        is_unreported = self.known.state is not TaskState.COMPLETED and not self.draft.old.replace_asked_at
+        old = self.draft.old
+        is_asked_for = old.replace_asked_at and old.replace_asked_at >= old.replaced_at
+        is_unreported = self.known.state is not TaskState.COMPLETED and not is_asked_for
         has_other_commit = any(cause_of(copy.error) is Cause.OTHER_COMMIT for copy in self.known.copies)
         return is_unreported or has_other_commit or any(copy.kept for copy in self.known.copies)
 

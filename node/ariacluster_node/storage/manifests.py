@@ -174,8 +174,13 @@ class Owner(NamedTuple):
         return is_newer and was_version_asked_for and self.predates_request_of(group)
 
     def predates_request_of(self, group: Manifest) -> bool:
-        """Return whether a user has asked the group to replace files after this file's version was listed."""
-        return self._listed_at(group) < group.naming.replace_asked_at
+        """Return whether a user has asked the group to replace files after this file's version was listed.
+
+        Without a checksum, another download's file may be newer than its listing, and so its arrival counts.
+        """
+        is_as_listed = self.belongs_to(group) or bool(self.file.checksum)
+        arrived_at = 0 if is_as_listed else self.file.claim // 1_000_000
+        return max(self._listed_at(group), arrived_at) < group.naming.replace_asked_at
 
     def _listed_at(self, group: Manifest) -> int:
         """Return when this file's version was listed, in ms since the epoch. It is 0 in the first listing of `group`."""

@@ -491,6 +491,8 @@ async def test_update_that_would_leave_a_model_without_weights_is_refused(
         ({"m.bin": 900}, {"args.bin": 1}, True),
         ({"m.gguf": 900, "mmproj.gguf": 200}, {"mmproj-2.gguf": 200}, True),
         ({"m.msgpack": 900}, {}, True),
+        ({"m.bin": 900, "optimizer.pt": 1800}, {"new.nemo": 900, "optimizer.pt": 1800}, True),
+        ({"m.gguf": 900, "mmproj.gguf": 1100}, {"new.nemo": 900, "mmproj-2.gguf": 1100}, True),
         ({"m.bin": 900}, {"half.bin": 450}, False),
         ({"m.bin": 900}, {"moved/m.bin": 900}, False),
         ({"m.bin": 900, "args.bin": 1}, {"m.bin": 900}, False),

@@ -22,7 +22,8 @@ Fates = dict[str, Fate]
 OLD = Manifest(id=A, task=A, source=1, naming=Naming(renames=False, group_depth=0, added_at=10))
 UPDATING = replace(OLD, naming=replace(OLD.naming, replace_asked_at=1))
 HEIR = replace(OLD, id=B, task=B, naming=replace(OLD.naming, added_at=20))
-REPLACING = replace(HEIR, naming=replace(HEIR.naming, replace_asked_at=20))
+REPLACING = replace(HEIR, naming=replace(HEIR.naming, replace_asked_at=2**42))
+ASKED_BEFORE_ARRIVAL = replace(HEIR, naming=replace(HEIR.naming, replace_asked_at=20))
 STRANGER = replace(REPLACING, source=2)
 PASSING = replace(REPLACING, naming=replace(REPLACING.naming, renames=True))
 
@@ -48,6 +49,14 @@ async def test_only_a_keeper_with_the_same_source_inherits(
     assert await faults(folders, B) == {}
     await folders.files.delete(B)
     assert below(folders.root) == ({} if inherits else on_disk(FIRST))
+
+
+async def test_file_that_has_arrived_since_the_request_may_be_newer(
+    folders: LocalDownloadStorage, fates: Fates
+) -> None:
+    fates[A] = Fate.GONE
+    await publish_as(folders, ASKED_BEFORE_ARRIVAL, SECOND)
+    assert (folders.root / "set/sub/b").read_bytes() == b"two"
 
 
 @pytest.mark.parametrize(("head", "replaces"), [(REPLACING, True), (HEIR, False), (STRANGER, False), (PASSING, False)])
