@@ -68,11 +68,11 @@ REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
 TRY_GET = frozenset({400, 403, 404, 405, 501})
 """Statuses that some servers return for HEAD although GET would work."""
 
-_BUSY = frozenset({429, 502, 503, 504, 511})
-"""Statuses that say nothing about the login that a server wants."""
+_BUSY = frozenset({502, 503, 504, 511})
+"""Statuses that say nothing about the login that a server wants. 429 is none of them, because it may be for guests only."""
 
-_CRASHED = frozenset({500, 502})
-"""Statuses of a script that can't handle HEAD, or a request without its query."""
+_NOT_UNDERSTOOD = TRY_GET | {500, 502, 503}
+"""Statuses of a server or script that can't handle HEAD, or a request without its query."""
 
 MAX_REDIRECT_BYTES = 16 * 1024
 """The most bytes that are read of a redirect's own body, which is a sentence or two."""
@@ -158,7 +158,7 @@ class OriginSession:
         """The prepared origin and headers of each server, by a link's scheme and authority, and by the referer."""
         self._schemes = HttpSchemes(network.digest_servers)
         self._logins = network.logins if may_use_logins else None
-        self._folder_link = folder_link
+        self.folder_link = folder_link
         self._detours: set[str] = set()
         """The addresses on the server of a remembered login to which another server has redirected."""
         self._login_check = asyncio.Lock()
@@ -213,7 +213,7 @@ class OriginSession:
         if link in self.links:
             return link
         # A folder needs its whole server, because Nextcloud, S3 and Hugging Face list it at other paths.
-        return self._folder_link if server_of(link) == server_of(self._folder_link) else None
+        return self.folder_link if server_of(link) == server_of(self.folder_link) else None
 
     async def take_turn(self, login: Login) -> None:
         """Wait until the remembered login may be sent. Raises `GatewayError` if it may not. See `RememberedLogins`."""
@@ -377,7 +377,7 @@ class OriginSession:
         assert self._logins is not None
         if not is_refused and loop_time() < self._login_works_until:
             return
-        root = self._folder_link or link
+        root = self.folder_link or link
         self._logins.begin_trial(login)
         async with self._login_check:
             self._raise_if(self._logins.why_withheld(login))
@@ -502,12 +502,13 @@ class OriginSession:
                 method, extra = _FIRST_BYTE
                 continue
             raw.release()
-            if raw.status in _CRASHED and "?" in url and not needs_query:
+            if raw.status in _NOT_UNDERSTOOD and "?" in url and method == "HEAD" and not needs_query:
                 needs_query = True
+            elif raw.status in _NOT_UNDERSTOOD and method != "GET":
+                # Unlike HEAD, a GET with the query could use the link up. Only a script that has crashed gets one.
+                (method, extra), needs_query = _FIRST_BYTE, needs_query and raw.status >= 500
             elif raw.status in _BUSY:
                 raise self._refusal(link, url, raw, is_logged_in=False)
-            elif method != "GET" and (raw.status in TRY_GET or raw.status in _CRASHED):
-                method, extra = _FIRST_BYTE
             elif raw.status in REDIRECTS and (target := _target_on_same_server(url, raw)):
                 url = target
             else:

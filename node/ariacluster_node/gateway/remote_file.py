@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.file_names import (
     staging_name,
     to_file_name,
@@ -22,7 +23,7 @@ from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.content.announcements import Announced, name_in
-from ariacluster_node.gateway.content.codings import names_coding
+from ariacluster_node.gateway.content.codings import is_decodable, names_coding
 from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.content.page_check import PageCheck
 from ariacluster_node.gateway.content.response import HEAD_BYTES, Response
@@ -170,7 +171,7 @@ class RemoteFile:
         """The file's name in the download's folder. If none was given, the first response decides."""
         self.final_name = ""
         """The name for the finished file, if the server has chosen it or it can't be used during the download; else empty."""
-        self.page_check = PageCheck(spec, session.options)
+        self.page_check = PageCheck(spec, session.options, is_in_folder=bool(session.folder_link))
         self.announced_checksum = ""
         """The checksum that a server has announced, if the finished file must be verified with it; else empty."""
         self.validator = ""
@@ -578,7 +579,8 @@ class RemoteFile:
         """
         size = response.extent.size
         verified_size = self._spec.listed_size if self._spec.has_checksum else None
-        if not codings or (size and size in (verified_size, self._spec.metalink_size)):
+        is_wanted_as_sent = self._session.options.get(KEEP_PAGE) == "true" and not is_decodable(codings)
+        if not codings or is_wanted_as_sent or (size and size in (verified_size, self._spec.metalink_size)):
             return len(codings)
         has_decoded_size = bool(size) and self._spec.listed_size not in (None, size)
         links = [response.url, *(mirror.link for mirror in self.mirrors)]

@@ -70,7 +70,7 @@ def codings_of(headers: Mapping[str, str]) -> tuple[str, ...]:
     """Return the codings in Content-Encoding, in lower case and in the order in which they were applied."""
     if "Content-Encoding" not in headers:
         return ()
-    names = (name.strip(' \t"').lower() for name in field_of(headers, "content-encoding").split(","))
+    names = (name.strip(' \t"').lower() for name in re.split("[,;]", field_of(headers, "content-encoding")))
     return tuple(name.removeprefix("x-")[:20] for name in names if not _NO_CODING.fullmatch(name))
 
 

@@ -39,7 +39,7 @@ class HttpSchemes:
         self._asked: set[str] = set()
         self._asking: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._basic_over_tls: set[str] = set()
-        """The servers whose last challenge was Basic, over a connection that nobody else can read or answer."""
+        """The servers whose last challenge has offered Basic, over a connection that nobody else can read or answer."""
         self._digests: dict[tuple[str, bytes], aiohttp.DigestAuthMiddleware] = {}
         """The state of Digest authentication, by server and login."""
 
@@ -52,12 +52,12 @@ class HttpSchemes:
 
     def note_challenge(self, origin: str, response: aiohttp.ClientResponse, *, is_protected: bool) -> None:
         """Learn from a response which scheme its server wants. `is_protected` says that it came over verified TLS."""
-        scheme = challenge_of(response)
-        if scheme == "digest":
+        offers = response.headers.getall("WWW-Authenticate", ())
+        if is_protected and any(offer.lower().startswith("basic") for offer in offers):
+            self._basic_over_tls.add(origin)
+        elif challenge_of(response) == "digest":
             self._digest_servers.add(origin)
             self._basic_over_tls.discard(origin)
-        elif scheme == "basic" and is_protected:
-            self._basic_over_tls.add(origin)
 
     def uses_digest(self, origin: str) -> bool:
         """Return whether a server gets only Digest."""

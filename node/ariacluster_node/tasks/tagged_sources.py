@@ -1,6 +1,7 @@
 """List a folder on a node that has the tags which its download requires.
 
 A tag such as `vpn=yes` may be all that keeps a server from seeing the wrong address, so no other node asks that server.
+The same holds for the setting `torrent_nodes` and a link that seems to lead to a .torrent file.
 """
 
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ import msgspec
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder, Unavailable
 from ariacluster.domain.hub_links import SOURCE
+from ariacluster.domain.member import Member
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import is_torrent_link
 from ariacluster_node.cluster.node_liveness import NodeStatuses
@@ -43,30 +45,27 @@ class TaggedSources:
 
     async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
         """See `Lister.list_files`."""
-        is_on_hub = spec.group is not None and spec.group.source == SOURCE  # The hub lists a file without sending it.
-        if detect and not is_on_hub and any(map(is_torrent_link, spec.urls)):
-            raise NotAFolder("listing.no_folder")  # Only a node in `torrent_nodes` may ask that server.
-        if self._has_tags_of(spec):
+        if self._may_ask_here(spec):
             return await self.lister.list_files(spec, local_servers=local_servers, detect=detect)
         if answer := await self._ask(SourceQuery("detect" if detect else "list", spec)):
             return await finish_in_thread(decode_listing, answer)
         if detect:
             raise NotAFolder("listing.no_folder")  # The link is then added as a file, and waits for its node.
-        raise _no_node(spec)
+        raise self._no_node(spec)
 
     async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
         """See `OriginProbe.probe`. Raises `ListingFailed` if no node with the required tags answers."""
-        if self._has_tags_of(spec):
+        if self._may_ask_here(spec):
             return await self.origin_probe.probe(spec, local_servers=local_servers)
         if answer := await self._ask(SourceQuery("probe", spec)):
             found: Probe | None = msgspec.msgpack.decode(answer, type=Probe | None)
             return found
-        raise _no_node(spec)
+        raise self._no_node(spec)
 
     async def answer(self, query: SourceQuery) -> bytes:
         """Contact a server for another member, and return the encoded result. Raises `ListingFailed`."""
-        if not self._has_tags_of(query.spec):
-            raise _no_node(query.spec)
+        if not self._may_ask_here(query.spec):
+            raise self._no_node(query.spec)
         if query.action == "probe":
             return msgspec.msgpack.encode(await self.origin_probe.probe(query.spec))
         listing = await self.lister.list_files(query.spec, detect=query.action == "detect")
@@ -75,21 +74,35 @@ class TaggedSources:
         finally:
             listing.entries.close()
 
-    def _has_tags_of(self, spec: TaskSpec) -> bool:
+    def _may_ask_here(self, spec: TaskSpec) -> bool:
+        if not (spec.tags or self._needs_torrent_node(spec)):
+            return True
         me = self.replica.state.members.get(self.replica.node_id)
-        return not spec.tags or (me is not None and me.may_run(None, spec.tags.items()))
+        return me is not None and self._may_ask(me, spec)
+
+    def _may_ask(self, member: Member, spec: TaskSpec) -> bool:
+        is_barred = self._needs_torrent_node(spec) and not self.replica.state.settings.is_torrent_node(member)
+        return member.may_run(None, spec.tags.items()) and not is_barred
+
+    def _needs_torrent_node(self, spec: TaskSpec) -> bool:
+        """Return whether the link seems to be that of a .torrent file, which only the `torrent_nodes` may request."""
+        is_on_hub = spec.group is not None and spec.group.source == SOURCE  # The hub lists a file without sending it.
+        has_torrent_link = not (is_on_hub or spec.listed) and any(map(is_torrent_link, spec.urls))
+        return has_torrent_link and bool(self.replica.state.settings.torrent_nodes)
+
+    def _no_node(self, spec: TaskSpec) -> ListingFailed:
+        needs = [f"{key}={value}" for key, value in sorted(spec.tags.items())]
+        if self._needs_torrent_node(spec):
+            needs.append(self.replica.state.settings.torrent_nodes)
+        return ListingFailed("listing.no_tagged_node", tags=needs)
 
     async def _ask(self, query: SourceQuery) -> bytes:
-        """Return the answer of the first member that has the required tags and answers; empty if there is none."""
+        """Return the answer of the first member that may ask the server, and answers; empty if there is none."""
         for member in list(self.replica.state.members.values()):
             is_able = member.command_version >= SOURCE_QUERIES_SINCE and self.node_status.is_reachable(member.id)
-            if is_able and member.may_run(query.spec.node, query.spec.tags.items()):
+            if is_able and self._may_ask(member, query.spec):
                 try:
                     return await self.peers.query_source(member, query)
                 except Unavailable:
                     continue
         return b""
-
-
-def _no_node(spec: TaskSpec) -> ListingFailed:
-    return ListingFailed("listing.no_tagged_node", tags=[f"{key}={value}" for key, value in sorted(spec.tags.items())])

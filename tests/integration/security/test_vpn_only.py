@@ -51,4 +51,5 @@ async def test_only_a_torrent_node_fetches_a_torrent_file(tmp_path: Path) -> Non
             await task_when(node, task, lambda found: found["reason_code"] == "waiting.no_torrent_node", "it waits")
         for link in map(site.url, paths):  # The command line and the web app ask whether a link leads to a folder.
             assert (await node.post("/groups/preview", {"url": link, "detect": True}))[1]["code"] == NotAFolder.code
+            assert "vpn=yes" in (await node.post("/groups/preview", {"url": link}))[1]["detail"]
         assert not site.requests

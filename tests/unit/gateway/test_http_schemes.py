@@ -27,7 +27,9 @@ def has_got_password(server: Server) -> bool:
 
 @pytest.mark.parametrize("path", ["/file", "/start"])
 @pytest.mark.parametrize(
-    "to_head", [None, Response(500), Response(501), Response(head=b"\0\0\0\0")], ids=["401", "500", "501", "garbage"]
+    "to_head",
+    [None, Response(500), Response(501), Response(502), Response(503), Response(head=b"\0\0\0\0")],
+    ids=["401", "500", "501", "502", "503", "garbage"],
 )
 async def test_first_request_has_no_password(network: OriginNetwork, path: str, to_head: Response | None) -> None:
     async with scripted(lambda request: (request.method == "HEAD" and to_head) or with_digest(request)) as server:
@@ -36,7 +38,7 @@ async def test_first_request_has_no_password(network: OriginNetwork, path: str, 
     assert not has_got_password(server)
 
 
-@pytest.mark.parametrize("status", [500, 502])
+@pytest.mark.parametrize("status", [400, 404, 500, 502])
 async def test_script_that_needs_its_query_is_asked_with_it(network: OriginNetwork, status: int) -> None:
     async with scripted(lambda request: with_digest(request) if request.query else Response(status)) as server:
         assert await fetch(network, f"{server.url}/get?file=a", **LOGIN) == b"file"
@@ -65,7 +67,7 @@ async def test_server_cannot_go_back_to_basic(network: OriginNetwork) -> None:
     assert not has_got_password(server)
 
 
-@pytest.mark.parametrize("to_guest", [Response(404), Response(body=b"less"), redirect("/login")])
+@pytest.mark.parametrize("to_guest", [Response(404), Response(429), Response(body=b"less"), redirect("/login")])
 async def test_server_that_asks_for_nothing_gets_basic(network: OriginNetwork, to_guest: Response) -> None:
     def answer(request: Request) -> Response:
         return Response(body=b"file") if request.headers.get("Authorization") == basic("ada:secret") else to_guest

@@ -96,6 +96,7 @@ def test_viewer_is_told_by_its_link_or_its_redirect(path: str) -> None:
         ("table.csv", LFS, True),
         ("scan.nii.gz", b"../../.git/annex/objects/Xk/9F/MD5E-s5--0.nii.gz", True),
         ("scan.nii.gz", b"/annex/objects/MD5E-s5--0.nii.gz\n", True),
+        ("pointer_events.csv", LFS, True),
         ("model.pointer", LFS, False),
         ("spec.md", b"A pointer looks like this:\n" + LFS, False),
     ],
@@ -168,3 +169,20 @@ async def test_small_file_of_a_folder_is_judged_alike(
         with pytest.raises(GatewayError, match=reason):
             await fetch()
         assert await fetch(**{"keep-page": "true"}) == body
+
+
+async def fetch_link(network: OriginNetwork, name: str, response: Response):
+    async with scripted(lambda _: response) as server, open_client(network, server.url).connection() as connection:
+        return await connection.fetch(Entry(path=name, url=f"{server.url}/{name}"))
+
+
+@pytest.mark.parametrize("body", [page("Quota exceeded", ARTICLE).encode(), b'{"error":"bad token"}', b""])
+async def test_link_of_a_named_list_is_judged_like_a_single_one(network: OriginNetwork, body: bytes) -> None:
+    with pytest.raises(GatewayError, match=r"web_page|empty_file"):
+        await fetch_link(network, "model.zip", Response(200, {"Content-Type": "application/octet-stream"}, body))
+
+
+async def test_stored_text_may_have_the_words_of_an_error(network: OriginNetwork) -> None:
+    body = b'{"error":"Page not found","ok":"OK"}'
+    headers = {"Content-Type": "application/json", "Last-Modified": "Tue, 15 Nov 1994 12:45:26 GMT"}
+    assert (await fetch_link(network, "en.json", Response(200, headers, body))).data == body

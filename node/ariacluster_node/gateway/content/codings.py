@@ -152,9 +152,14 @@ class Decoder:
             self._input += block
 
 
+def is_decodable(codings: tuple[str, ...]) -> bool:
+    """Return whether a `Decoder` can undo each of these codings."""
+    return len(codings) <= MAX_CODINGS and _DECODABLE.issuperset(codings)
+
+
 def check_decodable(codings: tuple[str, ...]) -> None:
-    """Raise `UnknownCoding` unless a `Decoder` can undo each of these codings."""
-    if len(codings) > MAX_CODINGS or not _DECODABLE.issuperset(codings):
+    """Raise `UnknownCoding` unless `is_decodable`."""
+    if not is_decodable(codings):
         raise UnknownCoding(", ".join(codings[: MAX_CODINGS + 1]))
 
 

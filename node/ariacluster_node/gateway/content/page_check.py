@@ -1,5 +1,6 @@
 """Notice that the responses for a file bring something else, such as a web page, and remember what it is."""
 
+import mimetypes
 from collections.abc import Mapping
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
@@ -16,16 +17,19 @@ from ariacluster_node.state import retry
 
 
 class PageCheck:
-    """Judges the content of one file: by the first bytes of each response, and by the whole page if it is HTML."""
+    """Judges the content of one file: by the first bytes of each response, and by the whole page if it is HTML.
 
-    def __init__(self, spec: FileSpec, options: Mapping[str, str]) -> None:
+    `is_in_folder` says that a server has listed the file. The links of a named list come from the user instead.
+    """
+
+    def __init__(self, spec: FileSpec, options: Mapping[str, str], *, is_in_folder: bool) -> None:
         self.title = ""
         """The title of the page that the file seems to be; else empty."""
         self.obstacle: Obstacle | None = None
         """The kind of that page, if it is known."""
         self.is_index = False
         """Whether the file is a server's generated index of a folder."""
-        self._spec, self._options = spec, options
+        self._spec, self._options, self._is_in_folder = spec, options, is_in_folder
         self._is_named_as_page = spec.listed is None and error_pages.names_page(spec.name)
         """Whether the user has chosen a name such as `page.html`, and so wants a page."""
         self._html_link = self._html_address = ""
@@ -67,9 +71,9 @@ class PageCheck:
             self.title = self._quote(response, seen)
         # A folder's page is one of its files, whatever it says, unless the server has made it for this request.
         is_generated = seen.media_type in error_pages.HTML and (split(link).query or not seen.last_modified)
-        is_stored = self._spec.listed and not is_generated
-        # A server may name its error page, too, as in `error.html` for the link `model.zip`.
-        is_named_as_linked = is_named and not is_binary(split(link).path)
+        is_stored = self._is_in_folder and not is_generated
+        # A server may name its error page, too, as `download`, or as `error.html` for the link `model.zip`.
+        is_named_as_linked = is_named and bool(extension_of(name)) and not is_binary(split(link).path)
         is_known_file = is_named_as_linked or is_stored or self._spec.can_verify(seen.size)
         if not is_known_file and error_pages.is_html(seen.media_type, response.head):
             self._html_link, self._html_address = link, response.url
@@ -96,18 +100,23 @@ class PageCheck:
             return True
         if spec.can_verify(seen.size):
             return False
-        if response.extent.size == 0 and stand_ins.needs_content(name) and not (spec.listed or spec.in_metalink):
+        if response.extent.size == 0 and stand_ins.needs_content(name) and not (self._is_in_folder or spec.in_metalink):
             self.obstacle = Obstacle.EMPTY
             return True
         has_html = seen.media_type in error_pages.HTML and (is_page or error_pages.begins_with_tag(head))
         if spec.listed:
             # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
-            is_page = has_html and error_pages.replaces_listed(link, response.url, has_date=bool(seen.last_modified))
+            is_replaced = has_html and error_pages.replaces_listed(
+                link, response.url, has_date=bool(seen.last_modified)
+            )
+            is_page = is_replaced or (is_page and is_binary(name) and not self._is_in_folder)
         elif spec.in_metalink:
             is_page |= has_html and not error_pages.names_page(name)
         if error_pages.is_playlist(name, head):
             self.obstacle = Obstacle.STREAM
-        elif not (has_html or (extension_of(name) and error_pages.begins_with_tag(head))):
+        elif not (
+            has_html or _is_stored_text(name, seen) or (extension_of(name) and error_pages.begins_with_tag(head))
+        ):
             self.obstacle = stand_ins.find_note(link, name, seen.size, head, seen.media_type)
         return is_page or self.obstacle is not None
 
@@ -118,3 +127,10 @@ class PageCheck:
         """Return the words of a response that a message quotes. After its first line, a pointer has only a hash and a size."""
         head = response.head.partition(b"\n")[0] if self.obstacle is Obstacle.POINTER else response.head
         return error_pages.summary_of(head, seen.media_type)
+
+
+def _is_stored_text(name: str, seen: Version) -> bool:
+    """Return whether a response has a date, and the type of text that its name promises. Such a file may say anything."""
+    promised, _ = mimetypes.guess_file_type(name)
+    has_that_type = promised is not None and promised.partition("/")[2] == seen.media_type.partition("/")[2]
+    return bool(seen.last_modified) and has_that_type and not is_binary(name)

@@ -218,7 +218,7 @@ _PROSE = frozenset({"log", "md", "out", "rst", "text", "txt"})
 
 def is_pointer(name: str, size: int, head: bytes) -> bool:
     """Return whether a response of `size` bytes clearly is a repository's pointer, although `name` is not that of one."""
-    is_wanted = "pointer" in name.lower() or extension_of(name) in ("lfs", "ptr")
+    is_wanted = name.lower().endswith((".lfs", ".pointer", ".ptr"))
     return 0 < size <= MESSAGE_BYTES and not is_wanted and _POINTER.match(head) is not None
 
 
