@@ -54,6 +54,9 @@ async def test_user_adds_a_torrent_with_existing_files_and_is_warned_of_the_prox
     await node.start("--no-mdns", "--proxy", "socks5h://127.0.0.1:9")
     try:
         await node.ready()
+        await ask(
+            node, "PATCH", "/settings", {"torrent_nodes": "nas"}
+        )  # Otherwise a node with a proxy runs no torrent.
         (node.downloads / "film").write_bytes(b"film")
         file = tmp_path / "film.torrent"
         file.write_bytes(make_torrent(node.downloads / "film", "http://127.0.0.1:9/announce").data)

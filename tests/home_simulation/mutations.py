@@ -48,7 +48,7 @@ MUTATIONS = {
     ),
     "lead-follows-paths": Mutation(
         voter_selection.next_voter_change,
-        "_better_leader(chosen, leader)",
+        "_better_leader([peer for peer in chosen if not peer.is_out_of_files], leader)",
         "None",
         "the leader cuts off",
         "sssl firewall:a firewall:d outlast",

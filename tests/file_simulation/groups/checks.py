@@ -80,6 +80,9 @@ class GroupChecks:
                 folder = self._markers[copy.folder]
                 hidden = (path for path in folder.files if all(_is_users(keeper, path) for keeper in keepers))
                 self._last_visible |= {(folder, path) for path in hidden}
+            if keepers and not copy.is_keeper:
+                folder = self._markers[copy.folder]
+                self._last_visible |= {(folder, path) for path in folder.files if _waits(group, folder, path)}
             if keepers and copy.role is CopyRole.LEAVING:
                 folder = self._markers[copy.folder]
                 self._last_visible |= {(folder, path) for path in self._first_downloads(group, folder, keepers)}
@@ -154,7 +157,8 @@ class GroupChecks:
         if http_status_in(group.reason) != 404:
             return
         machine = self._cluster.machines[(group.node or "")[0]]
-        lacking = self._lacks(group, machine.folder)
+        # Only a complete copy reports the files whose newer versions wait for a request to replace them.
+        lacking = [path for path in self._lacks(group, machine.folder) if not _waits(group, machine.folder, path)]
         failed = int(details_of(group.reason).get("failed", 1))
         if len(lacking) > failed:
             yield f"a bad file has kept others away: {lacking} of {group.id}"
@@ -329,6 +333,11 @@ class GroupChecks:
         own = (path for path, file in folder.files.items() if file.task == group_id and not file.may_stay)
         is_deleted = self._disks.wishes[group_id].is_deleted
         return [path for path in own if is_deleted or (group_id, usual_path(path)) not in self._dropped]
+
+
+def _waits(group: Task, folder: Folder, path: str) -> bool:
+    """Return whether a newer version of a plain folder's file waits in `ORIGINALS`, beside the one that the user sees."""
+    return not group.is_model and path in folder.files and f"{ORIGINALS}/{group.id}/{path}" in folder.files
 
 
 def _may_continue(group: Task) -> bool:

@@ -38,6 +38,8 @@ class GroupRound(Round):
         await self._settle(quiet_s=1)
         await steps.finish_all()
         await self._settle()
+        if await steps.sync_obstructed():
+            await self._settle()
         if await steps.give_up_lost_files():
             await self._settle()
         self._judge(self._checks.when_finished())
