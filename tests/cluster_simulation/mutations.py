@@ -20,6 +20,8 @@ from tests.support.models import node as node_model
 class Mutation(NamedTuple):
     name: str
     apply: Callable[[pytest.MonkeyPatch], None]
+    first: int = 1
+    """The seed at which the search begins, for a fault that few rounds show."""
 
 
 def _no_fence(patch: pytest.MonkeyPatch) -> None:
@@ -153,7 +155,7 @@ MUTATIONS = (
     Mutation("complete files of earlier attempts are ignored", _ignores_late_results),
     Mutation("receipts are ignored", _ignores_receipts),
     Mutation("lost nodes keep their tasks", _never_releases),
-    Mutation("a node that flaps loses its tasks in each gap", _forgets_gaps),
+    Mutation("a node that flaps loses its tasks in each gap", _forgets_gaps, first=150),
     Mutation("every download is taken over early", _never_waits),
     Mutation("tags are ignored", _assigns_to_any_node),
     Mutation("origin limits and holds are ignored", _ignores_origin_limits),

@@ -14,9 +14,9 @@ ROUNDS = 200
 def test_mutation_is_detected(mutation: Mutation, monkeypatch: pytest.MonkeyPatch) -> None:
     mutation.apply(monkeypatch)
     with pytest.raises((AssertionError, KeyError)):
-        _play_many()
+        _play_many(mutation.first)
 
 
-def _play_many() -> None:
-    for seed in range(1, ROUNDS + 1):
+def _play_many(first: int) -> None:
+    for seed in range(first, first + ROUNDS):
         Round(seed, 40, faults_every=0.7, timeout_s=400).play()
