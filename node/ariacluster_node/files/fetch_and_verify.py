@@ -168,14 +168,19 @@ class CopyFetcher:
         if task.listing is None or not findings.files or findings.losses:
             return findings
         if depth is Depth.FULL or self.matched_listings.get(task.id) != task.listing.pages:
-            self.matched_listings.pop(task.id, None)
-            if outdated := await first_outdated(self._files, self.context.read_page, task):
-                number, entry = outdated
-                node = self._replica.state.name_of(self._replica.node_id)
-                findings.faults[number] = NotFound("file_error.older", name=entry.path, node=node)
-            else:
-                self.matched_listings[task.id] = task.listing.pages
+            with suppress(Unavailable):  # No node can send the listing now, so the next check tries again.
+                findings.faults.update(await self._compare_with_listing(task, task.listing.pages))
         return findings
+
+    async def _compare_with_listing(self, group: Task, pages: tuple[str, ...]) -> dict[int, AriaClusterError]:
+        """Return the fault of the first file whose listed version this folder has never had, by its number; else nothing."""
+        self.matched_listings.pop(group.id, None)
+        if outdated := await first_outdated(self._files, self.context.read_page, group):
+            number, entry = outdated
+            node = self._replica.state.name_of(self._replica.node_id)
+            return {number: NotFound("file_error.older", name=entry.path, node=node)}
+        self.matched_listings[group.id] = pages
+        return {}
 
     async def _keep_copy(self, task: Task) -> None:
         """Check and report a copy whose deletion was called off, so that it counts again and shows no error."""

@@ -18,12 +18,12 @@ from ariacluster_node.sources.entry_table import EntryTable, TemporaryDatabase
 
 
 class Namesake(NamedTuple):
-    """One of the `Namesakes`."""
+    """A file that may get the name of another one."""
 
     link: str
     """The file's link without its server."""
     wanted: str
-    """Its path before a number was added."""
+    """The file's path before a number was added."""
     path: str
 
 

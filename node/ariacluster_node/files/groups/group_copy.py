@@ -196,7 +196,7 @@ class GroupCopy:
             count, total_bytes = count + len(sizes), total_bytes + sum(sizes)
         if (count, total_bytes) != (result.file_count, result.total_bytes):
             return False
-        if await group_folder.is_outdated(self._files, self._context.read_page, group):
+        if await group_folder.first_outdated(self._files, self._context.read_page, group):
             return False
         if (await self._files.survey(group.id, Depth.SURE)).losses:
             return False

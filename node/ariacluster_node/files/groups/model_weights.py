@@ -42,7 +42,7 @@ class Weights:
         self._lost_files, self._selected_files, self._left_out_files = Counter[str](), Counter[str](), Counter[str]()
         """The sizes by path. The parts of a split file count as one, with `-*` for their numbers."""
         self._new_left_out_files = Counter[str]()
-        """Those of `_left_out_files` that the previous commit is known to lack."""
+        """The left-out files that the previous commit is known to lack."""
 
     def lose(self, path: str, size: int | None) -> None:
         """Note a selected file that the commit no longer has."""
@@ -104,8 +104,8 @@ def _whole(path: str) -> str:
     return _SHARD.sub("-*", path)
 
 
-def _size_factor(one: int, other: int) -> float:
-    return max(one, other) / min(one, other)
+def _size_factor(size: int, other: int) -> float:
+    return max(size, other) / min(size, other)
 
 
 def _has_size(files: Counter[str], size: int) -> bool:

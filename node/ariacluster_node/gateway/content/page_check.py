@@ -1,6 +1,5 @@
 """Notice that the responses for a file bring something else, such as a web page, and remember what it is."""
 
-import mimetypes
 from collections.abc import Mapping
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
@@ -131,6 +130,6 @@ class PageCheck:
 
 def _is_stored_text(name: str, seen: Version) -> bool:
     """Return whether a response has a date, and the type of text that its name promises. Such a file may say anything."""
-    promised, _ = mimetypes.guess_file_type(name)
-    has_that_type = promised is not None and promised.partition("/")[2] == seen.media_type.partition("/")[2]
+    extension = extension_of(name)
+    has_that_type = seen.media_type.endswith("/javascript" if extension == "js" else f"/{extension}")
     return bool(seen.last_modified) and has_that_type and not is_binary(name)
