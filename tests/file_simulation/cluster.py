@@ -9,6 +9,8 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from ariacluster.domain.errors import StartFailed, Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.node_settings import Settings
@@ -27,7 +29,7 @@ from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import COMMAND_VERSION, Proposal
+from ariacluster_node.state.commands import COMMAND_VERSION, Proposal, Register
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.storage.interface import (
     BatchRequest,
@@ -95,8 +97,15 @@ class Cluster(FakeCluster):
 
     def _commit(self, payload: bytes) -> int:
         self.active_at = time.time()
-        self._on_commit(proposal := log_codec.decode_proposal(payload), apply(self.truth, proposal))
-        return super()._commit(payload)
+        proposal = self._without_removed_members(log_codec.decode_proposal(payload))
+        self._on_commit(proposal, apply(self.truth, proposal))
+        return super()._commit(log_codec.encode_proposal(proposal))
+
+    def _without_removed_members(self, proposal: Proposal) -> Proposal:
+        """Leave out the registrations that would bring a removed member back. A real cluster's lock refuses them."""
+        removed = self.truth.removed_members
+        kept = (one for one in proposal.commands if not (isinstance(one, Register) and one.member.id in removed))
+        return msgspec.structs.replace(proposal, commands=tuple(kept))
 
 
 class _Machines(dict[str, "Machine"]):

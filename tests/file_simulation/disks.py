@@ -48,6 +48,8 @@ class Wish:
     downloads: Counter[bytes] = field(default_factory=Counter)
     unheard_losses: int = 0
     """The files that the user has taken from a node that may have been unable to report their repair."""
+    unheard_repairs: int = 0
+    """Those of `unheard_losses` that had arrived in their folder for a second time."""
 
     @property
     def fewest_copies(self) -> int:
@@ -58,7 +60,7 @@ class Wish:
         downloads = max(self.downloads.values())
         if any(self.copies):
             return (1 + len(self.files)) * (downloads + self.requests.total()) + self.unheard_losses
-        return downloads + self.requests[folder.name] + self.requests["*"]
+        return downloads + self.requests[folder.name] + self.requests["*"] + self.unheard_repairs
 
 
 @dataclass

@@ -455,6 +455,9 @@ class Steps:
         file = self._disks.take(folder, path)
         if any(one.folder is folder and (one.is_cut or not one.node) for one in self._machines()):
             self._disks.wishes[file.task].unheard_losses += 1
+            self._disks.wishes[file.task].unheard_repairs += (
+                self._disks.arrivals[folder.name, file.task, file.content] > 1
+            )
         return file
 
     def _has_last_copy_of_a_document(self, machine: Machine) -> bool:

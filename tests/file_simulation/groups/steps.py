@@ -244,14 +244,19 @@ class GroupSteps(Steps):
                 await answered(node, node.task_actions.remove(refusal.task))
 
     async def sync_obstructed(self) -> bool:
-        """Sync the groups again that have met the files of another one on its way through. Return whether there were any."""
+        """Help the groups that have met the files of another one, as their errors advise. Return whether there were any."""
         groups = [group for group in self._cluster.truth.tasks.values() if group.state is TaskState.FAILED]
         shared = [visitors for visitors in self._disks.visitors.values() if len(visitors) > 1]
         taken = (group for group in groups if "storage.name_taken_by_other" in group.reason)
         obstructed = [group for group in taken if any(group.id in visitors for visitors in shared)]
         for group in obstructed:
             await self._sync_as_sole_owner(self._node(), group)
-        return bool(obstructed)
+        passing = [group for group in groups if "group.passing_commit" in group.reason and group.spec.node]
+        for group in passing:
+            node = self._node()
+            await answered(node, node.task_actions.edit(group.id, TaskPatch(node=None)))
+            await self._sync_as_sole_owner(node, self._cluster.truth.tasks[group.id])
+        return bool(obstructed or passing)
 
     async def give_up_lost_files(self) -> bool:
         """Exclude the files that nobody can send, as the error of their group advises. Return whether there were any."""
