@@ -39,9 +39,9 @@ class GroupChecks:
         self.on_commit()
 
     def on_commit(self) -> None:
-        """Note the members' folder ids. A late request may name one that no member has any more."""
+        """Note the members' folder ids. A late request may name one that no member has any more, or a removed node's id."""
         for member in self._cluster.truth.members.values():
-            self._markers[member.folder] = self._cluster.machines[member.name].folder
+            self._markers[member.folder] = self._markers[member.id] = self._cluster.machines[member.name].folder
 
     def on_changed(self, group: Task) -> None:
         for copy in group.copies:
