@@ -102,8 +102,8 @@ class Cluster(FakeCluster):
         return super()._commit(log_codec.encode_proposal(proposal))
 
     def _without_removed_members(self, proposal: Proposal) -> Proposal:
-        """Leave out the registrations that would bring a removed member back. A real cluster's lock refuses them."""
-        removed = self.truth.removed_members
+        """Leave out the registrations by which a node would bring another, removed one back. A real lock refuses them."""
+        removed = self.truth.removed_members.keys() - {proposal.node}
         kept = (one for one in proposal.commands if not (isinstance(one, Register) and one.member.id in removed))
         return msgspec.structs.replace(proposal, commands=tuple(kept))
 
