@@ -7,7 +7,7 @@ from ariacluster.domain.causes import details_of, http_status_in
 from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.path_patterns import group_selector
-from ariacluster.domain.task import Copy, CopyRole, CopyState, Task, TaskState
+from ariacluster.domain.task import Copy, CopyJob, CopyRole, CopyState, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec
 from ariacluster_node.state.file_locations import folders_of, keepers_of
 from ariacluster_node.storage.interface import ORIGINALS
@@ -168,8 +168,15 @@ class GroupChecks:
         yield from self.when_deleted()
         for group in self._groups.values():
             if group.state is TaskState.COMPLETED:
-                keepers = (self._keepers(group) & self._running()) - set(self._waiting_for_user(group))
+                waiting = {*self._waiting_for_user(group), *self._waiting_for_lost_sender(group)}
+                keepers = (self._keepers(group) & self._running()) - waiting
                 yield from self._incomplete(group, keepers, "has settled, but")
+
+    def _waiting_for_lost_sender(self, group: Task) -> Iterator[Folder]:
+        """Yield the targets of copies and moves that report that they wait, if only lost machines have had all files."""
+        senders = {self._markers[copy.folder] for copy in group.copies if copy.state is not CopyState.PARTIAL}
+        if senders.isdisjoint(self._running()):
+            yield from (self._markers[copy.folder] for copy in group.copies if copy.job is CopyJob.USER and copy.error)
 
     def _waiting_for_user(self, group: Task) -> Iterator[Folder]:
         """Yield the late keepers whose folders belong to another download, or have a removed one's commit, and report that."""
