@@ -291,6 +291,16 @@ def test_vote_is_granted_only_when_it_is_on_disk(b: Stage) -> None:
     assert ("a", RequestVoteReply(1, True)) in b.deliver("a", RequestVote(1, 2, 0, False))
 
 
+def test_candidate_does_not_count_a_vote_of_a_former_term(b: Stage) -> None:
+    for term in (1, 2):
+        b.pass_time(1.1)
+        b.deliver("a", RequestVoteReply(term, True, True))
+    b.deliver("a", RequestVoteReply(1, True))
+    assert not b.status.leads
+    b.deliver("a", RequestVoteReply(2, True))
+    assert b.status.leads
+
+
 def test_candidate_does_not_count_its_unsaved_vote(b: Stage) -> None:
     b.pass_time(0.6)
     b.disk.fail_with(FULL)
