@@ -222,7 +222,7 @@ def votes_count_twice() -> None:
     _replace_receiver(RequestVoteReply, on_vote)
 
 
-@mutation("shuffled", 400, first=121)
+@mutation("shuffled", 400, first=319)
 def votes_of_former_terms_count() -> None:
     def on_vote(self: Any, node: Any, vote: RequestVoteReply) -> None:
         term = self._SyncObj__raftCurrentTerm
