@@ -453,7 +453,8 @@ class Steps:
 
     def _take(self, folder: Folder, path: str) -> File:
         file = self._disks.take(folder, path)
-        if any(one.folder is folder and (one.is_cut or not one.node) for one in self._machines()):
+        machines = (one for one in self._machines() if one.folder is folder)
+        if any(one.is_cut or not one.node or one.node.process.error_rate for one in machines):
             self._disks.wishes[file.task].unheard_losses += 1
             self._disks.wishes[file.task].unheard_repairs += (
                 self._disks.arrivals[folder.name, file.task, file.content] > 1

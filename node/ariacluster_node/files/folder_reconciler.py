@@ -499,15 +499,20 @@ class FolderReconciler:
             self._delays.postpone(task_id, refusal)
             return
         self._refusals.pop(task_id, None)
+        if (task := self._replica.state.tasks.get(task_id)) is None:
+            self._delays.reset(task_id)
+            return
         try:
-            if task := self._replica.state.tasks.get(task_id):
-                await self._reconcile(task, lane)
+            await self._reconcile(task, lane)
         except Exception as error:
             if isinstance(error, NoRoom):
                 self._refusals[task_id] = error, self.schedule.now()
             self._delays.postpone(task_id, error)
             # These errors say that the cluster or the task is changing, and nothing about the copy.
-            if not isinstance(error, NotReady | NoLeader | UnknownOutcome):
+            is_passing = isinstance(error, NotReady | NoLeader | UnknownOutcome)
+            # A new request, such as one to replace files, may already have removed the cause.
+            is_outdated = self._replica.state.tasks.get(task_id, task).spec != task.spec
+            if not (is_passing or is_outdated):
                 with suppress(AriaClusterError):
                     await self.fetcher.report_error(task_id, explain(error))
         else:
