@@ -275,7 +275,6 @@ BITTORRENT_CODES = ("released.bittorrent", "placement.bittorrent")
 
 STAND_IN_CODES = (
     "failure.confirmation_page",
-    "failure.empty_file",
     "failure.login_page",
     "failure.pointer",
     "failure.share_page",

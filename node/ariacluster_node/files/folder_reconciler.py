@@ -155,7 +155,7 @@ class FolderReconciler:
                     self._watch_folder,
                     self.mount.watch_members,
                     self._audit,
-                    self._find_lacking,
+                    self._find_outdated,
                     self.removals.run,
                     self.removals.run_slow,
                     self._hasher.run,
@@ -428,10 +428,11 @@ class FolderReconciler:
             if count % TASKS_PER_STEP == 0:
                 await asyncio.sleep(0)
 
-    async def _find_lacking(self) -> None:
-        """After each scan, enqueue the copies that are listed for this folder, but that it has never had. Run until cancelled.
+    async def _find_outdated(self) -> None:
+        """After each scan, enqueue the groups whose listed files this folder has never had. Run until cancelled.
 
-        The folder may have been rolled back to a snapshot, or restored from a backup.
+        The folder may have been rolled back to a snapshot, or restored from a backup. A single file needs no search,
+        because it can only be missing, which its next reader notices.
         """
         is_due = False
         while True:
@@ -440,7 +441,8 @@ class FolderReconciler:
             if self._replica.ready and self.mount.may_work:
                 with suppress(AriaClusterError):
                     self.fetcher.matched_listings.clear()
-                    self.enqueue(task.id for task in await self.mount.sharing.lacking(self._files.folder))
+                    lacking = await self.mount.sharing.lacking(self._files.folder)
+                    self.enqueue(task.id for task in lacking if task.is_group)
                     is_due = False
 
     # -- work -----------------------------------------------------------------------------------------------------

@@ -233,8 +233,6 @@ class Obstacle(Enum):
     """Any other answer in place of the file, such as that a quota is used up."""
     POINTER = "failure.pointer"
     """A few lines that say where the file is, as Git LFS stores them."""
-    EMPTY = "failure.empty_file"
-    """No bytes at all, where the name promises a format that has some."""
 
 
 _LOGIN_WORDS = (

@@ -71,8 +71,8 @@ TRY_GET = frozenset({400, 403, 404, 405, 501})
 _BUSY = frozenset({502, 503, 504, 511})
 """Statuses that say nothing about the login that a server wants. 429 is none of them, because it may be for guests only."""
 
-_NOT_UNDERSTOOD = TRY_GET | {500, 502, 503}
-"""Statuses of a server or script that can't handle HEAD, or a request without its query."""
+_CRASHED = frozenset({500, 502, 503})
+"""Statuses of a script that can't handle HEAD, or a request without its query."""
 
 MAX_REDIRECT_BYTES = 16 * 1024
 """The most bytes that are read of a redirect's own body, which is a sentence or two."""
@@ -502,11 +502,10 @@ class OriginSession:
                 method, extra = _FIRST_BYTE
                 continue
             raw.release()
-            if raw.status in _NOT_UNDERSTOOD and "?" in url and method == "HEAD" and not needs_query:
+            if raw.status in _CRASHED and "?" in url and not needs_query:
                 needs_query = True
-            elif raw.status in _NOT_UNDERSTOOD and method != "GET":
-                # Unlike HEAD, a GET with the query could use the link up. Only a script that has crashed gets one.
-                (method, extra), needs_query = _FIRST_BYTE, needs_query and raw.status >= 500
+            elif method != "GET" and (raw.status in TRY_GET or raw.status in _CRASHED):
+                method, extra = _FIRST_BYTE
             elif raw.status in _BUSY:
                 raise self._refusal(link, url, raw, is_logged_in=False)
             elif raw.status in REDIRECTS and (target := _target_on_same_server(url, raw)):

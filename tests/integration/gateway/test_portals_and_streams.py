@@ -70,7 +70,6 @@ async def test_playlist_or_share_page_is_completed_only_under_its_own_name(node:
         "playlist": ("/a.m3u8", HLS, "a.mp4", "a.m3u8", "doesn't download streams"),
         "share page": ("/file/d/1AbC/view?usp=sharing", PAGE, "view", "page.html", "page about a file"),
         "pointer": ("/raw/main/model.zip", LFS, "model.zip", "model.pointer", "Git LFS"),
-        "empty": ("/model.zip", b"", "model.zip", "empty.txt", "an empty file"),
         "quota": ("/download?id=1&confirm=t", QUOTA, "download", "page.html", "Google Drive - Quota exceeded"),
         "script": ("/c/titanic/data", SHELL, "data", "page.html", "page about a file"),
     }

@@ -6,11 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.files.steps import download, read, restart, task_when
+from tests.integration.files.steps import read, restart, task_when
 from tests.integration.groups.test_keepers import add, completed
 from tests.support import nodes
 from tests.support.cli import ariacluster
-from tests.support.servers import origin
 from tests.support.servers.salted_hub import salted_hub
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -20,7 +19,6 @@ async def test_older_files_pass_for_nothing_and_a_sync_replaces_them(tmp_path: P
     async with (
         nodes.cluster(tmp_path, names=["nas", "vm"]) as cluster,
         salted_hub("org/m", {"m.bin": b"old"}) as hub,
-        origin.serving() as web,
     ):
         nas, vm = cluster.nodes
         model = (await add(nas, hub, defaults={"deliver_to": "all"}))["task"]
@@ -29,14 +27,12 @@ async def test_older_files_pass_for_nothing_and_a_sync_replaces_them(tmp_path: P
         await restart(cluster, vm)
         hub.commit({"m.bin": b"new"})
         await completed(nas, f"/groups/{model['id']}/sync", {"replace": True})
-        later = await download(nas, web.put("/later", b"later"), deliver_to="all")
 
         await vm.kill()
         await asyncio.to_thread(shutil.rmtree, tmp_path / "vm")
         (tmp_path / "snapshot").rename(tmp_path / "vm")
         await restart(cluster, vm)
-        for task in (model, later):
-            await task_when(vm, task, lambda found: len(found["locations"]) == 1, "only nas is listed")
+        await task_when(vm, model, lambda found: len(found["locations"]) == 1, "only nas is listed")
         assert (await read(vm, f"/tasks/{model['id']}/files/1"))[1].startswith(b"new")
         verified = await ariacluster("verify", model["id"], url=f"http://{nas.address}")
         assert verified.code == 1

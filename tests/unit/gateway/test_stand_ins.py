@@ -176,9 +176,9 @@ async def fetch_link(network: OriginNetwork, name: str, response: Response):
         return await connection.fetch(Entry(path=name, url=f"{server.url}/{name}"))
 
 
-@pytest.mark.parametrize("body", [page("Quota exceeded", ARTICLE).encode(), b'{"error":"bad token"}', b""])
+@pytest.mark.parametrize("body", [page("Quota exceeded", ARTICLE).encode(), b'{"error":"bad token"}'])
 async def test_link_of_a_named_list_is_judged_like_a_single_one(network: OriginNetwork, body: bytes) -> None:
-    with pytest.raises(GatewayError, match=r"web_page|empty_file"):
+    with pytest.raises(GatewayError, match="web_page"):
         await fetch_link(network, "model.zip", Response(200, {"Content-Type": "application/octet-stream"}, body))
 
 

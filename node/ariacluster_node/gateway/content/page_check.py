@@ -71,9 +71,12 @@ class PageCheck:
         # A folder's page is one of its files, whatever it says, unless the server has made it for this request.
         is_generated = seen.media_type in error_pages.HTML and (split(link).query or not seen.last_modified)
         is_stored = self._is_in_folder and not is_generated
-        # A server may name its error page, too, as `download`, or as `error.html` for the link `model.zip`.
-        is_named_as_linked = is_named and bool(extension_of(name)) and not is_binary(split(link).path)
-        is_known_file = is_named_as_linked or is_stored or self._spec.can_verify(seen.size)
+        # A server may name its error page, too, as `download`, or as `error.html` for the link `model.zip`, but attaches none.
+        is_attached = response.headers.get("Content-Disposition", "").lower().startswith("attachment")
+        has_fitting_name = bool(extension_of(name)) and not is_binary(split(link).path)
+        is_known_file = (
+            (is_named and (is_attached or has_fitting_name)) or is_stored or self._spec.can_verify(seen.size)
+        )
         if not is_known_file and error_pages.is_html(seen.media_type, response.head):
             self._html_link, self._html_address = link, response.url
 
@@ -99,9 +102,6 @@ class PageCheck:
             return True
         if spec.can_verify(seen.size):
             return False
-        if response.extent.size == 0 and stand_ins.needs_content(name) and not (self._is_in_folder or spec.in_metalink):
-            self.obstacle = Obstacle.EMPTY
-            return True
         has_html = seen.media_type in error_pages.HTML and (is_page or error_pages.begins_with_tag(head))
         if spec.listed:
             # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.

@@ -222,11 +222,6 @@ def is_pointer(name: str, size: int, head: bytes) -> bool:
     return 0 < size <= MESSAGE_BYTES and not is_wanted and _POINTER.match(head) is not None
 
 
-def needs_content(name: str) -> bool:
-    """Return whether a file's name promises a format that is never empty, as that of an archive."""
-    return extension_of(name) in _NEVER_TEXT
-
-
 def find_note(link: str, name: str, size: int, head: bytes, media_type: str = "") -> Obstacle | None:
     """Return what a short text without HTML is, if it stands in for the file `name`; else None. `size` is in bytes."""
     if not (0 < size <= MESSAGE_BYTES and may_be_page(size, head)):
