@@ -66,6 +66,7 @@ class _Session(OriginSession):
     """Sends a job's requests to the simulated origin."""
 
     def __init__(self, origin: Origin, job: Job) -> None:
+        self.folder_link = job.folder_spec.urls[0] if job.folder_spec else ""
         self._origin = origin
         self.links, self.options, self.clock = job.urls, job.options, Clock()
 
