@@ -149,6 +149,10 @@ class Cause(Enum):
     LOCK_UNCONFIRMED = auto()
     """A change of the lock is saved, but not all nodes have confirmed it."""
 
+    # Notifications
+    NOTIFICATION_UNCONFIRMED = auto()
+    """The target may have taken the message, so that sending it again could repeat it without end."""
+
 
 _SUSPECT_WAIT = "waiting.suspect_answer"
 
@@ -262,6 +266,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.TOKEN_NEEDED: ("auth.token_needed",),
     Cause.NOT_PERMITTED: ("auth.admin_needed", "auth.read_only", "auth.owner_needed"),
     Cause.LOCK_UNCONFIRMED: ("auth.unconfirmed", "auth.unconfirmed_no_path"),
+    Cause.NOTIFICATION_UNCONFIRMED: ("notify.unconfirmed",),
 }
 """The exact codes of the messages that report each cause. A code has at most one cause, and most have none."""
 
@@ -277,6 +282,7 @@ STAND_IN_CODES = (
     "failure.confirmation_page",
     "failure.login_page",
     "failure.pointer",
+    "failure.empty",
     "failure.share_page",
     "failure.stream",
     "failure.web_page",

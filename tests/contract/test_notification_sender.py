@@ -3,6 +3,8 @@
 import asyncio
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
@@ -60,3 +62,26 @@ async def test_redirect_delivers_the_message_or_is_an_error() -> None:
             for status in (307, 308):
                 await send(f"{scheme}://{address}/redirect{status}", str(status))
     assert texts == ["307", "308"] * 2
+
+
+@pytest.mark.parametrize("scheme", ["http", "json"])
+async def test_only_a_redirect_to_a_receipt_counts_as_unconfirmed(scheme: str) -> None:
+    refusals = [
+        "https://example.org/api/hook",
+        "/api/hook/",
+        "login?next=home",
+        "https://door.example.org/?rd=https%3A%2F%2Fexample.org%2Fapi%2Fhook",
+        "https://id.example.org/v2?client_id=1&redirect_uri=x",
+    ]
+    receipts = ["https://script.example.org/macros/echo?user_content_key=1", "/messages/7"]
+    locations, codes = iter(refusals + receipts), []
+
+    async def redirect(_request):
+        return web.Response(status=302, headers={"Location": next(locations)})
+
+    async with RawTestServer(redirect) as server, AppriseSender(allow_local=True).open() as send:
+        for _ in refusals + receipts:
+            with pytest.raises(Unavailable) as error:
+                await send(f"{scheme}://127.0.0.1:{server.port}/api/hook", "done")
+            codes.append(error.value.message)
+    assert codes == ["notify.redirected"] * len(refusals) + ["notify.unconfirmed"] * len(receipts)

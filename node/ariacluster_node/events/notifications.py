@@ -11,11 +11,12 @@ from urllib.parse import unquote, urlsplit
 
 import structlog
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
 from ariacluster.messages import message, to_text
 from ariacluster.timing import Backoff
 from ariacluster_node.events.history_query import event_message
-from ariacluster_node.events.webhooks_and_apprise import UNCONFIRMED, NotificationSender, SendMessage
+from ariacluster_node.events.webhooks_and_apprise import NotificationSender, SendMessage
 from ariacluster_node.state.commands import MarkNotified
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.history import Entry
@@ -127,7 +128,7 @@ class Notifications:
         sent = MarkNotified(target, self._replica.state.notified[target], entries[-1].seq)
         if reason := await self._send(send, target, _describe(entries)):
             log.warning("notification failed", target=redact_target(target, self._credentials), reason=to_text(reason))
-            if reason != UNCONFIRMED:
+            if cause_of(reason) is not Cause.NOTIFICATION_UNCONFIRMED:
                 return False
         self._unrecorded[target] = sent
         await self._record_sent(target)

@@ -16,18 +16,21 @@ import string
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from http import HTTPStatus
 from typing import Any, Protocol
-from urllib.parse import quote, unquote_to_bytes
+from urllib.parse import quote, unquote, unquote_to_bytes
 
 import aiohttp
 import certifi
 from yarl import URL
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.url_parser import split
 from ariacluster.host import children
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import is_local, is_own_name
 from ariacluster.protocol.routes import OUTGOING
+from ariacluster_node.gateway import error_pages
 from ariacluster_node.system.child_environment import child_environment
 
 SendMessage = Callable[[str, str], Awaitable[None]]
@@ -53,14 +56,8 @@ WEBHOOK_TIMEOUT = aiohttp.ClientTimeout(total=10.0)
 MAX_RESPONSE_BYTES = 1024 * 1024
 """Maximum bytes of HTTP headers and SMTP replies that Apprise may read for one message."""
 
-UNCONFIRMED = "notify.unconfirmed"
-"""The error for a message that its target may have taken, so that sending it again could repeat it without end."""
-
-DROPPING_REDIRECTS = {301: "notify.redirected", 302: UNCONFIRMED, 303: UNCONFIRMED}
-"""The errors for the redirects that turn a POST into a GET without a body (RFC 9110, 15.4).
-
-The answer to that GET says nothing about the message. Google Apps Script takes a message and answers 302, but so does a login.
-"""
+DROPPING_REDIRECTS = frozenset({301, 302, 303})
+"""The redirects that turn a POST into a GET without a body (RFC 9110, 15.4). Its answer would say nothing about the message."""
 
 TITLE = "Aria Cluster"
 
@@ -129,10 +126,10 @@ class _RequestGuard:
     def reset(self) -> None:
         self.refusal, self._is_proxied = "", False
 
-    def check_status(self, status: int) -> None:
+    def check_response(self, url: str, status: int, location: str) -> None:
         """Raise `PermissionError` for a redirect that would drop the message. Call this for each response."""
         if status in DROPPING_REDIRECTS:
-            self.refusal = DROPPING_REDIRECTS[status]
+            self.refusal = "notify.unconfirmed" if _may_be_receipt(url, status, location) else "notify.redirected"
             raise PermissionError
 
     def check_request(self, host: str, *, is_proxied: bool) -> None:
@@ -155,6 +152,16 @@ class _RequestGuard:
             raise PermissionError
 
 
+def _may_be_receipt(url: str, status: int, location: str) -> bool:
+    """Return whether a server may have taken the message before it redirected to `location`, as Google Apps Script does.
+
+    It hasn't if it asks for a login, or repeats the address: that has moved, or the login is to lead back to it.
+    """
+    if status == HTTPStatus.MOVED_PERMANENTLY or error_pages.is_login_address(location):
+        return False
+    return unquote(split(url).path).rstrip("/") not in unquote(location)
+
+
 async def _post(url: str, text: str, request_guard: _RequestGuard) -> bool:
     """Post the text to exactly this URL, in the format of Apprise's `json://`. Return whether it was accepted."""
 
@@ -163,7 +170,7 @@ async def _post(url: str, text: str, request_guard: _RequestGuard) -> bool:
         response = await send(request)
         if response.status in DROPPING_REDIRECTS:
             response.close()
-        request_guard.check_status(response.status)
+        request_guard.check_response(str(request.url), response.status, response.headers.get("Location", ""))
         return response
 
     body = {"version": "1.0", "title": TITLE, "message": text, "attachments": [], "type": "info"}
@@ -208,7 +215,7 @@ class _AppriseGuard:
         def without_body(adapter: HTTPAdapter, request: Any, raw: Any) -> Any:
             response = build_response(adapter, request, raw)
             raw.close()
-            request_guard.check_status(response.status_code)
+            request_guard.check_response(request.url, response.status_code, response.headers.get("Location", ""))
             response.raw = io.BytesIO()
             return response
 

@@ -233,6 +233,8 @@ class Obstacle(Enum):
     """Any other answer in place of the file, such as that a quota is used up."""
     POINTER = "failure.pointer"
     """A few lines that say where the file is, as Git LFS stores them."""
+    EMPTY = "failure.empty"
+    """Nothing at all, in place of a file that can't be empty."""
 
 
 _LOGIN_WORDS = (
@@ -331,6 +333,12 @@ def _obstacle_in(page: str) -> Obstacle | None:
     if _POST_FORM.search(page) and _CONSENT.search(text_of(page)):
         return Obstacle.CONFIRMATION
     return _obstacle_at(forward_in(page))
+
+
+def is_login_address(address: str) -> bool:
+    """Return whether the target of a redirect, which may be relative, seems to ask for a login or a confirmation."""
+    place, _, query = address.partition("?")
+    return bool(_obstacle_at(f"/{place}") or _SINGLE_SIGN_ON.search(query))
 
 
 def forward_in(page: str) -> str:

@@ -6,7 +6,6 @@ import pytest
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.protocol.requests import SettingsPatch
-from ariacluster_node.events.webhooks_and_apprise import UNCONFIRMED
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import MarkLost, Submit
 from tests.support.fakes.site import SPEC, FakeSite
@@ -64,7 +63,7 @@ async def test_event_is_not_repeated_to_a_target_that_may_have_it(site: FakeSite
 
     async def take_and_redirect(url, _text):
         got.append(url)
-        raise Unavailable(UNCONFIRMED)
+        raise Unavailable("notify.unconfirmed")
 
     monkeypatch.setattr(site.notification_sender, "_send", take_and_redirect)
     for _ in range(2):
